@@ -7,13 +7,13 @@ prerequisites, which then overtake unrelated changes.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from ....fs import acl
 from ....fs.attributes import Kind
 from ....fs.messages.meta import Change, Link, Publish, RemoveDirectory, SetAttributes
+from ..disconnected.conflicts import Conflicts
 from ..disconnected.file_sets import FileSet
-from ..disconnected.local import Local
 from ..disconnected.logged import (
     EntryKey,
     directories_of,
@@ -23,8 +23,9 @@ from ..disconnected.logged import (
     request_of,
     subject_of,
 )
+from ..disconnected.offline_log import OfflineLog
 from ..disconnected.records import LoggedChange
-from ..disconnected.tree import DEPTH_MAX
+from ..disconnected.tree import DEPTH_MAX, Tree
 
 
 class Item(NamedTuple):
@@ -52,10 +53,23 @@ class Item(NamedTuple):
 Unit = list[Item]
 
 
+class Cache(Protocol):
+    """The parts of ``Local`` that the planner reads."""
+
+    @property
+    def log(self) -> OfflineLog: ...
+
+    @property
+    def tree(self) -> Tree: ...
+
+    @property
+    def conflicts(self) -> Conflicts: ...
+
+
 class LocalState:
     """Queries of the log and the local tree, valid until either changes."""
 
-    def __init__(self, local: Local) -> None:
+    def __init__(self, local: Cache) -> None:
         self.log, self.tree = local.log, local.tree
         self._conflicts = local.conflicts
         self._items: dict[int, Item] = {}
