@@ -153,7 +153,7 @@ def _connect(ports: Ports, local: Local, containers: Containers) -> None:
         _report(ports, local, local.tree.path(container.inode), ours, detail)
 
     def refused(container: Container, ours: str, reason: str) -> None:
-        detail = f"synced writes could not be published ({reason}). They are kept as {ours}"
+        detail = f"writes could not be published ({reason}). They are kept as {ours}"
         _report(ports, local, local.tree.path(container.inode), ours, detail, kind=Kind.REFUSED)
 
     containers.damaged, containers.outdated, containers.refused = damaged, outdated, refused
@@ -259,11 +259,13 @@ class Leftovers:
         return True
 
     def _doubt_of(self, container: Container) -> Doubt | None:
-        """The requests in flight for a container. A power loss leaves no reliable record."""
-        if not self._is_same_boot or not container.changed:
+        """The requests in flight for a container."""
+        if not container.changed:
             return None
         kv = self._emulator.tree.kv
-        return left_in_flight(kv, container.inode, container.version, container.size)
+        return left_in_flight(
+            kv, container.inode, container.version, container.size, is_same_boot=self._is_same_boot
+        )
 
     def _sent_as(self, container: Container) -> int:
         """The remote data version of a container's data; 0: it was not sent."""

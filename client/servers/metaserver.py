@@ -203,9 +203,11 @@ class MetaClient:
         self._slots.observer = observer
 
     def _needs_task(self, request: Request[Any]) -> bool:
-        """Whether a request needs a timeout, or must wait for unsent changes."""
-        return self._timeout_ms is not None or (
-            self._unsent is not None and self._unsent.precedes(request)
+        """Whether a request needs a timeout, or must wait for unsent changes or a sync."""
+        return (
+            self._timeout_ms is not None
+            or (self._unsent is not None and self._unsent.precedes(request))
+            or self._slots.syncing(request) is not None
         )
 
     async def settled(self) -> None:
@@ -547,6 +549,8 @@ class MetaClient:
                 change.session, change.mutation = fresh.session, fresh.mutation
                 continue
             self._slots.sending(change, request)
+            if observer := self._slots.syncing(request):
+                await observer.sync(change.mutation, None)
             try:
                 self.counters.count_request(request)
                 answer = await link.peer.exchange(
@@ -558,6 +562,8 @@ class MetaClient:
                 await self._recover(link, error, backoff)
             else:
                 change.outcome = answer[0]
+                if observer:
+                    await observer.sync(change.mutation, answer[0])
                 return answer
 
     async def _complete_abandoned(

@@ -22,6 +22,14 @@ class Observer(Protocol):
         """Called before each attempt to send a change."""
         ...
 
+    def must_sync(self, request: Request[Any]) -> bool:
+        """Whether ``sync`` must precede and follow this change."""
+        ...
+
+    async def sync(self, mutation: Mutation, reply: Message | None) -> None:
+        """Put the identity of a change, and then its reply, on stable storage."""
+        ...
+
     def ended(self, mutation: Mutation, outcome: Message | TideError | None) -> None:
         """Called before the slot is reused. ``outcome``: the final reply; None: there was none."""
         ...
@@ -84,6 +92,10 @@ class SlotTable:
         change.sent = True
         if self.observer is not None:
             self.observer.sending(change.mutation, request)
+
+    def syncing(self, request: Request[Any]) -> Observer | None:
+        """The observer, if it must sync for this change."""
+        return self.observer if self.observer and self.observer.must_sync(request) else None
 
     def release(self, change: PendingChange) -> None:
         """Free the slot of a change that was answered or never sent."""

@@ -169,7 +169,9 @@ class Core:
         self.write_leases = WriteLeases(
             meta, clock, nursery, self.metadata, self.leases, self.reintegrator
         )
-        self.local_changes = LocalChanges(self.metadata, self.write_leases, self.reintegrator)
+        self.local_changes = LocalChanges(
+            self.metadata, self.write_leases, self.reintegrator, self.local
+        )
         self.locks = SessionLocks(
             self.backend,
             mode,

@@ -11,10 +11,12 @@ from typing import Any, TypeVar
 
 from ...fs.errors import TideError
 from ...fs.messages.base import Message
-from ...fs.messages.meta import Change, Entry, Lookup
+from ...fs.messages.meta import Change, Entry, Lookup, Rename, Unlink
 from ..cache.dentries import Absence
+from ..coda.disconnected.logged import entries_of
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
+from .local_servers import LocalServers
 from .metadata import Metadata
 from .write_leases import WriteLeases
 
@@ -26,8 +28,13 @@ class LocalChanges:
     """Decides which changes are applied locally first."""
 
     def __init__(
-        self, metadata: Metadata, write_leases: WriteLeases, reintegrator: Reintegrator
+        self,
+        metadata: Metadata,
+        write_leases: WriteLeases,
+        reintegrator: Reintegrator,
+        local: LocalServers | None,
     ) -> None:
+        self._local = local
         self._metadata = metadata
         self._write_leases = write_leases
         self._reintegrator = reintegrator
@@ -91,6 +98,11 @@ class LocalChanges:
 
     def change_locally(self, request: Change[R], payload: Sequence[bytes] = ()) -> R | None:
         """Apply a change locally first and return its reply; None if that is not possible."""
+        # A restart must be able to ask the servers whether a file with kept writes was removed.
+        if self._local is not None and isinstance(request, Unlink | Rename):
+            removed = self._metadata.names.get(*entries_of(request)[-1])
+            if isinstance(removed, int) and self._local.doubts.is_kept(removed):
+                return None
         reply = self._reintegrator.do(request, payload)
         if reply is None:
             self._write_leases.was_sent(getattr(request, "parent", 0))

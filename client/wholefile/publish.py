@@ -162,7 +162,7 @@ class Publisher:
                     with suppress(TideError):  # the data has been sent
                         await self.overtaken(file, container)
                 return
-            self._settle(container, reply.attributes, checksum)
+            await self._settle(container, reply.attributes, checksum)
 
     async def retain(self, file: File, container: Container) -> None:
         """Make changes that the servers have no space for outlast the mount: in the offline log if
@@ -171,13 +171,19 @@ class Publisher:
             if container.changed and not await self._store_locally(file, container, always=True):
                 await self._containers.keep(container)
 
-    def _settle(self, container: Container, published: Attributes, checksum: int | None) -> None:
+    async def _settle(
+        self, container: Container, published: Attributes, checksum: int | None
+    ) -> None:
         self.tails.forget(container)
         self._metadata.absorb(published, own=True)
-        if self._local is not None and container.kept:
-            self._local.catch_up()  # after a kill, only the new version leads to the container
+        local = self._local if container.kept else None
+        if local is not None:
+            local.catch_up()  # after a kill, only the new version leads to the container
         self._containers.settle(container, published.data_version, checksum)
         self._containers.prefer(container)
+        if local is not None:  # or the writes count as unsent after a power loss
+            with suppress(TideError):  # they are published
+                await local.sync()
 
     async def _give_up_removed(self, container: Container, *, keeps_copy: bool) -> None:
         """Abandon a file that cannot be opened again: it was removed while the servers did not know

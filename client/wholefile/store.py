@@ -221,6 +221,10 @@ class Containers:
         """The containers of a file that were changed."""
         return [container for container in self._of.get(inode, ()) if container.changed]
 
+    def unlogged(self) -> list[int]:
+        """Implements ``Contents`` for the offline log."""
+        return [container.inode for container in self._changed if container.kept]
+
     def all_changed(self) -> list[Container]:
         """All containers that were changed."""
         return list(self._changed)

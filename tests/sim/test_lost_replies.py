@@ -116,31 +116,39 @@ def test_an_attribute_that_another_client_has_removed_stays_removed():
     play(scene)
 
 
-def conflicts_after_dying_in_a_removal(*, loses_power):
-    conflicts = []
+@pytest.mark.parametrize("loses_power", [False, True])
+@pytest.mark.parametrize("moment", ["sent", "answered", "closed", "buffered"])
+def test_a_mount_that_dies_in_a_removal_has_no_conflict_with_itself(
+    monkeypatch, moment, loses_power
+):
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
 
     async def scene(stage):
         laptop, office = await laptop_and_office(stage)
+        for name in (b"1", b"2", b"3", *DOCUMENT) * (moment == "buffered"):  # for write leases
+            await create(laptop, (b"new",), b"old")
+            await laptop.rename((b"new",), (name,), 0)
+            await trio.sleep(0.1)
         file = await laptop.open(DOCUMENT)
         await file.write(0, b"new")
         await file.fsync()
+        if moment == "closed":
+            await file.close()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(laptop.unlink, DOCUMENT)
-            await stage.seen("laptop>m1", "Unlink#")
+            if moment == "sent":
+                nursery.start_soon(laptop.unlink, DOCUMENT)
+                await stage.seen("laptop>m1", "Unlink#")
+            else:
+                await laptop.unlink(DOCUMENT)
+                await laptop.set_xattr((), b"user.a", b"reuses the slot", 0)
             stage.remount("laptop", loses_power=loses_power)
             nursery.cancel_scope.cancel()
-        await trio.sleep(1)
-        assert not await office.entries(())
         await trio.sleep(SETTLED_S)
         await met_servers(stage.cluster, "laptop")
-        conflicts.extend(conflicts_of(stage.cluster, "laptop"))
+        assert not conflicts_of(stage.cluster, "laptop")
+        assert DOCUMENT[0] not in await names(office)
 
     play(scene)
-    return conflicts
-
-
-def test_a_killed_mount_has_no_conflict_with_itself():
-    assert conflicts_after_dying_in_a_removal(loses_power=False) == []
 
 
 def test_an_expired_session_causes_no_conflict(monkeypatch):

@@ -4,7 +4,8 @@ A request is identified by its session, slot and sequence number. If its change 
 log, the identity is stored with it, and `reintegration/in_doubt.py` asks the servers for the reply.
 
 A container that was synced, or written offline, survives a kill, and the next mount logs it. So the
-requests that upload it or remove its file are stored before they are sent.
+requests that upload it or remove its file are stored before they are sent. Removals are also
+synced, because such a container can survive a power loss too.
 """
 
 from __future__ import annotations
@@ -84,13 +85,30 @@ class Doubts:
             self._storage.put(key, pack(upload))
             self._commit()
 
+    def is_kept(self, inode: int) -> bool:
+        """Whether a file has unlogged writes that survive a kill."""
+        return inode in self._storage.unlogged()
+
+    def must_sync(self, request: Request[Any]) -> bool:
+        return isinstance(request, Unlink | Rename) and bool(self._storage.unlogged())
+
+    async def sync(self, mutation: Mutation, reply: Message | None) -> None:
+        key = _removal_key(mutation)
+        if reply is not None and (packed := self._storage.get(key)) is not None:
+            attempt: Attempt = decoded(Attempt, packed)
+            attempt.reply = _stored(reply)
+            self._storage.put(key, pack(attempt))
+        try:
+            await self._storage.sync()
+        except TideError as error:  # a full cache disk must not prevent deletions
+            log.warning("the requests in flight are not synced yet: %s", error)
+
     def ended(self, mutation: Mutation, outcome: Message | TideError | None) -> None:
         self._storage.delete(_removal_key(mutation))
         attempt, stored = self._awaited.pop(mutation, None), self._logged.pop(mutation, None)
         if attempt is None or outcome is None:
             return
-        fields = None if isinstance(outcome, TideError) else list(msgspec.structs.astuple(outcome))
-        attempt.reply = StoredReply(True, fields)
+        attempt.reply = _stored(outcome)
         if stored is not None and self._storage.get(stored[0]) is not None:
             self._storage.put(stored[0], pack(stored[1]))
             self._commit()
@@ -102,9 +120,17 @@ class Doubts:
             log.warning("the requests in flight are not stored yet: %s", error)
 
 
-def left_in_flight(kv: KeyValue, inode: int, version: int, size: int) -> Doubt | None:
-    """The requests of a killed mount that may have sent a container, or removed its file."""
-    packed = kv.get(keys.numbered(UPLOAD, inode))
+def _stored(outcome: Message | TideError) -> StoredReply:
+    fields = None if isinstance(outcome, TideError) else list(msgspec.structs.astuple(outcome))
+    return StoredReply(True, fields)
+
+
+def left_in_flight(
+    kv: KeyValue, inode: int, version: int, size: int, *, is_same_boot: bool
+) -> Doubt | None:
+    """The requests of a killed mount that may have sent a container, or removed its file. After a
+    power loss, the record of an upload can be incomplete."""
+    packed = kv.get(keys.numbered(UPLOAD, inode)) if is_same_boot else None
     doubt: Doubt = Doubt() if packed is None else decoded(Doubt, packed)
     if doubt.origin is None or (doubt.origin.data_version, doubt.size) != (version, size):
         doubt = Doubt()

@@ -94,6 +94,10 @@ class Storage(KeyValue, Protocol):
         completes an accepted operation, or frees space."""
         ...
 
+    def unlogged(self) -> list[int]:
+        """See ``Contents.unlogged``."""
+        ...
+
     def commit(self) -> None:
         """Make all writes so far survive a process crash."""
         ...

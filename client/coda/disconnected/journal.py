@@ -69,6 +69,10 @@ class Damage(NamedTuple):
 class Contents(Protocol):
     """External data to which the store refers."""
 
+    def unlogged(self) -> list[int]:
+        """The files whose unlogged writes the next mount would find and log."""
+        ...
+
     async def sync(self) -> Callable[[], None]:
         """Sync all data to which the store currently refers. The returned function is called once
         the store is synced too, when superseded data can be deleted."""
@@ -77,6 +81,10 @@ class Contents(Protocol):
 
 class NoContents:
     """The store refers to nothing."""
+
+    def unlogged(self) -> list[int]:
+        """There are no files."""
+        return []
 
     async def sync(self) -> Callable[[], None]:
         """Do nothing."""
@@ -184,6 +192,10 @@ class Journal:
                     raise
             else:
                 return
+
+    def unlogged(self) -> list[int]:
+        """See ``Contents.unlogged``."""
+        return self.contents.unlogged()
 
     def commit(self) -> None:
         """Make all writes so far survive a process crash. Raises NO_SPACE only without a prior
