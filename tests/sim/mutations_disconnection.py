@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from msgspec.structs import replace
 from tidefs.client.coda.contents.base_versions import BaseVersions
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.file_sets import FileSets
@@ -11,13 +10,11 @@ from tidefs.client.coda.disconnected.journal import Journal
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
 from tidefs.client.coda.disconnected.records import LoggedChange
 from tidefs.client.coda.disconnected.servers import DisconnectableServers
-from tidefs.client.coda.reintegration.batch import Batches
-from tidefs.client.coda.reintegration.namespace import RemoteNamespace
+from tidefs.client.coda.planner.draft import Draft
 from tidefs.client.coda.reintegration.open_files import OpenFileReview
 from tidefs.client.coda.reintegration.upload import Uploads
 from tidefs.client.coda.restart import Leftovers
 from tidefs.client.modlog.log import Record, SentBatch
-from tidefs.fs.attributes import Attributes
 
 from .mutation import Mutation, all_of, nothing, nothing_soon, patching
 from .options import WORKERS
@@ -61,28 +58,6 @@ def _backwards(find_all: Any) -> Any:
         return reversed(list(find_all(self, after)))
 
     return find
-
-
-def _any_version(base_of: Any) -> Any:
-    """Let an upload replace any version of a file."""
-
-    def any_version(self: Batches, inode: int) -> Attributes:
-        return replace(base_of(self, inode), change=0, data_version=0)
-
-    return any_version
-
-
-def _as_it_is(_before: Any) -> Any:
-    """Mistake remote changes for the base version."""
-
-    def before(_self: RemoteNamespace, _inode: int, now: Attributes) -> Attributes:
-        return now
-
-    return before
-
-
-def _always(_is_same: Any) -> Any:
-    return lambda *_: True
 
 
 def _never(_is_so: Any) -> Any:
@@ -150,15 +125,11 @@ BROKEN_DISCONNECTION: dict[str, Mutation] = {
         patched=patching(OfflineLog, "all", _backwards), options=ALONE
     ),
     "ignores-versions": Mutation(
-        patched=all_of(
-            patching(Batches, "_is_same", _always),
-            patching(Batches, "_base_of", _any_version),
-            patching(RemoteNamespace, "before", _as_it_is),
-        ),
+        patched=patching(Draft, "is_changed", _never),
         options={**TOGETHER, "clients": 3, "travellers": 3, "think_max_s": 0.3, "steps": 60},
     ),
     "takes-all-bytes-for-equal": Mutation(
-        patched=patching(Uploads, "is_equal", _always_equal), options=TOGETHER
+        patched=patching(Uploads, "starts_alike", _always_equal), options=TOGETHER
     ),
     "open-files-overwrite": Mutation(
         patched=all_of(
