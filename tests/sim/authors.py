@@ -143,17 +143,14 @@ class Author(Sharer):
             for path, seen in snapshot.seen.items()
             if seen.attributes.kind is Kind.FILE
         }
-        cluster, conditions = self._cluster, self._cluster.conditions
+        cluster = self._cluster
         kept, conflicts = listed_files(cluster), all_conflicts(cluster)
         for path, content in (tree | kept).items():
             cluster.trace.note("check", f"{path}: {len(content)} bytes, {lineage(content)}")
         for host, conflict in conflicts:
             cluster.trace.note("check", f"{host}: {conflict}")
         names = {document: as_text(path) for document, path in self._paths.items()}
-        restarts = [(scope.mount, one) for one, scope in conditions.restart_conflicts]
-        listed = [
-            Listed(host, one.kind, one.path, (host, one) in restarts) for host, one in conflicts
-        ]
+        listed = [Listed(host, one.kind, one.path) for host, one in conflicts]
         for wrong in self._versions.wrong(names, tree, kept, listed):
             raise ViolationError(wrong)
         for host, link in cluster.network.slow_links.items():

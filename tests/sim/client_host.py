@@ -8,14 +8,12 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 import trio
-from tidefs.client.coda.disconnected.conflicts import Conflict
 from tidefs.client.vfs.interface import FileSystem
-from tidefs.deploy.stress.checkers.excuses import Scope
 from tidefs.fs.ports import Ports
 
 from .cluster import Cluster, Process
 from .crash_disk import CrashDisk
-from .disconnection import catch_up, conflicts_of, is_behind
+from .disconnection import catch_up, is_behind
 from .ports import SimulatedRandomness
 from .rivals import Rival
 from .sharers import Sharer
@@ -84,8 +82,6 @@ class ClientHost(Process):
         """Whether the client must reconnect before applications resume. Otherwise an application
         that repeats an in-flight operation conflicts with itself. The servers may also still apply
         that operation, because it may be waiting for other clients."""
-        self._listed: list[Conflict] = []
-        """The conflicts that the client had when it fell behind."""
         self._died_at_s = 0.0
         self.lost_power = False
         """Whether the last run of the process ended in a power loss."""
@@ -98,8 +94,6 @@ class ClientHost(Process):
         self.disk = CrashDisk(SimulatedRandomness(f"{cluster.seed} {host} disk"))
         self._watched: WatchedDisk | None = None
         self._crashes = 0
-        self._crashes_before = 0
-        """The number of power losses before the client fell behind."""
         self._released = trio.Event()
         self._arrivals = trio.Event()
 
@@ -138,9 +132,6 @@ class ClientHost(Process):
         self._watched.dead = True
         if is_behind(self.cluster, self.host):
             self.cluster.trace.note("fault", f"{self.host} had not noted its last changes")
-            if not self._is_behind:
-                self._listed = conflicts_of(self.cluster, self.host)
-                self._crashes_before = self._crashes
             self._is_behind = True
         self._died_at_s, self.lost_power = trio.current_time(), machine
         super().stop(machine=machine)
@@ -180,11 +171,6 @@ class ClientHost(Process):
             await trio.sleep_until(self._died_at_s + RESTART_AFTER_S)
             await catch_up(self.cluster, self.host, vfs)
             self._is_behind = False
-            self.cluster.conditions.restart_conflicts += [
-                (conflict, Scope(conflict.path, self.host, self._died_at_s, trio.current_time()))
-                for conflict in conflicts_of(self.cluster, self.host)
-                if conflict not in self._listed and self._crashes > self._crashes_before
-            ]
         async with trio.open_nursery() as nursery:
             seen: list[Application] = []
             while not (self._released.is_set() and not self.applications):

@@ -5,7 +5,6 @@ from dataclasses import astuple, dataclass, field
 from math import inf
 
 import trio
-from tidefs.client.coda.disconnected.conflicts import Conflict
 from tidefs.deploy.stress.checkers.excused import EXPIRED, LATE_ERROR, NOT_CACHED
 from tidefs.deploy.stress.checkers.excuses import Excuse, ExcuseLedger, Scope
 from tidefs.deploy.stress.checkers.exposure import Exposure
@@ -71,9 +70,6 @@ class Conditions:
     """Of clients, for longer than a session lease, until they have renewed a session."""
     flipped_bits: dict[tuple[str, int], float] = field(default_factory=dict)
     """When a replica was damaged, by its host and the handle of the chunk."""
-    restart_conflicts: list[tuple[Conflict, Scope]] = field(default_factory=list)
-    """The conflicts that a mount listed in its first reintegration after it had died with a change
-    that the servers may have applied."""
 
     def excuse(self, error: TideError, *, data: bool) -> bool:
         """Whether a call may fail with this error, without effect. ``data``: the call accesses file

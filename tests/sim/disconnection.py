@@ -6,21 +6,18 @@ from contextlib import suppress
 
 import trio
 from tidefs.client.client import Disconnection
-from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
+from tidefs.client.coda.disconnected.conflicts import Conflict
 from tidefs.client.coda.disconnected.connectivity import State
 from tidefs.client.vfs.interface import FileSystem
 from tidefs.fs.errors import Code, TideError
 
 from .cluster import Cluster
 from .conditions import ViolationError
-from .excused import OWN_CONFLICT
 from .model import Path
 from .snapshot import Seen, Snapshot
 from .user import User, as_text
 
 LOOK_AGAIN_S = 0.5
-OF_REMOVED = (Kind.UPDATE_REMOVE, Kind.UPDATE_UPDATE)
-"""The conflicts of a file that was removed, or replaced."""
 KEPT = re.compile(r"(?<!\S)aside/[\w.-]*\w")
 """Matches the path of a quarantined file in a message."""
 
@@ -183,15 +180,4 @@ def listed_files(cluster: Cluster) -> dict[str, bytes]:
 def check_no_conflicts(cluster: Cluster) -> None:
     """Check a run without concurrent changes for conflicts."""
     for host, conflict in all_conflicts(cluster):
-        if not is_own_conflict(cluster, host, conflict):
-            raise ViolationError(f"{host} tells of a conflict, and there can be none: {conflict}")
-
-
-def is_own_conflict(cluster: Cluster, host: str, conflict: Conflict) -> bool:
-    """Excuse a conflict of a mount that died before it had recorded its own removal or replacement
-    of the file, and attributes that change to another client."""
-    for listed, scope in cluster.conditions.restart_conflicts:
-        if (scope.mount, listed) == (host, conflict) and conflict.kind in OF_REMOVED:
-            cluster.conditions.excuses.use(OWN_CONFLICT, scope)
-            return True
-    return False
+        raise ViolationError(f"{host} tells of a conflict, and there can be none: {conflict}")

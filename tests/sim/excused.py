@@ -3,8 +3,6 @@ in ``deploy/stress/checkers/excused.py``. Pure."""
 
 from tidefs.deploy.stress.checkers.excuses import Excuse
 
-# --- results that the manual allows --------------------------------------------------------------
-
 LACK_OF_SPACE = Excuse(
     "no-space",
     "a call fails because a disk or its volume is full",
@@ -22,21 +20,6 @@ INTERRUPTED_SAVE = Excuse(
 )
 RETAINED_CHANGE = Excuse(
     "retained-change",
-    "a change that met a full volume or a crash is listed as a conflict, and stays in the cache",
+    "the data of a failed close, or of a crash, is listed as a conflict and stays in the cache",
     "reference/offline.md#conflicts",
-)
-
-# --- bugs of TideFS ------------------------------------------------------------------------------
-
-OWN_CONFLICT = Excuse(
-    "own-conflict",
-    "a coda mount that lost power before it recorded a reply takes its change for another's",
-    "reference/offline.md#conflicts",
-    "tests/known_bugs/test_power_loss.py::test_a_mount_has_no_conflict_with_itself",
-)
-SPLIT_SAVE = Excuse(
-    "split-save",
-    "the servers apply the start of a save and refuse its end, so the file is missing or empty",
-    "reference/offline.md#saves",
-    "tests/known_bugs/test_reintegration.py::test_a_refused_save_leaves_the_old_contents",
 )

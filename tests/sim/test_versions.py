@@ -68,7 +68,7 @@ def test_a_refused_save_leaves_the_old_content_under_the_name():
     history.full.append(Period("work", 1, 30))
     assert "has no cause" in history.wrong({"/doc0": history.first}, **refused)
     history.full.append(Period("work", 45, 60))
-    assert not history.wrong({"/doc0": history.first}, **refused)
+    assert "has no cause" in history.wrong({"/doc0": history.first}, **refused)  # it must wait
     assert "/doc0 is empty" in history.wrong({"/doc0": b"", "/doc0~": history.first}, **refused)
     assert "version 1 is lost" in history.wrong({}, **refused)
     assert "version 2 is lost" in history.wrong({"/doc0": history.first})
@@ -84,15 +84,11 @@ def test_offline_only_a_power_loss_soon_after_the_close_loses_a_version(power, c
     assert bool(history.wrong({"/doc0": history.first})) is not is_allowed
 
 
-def test_a_split_save_excuses_a_missing_name_only_if_space_lacked():
+def test_a_lack_of_space_excuses_no_missing_name():
     history = History()
     laptop = history.save("laptop", history.first, 9, 11, Style.BACKUP)
-    assert "/doc0 is missing" in history.wrong({}, kept=[laptop])
     history.full.append(Period("work", 45, 60))
-    assert not history.wrong({}, kept=[laptop])
-    assert history.excuses() == ["split-save"]
-    office = history.save("office", laptop, 90, 91)
-    assert "/doc0 is missing" in history.wrong({"/doc0~": office})
+    assert "/doc0 is missing" in history.wrong({}, kept=[laptop])
 
 
 def test_a_crash_excuses_only_parts_of_the_write_that_it_has_torn():
@@ -105,14 +101,11 @@ def test_a_crash_excuses_only_parts_of_the_write_that_it_has_torn():
     assert "/doc0 is empty" in history.wrong({"/doc0": b"", "/doc0~": later})
 
 
-def test_a_restart_excuses_only_conflicts_of_documents_with_unsent_edits():
+def test_a_restart_excuses_no_conflict():
     history = History()
     tree = {"/doc0": history.save("laptop", history.first, 60, 61)}
     history.versions.crash("laptop", 61, power=False)
-    assert "has no cause" in history.wrong(tree, conflicts=[("update/update", "/doc0", False)])
-    assert "has no cause" in history.wrong(tree, conflicts=[("update/update", "/doc1", True)])
-    assert not history.wrong(tree, conflicts=[("update/update", "/doc0", True)])
-    assert history.excuses() == ["own-conflict"]
+    assert "has no cause" in history.wrong(tree, conflicts=[("update/update", "/doc0")])
 
 
 def test_an_earlier_race_excuses_no_foreign_companion():

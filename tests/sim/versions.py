@@ -29,7 +29,7 @@ from tidefs.deploy.stress.checkers.excused import LOST_CHANGE, UNLOCKED_EDIT
 from tidefs.deploy.stress.checkers.excuses import Excuse, ExcuseLedger, Scope
 from tidefs.deploy.stress.checkers.survival import Loss, lost_versions
 
-from .excused import INTERRUPTED_SAVE, LACK_OF_SPACE, OWN_CONFLICT, RETAINED_CHANGE, SPLIT_SAVE
+from .excused import INTERRUPTED_SAVE, LACK_OF_SPACE, RETAINED_CHANGE
 from .timeline import SETTLED_S, Span, Timeline
 
 COMPANION = "-wal"
@@ -99,8 +99,6 @@ class Listed(NamedTuple):
     host: str
     kind: str
     path: str
-    follows_restart: bool = False
-    """The mount had just died before it had recorded what the servers had applied."""
 
 
 def lineage(content: bytes) -> tuple[int, ...]:
@@ -253,19 +251,12 @@ class Versions:
     def _excuse_vacancy(self, edits: Iterable[Edit]) -> bool:
         """A save with a backup has no file under the name for a moment."""
         saves = [edit for edit in edits if edit.style is Style.BACKUP]
-        split = (one for one in saves if self._is_split(one) and self._met_no_space(one))
-        interrupted = (one for one in saves if not one.is_complete)
-        return self._excuse(SPLIT_SAVE, split) or self._excuse(INTERRUPTED_SAVE, interrupted)
+        return self._excuse(INTERRUPTED_SAVE, (one for one in saves if not one.is_complete))
 
     def _met_no_space(self, edit: Edit) -> bool:
         return any(
             self._lacked_space(one.start, one.end + SETTLED_S) for one in self._arrival(edit)
         )
-
-    def _is_split(self, edit: Edit) -> bool:
-        """Whether the servers may have applied the start of a save before its end was logged."""
-        states = self.timeline.states_in(edit.host, edit.opened, edit.ended)
-        return states not in ({State.CONNECTED}, {State.DISCONNECTED})
 
     def _mixed(self, tree: Mapping[str, bytes]) -> Iterator[str]:
         for path, content in tree.items():
@@ -400,9 +391,8 @@ class Versions:
                 return True
         dying = [edit for edit in ours if self._was_unsent_at_death(edit)]
         if conflict.kind in (Kind.REFUSED, Kind.DAMAGED):
-            return self._excuse(RETAINED_CHANGE, [*dying, *filter(self._met_no_space, ours)])
-        if conflict.follows_restart and self._excuse(OWN_CONFLICT, dying):
-            return True
+            failed = (one for one in ours if not one.is_complete and self._met_no_space(one))
+            return self._excuse(RETAINED_CHANGE, [*dying, *failed])
         return bool(document) and self._excuse_vacancy(
             filter(self._met_no_space, self._edits_of(document))
         )

@@ -17,7 +17,6 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.limits import NFS_TTL_MAX_MS
 
 from .conditions import Conditions, ViolationError
-from .determinism import HOST
 from .model import Node, Path, Tree
 from .snapshot import Snapshot, differences
 from .taste import Taste
@@ -163,22 +162,8 @@ class Work:
         return [as_it_was, changed]
 
     async def _settle_shape(self, when: str) -> None:
-        while reasons := self._differences(snapshot := await self._take_snapshot()):
-            copies = [path for path in snapshot.seen if self._is_false_copy(path)]
-            if not copies:
-                self._fail(f"{when}: " + "; or ".join(reasons))
-            for path in copies:
-                await self.user.unlink(path)
-            await trio.sleep(LOOK_AGAIN_S)
-
-    def _is_false_copy(self, path: Path) -> bool:
-        """Whether a file is the copy of a conflict of this mount with itself.
-        ``check_no_conflicts`` counts these conflicts."""
-        name = as_text((*self.base, *path)[len(self.user.root.path) :])
-        return any(
-            scope.mount == HOST.get() and name == conflict.ours != conflict.path
-            for conflict, scope in self._conditions.restart_conflicts
-        )
+        if reasons := self._differences(await self._take_snapshot()):
+            self._fail(f"{when}: " + "; or ".join(reasons))
 
     def _differences(self, snapshot: Snapshot) -> list[str]:
         """The differences from each possible shape. If one shape matches, adopt it and return
