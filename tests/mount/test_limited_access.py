@@ -71,6 +71,14 @@ def let_in(cluster, mode, *limits):
     return laptop.point
 
 
+def repeat_removal(cluster, point, projects):
+    """A removal that follows refused data is listed, and not applied."""
+    assert (projects / "needless").exists()
+    listed = cluster.call("conflicts", "list", point, check=False).stdout
+    number = re.search(r"^ *(\d+) .*needless", listed, re.MULTILINE)[1]
+    cluster.call("conflicts", "resolve", point, number, "local")
+
+
 def check_work(projects):
     assert (projects / "mine" / "link").read_text() == LARGE
     assert (projects / "mine" / "closed" / "copy").read_text() == LARGE
@@ -105,6 +113,7 @@ def test_offline_work_is_authorised_at_reintegration(cluster, projects):
     (point / "passage" / "open").write_text("by the root of the laptop\n")
     as_user(WORK, point)
     cluster.call("reconnect", point, check=False)
+    repeat_removal(cluster, point, projects)
     check_work(projects)
     assert (projects / "passage" / "open").read_text() == "passage/open\n"
     assert "passage/open" in cluster.call("conflicts", "list", point, check=False).stdout
@@ -202,6 +211,7 @@ def test_offline_work_in_a_directory_is_authorised_at_reintegration(cluster, pro
     assert (again.read_text(), again.parent.stat().st_uid) == ("1\n", USER.pw_uid)
     shutil.rmtree(web / "leaves")
     shutil.rmtree(web / "closes")
+    repeat_removal(cluster, point, web)
     check_work(web)
 
 

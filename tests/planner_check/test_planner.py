@@ -70,3 +70,20 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
     (tree, listed), *_ = await run(Case(local.split("; "), remote.split("; ")))
     assert listed == kinds.split()
     assert {path: " ".join(tree.get(path, [[]])[0]) for path in contents} == contents
+
+
+@pytest.mark.parametrize("is_atomic", [True, False])
+@pytest.mark.parametrize(
+    ("local", "remote"),
+    [
+        ("ln d/c e/c; append d/c; rm e/c", "rm d/c"),
+        ("append n; swap d/c n; write d/c", ""),
+        ("swap a d/c; rm d/c; write d/c", "rm d"),
+        ("append d/c; mv d/c b-wal", "mkdir b-wal 700"),
+        ("swap d/c e; ln e n", "write d/c"),
+        ("ln a n", "mv a d/n; write d/n"),
+    ],
+)
+async def test_rare_pairs(autojump_clock, local, remote, is_atomic):
+    histories = (tuple(filter(None, one.split("; "))) for one in (local, remote))
+    await check(Case(*histories, is_atomic=is_atomic, is_stepwise=True))

@@ -107,6 +107,8 @@ class Trails:
             trail.last = max(trail.last, number)
         trail = self._of[subject_of(change, request)]
         trail.own.append(number)
+        if _swaps(change, request):
+            self._of[change.displaced].own.append(number)
         if isinstance(request, Publish):
             trail.stores.append(number)
         elif isinstance(request, SetAttributes):
@@ -122,6 +124,8 @@ class Trails:
                 del self._at[dentry]
         trail = self._of[subject_of(change, request)]
         trail.own.remove(number)
+        if _swaps(change, request):
+            self._of[change.displaced].own.remove(number)
         if isinstance(request, Publish):
             trail.stores.remove(number)
         if trail.attributes == number:
@@ -132,6 +136,11 @@ class Trails:
             if not self._of[inode].count:
                 del self._of[inode]
         return inodes
+
+
+def _swaps(change: LoggedChange, request: Change[Any]) -> bool:
+    """Whether a change also moves the inode that it displaces."""
+    return bool(change.displaced) and _is_exchange(request)
 
 
 class Log(Protocol):

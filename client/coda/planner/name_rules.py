@@ -117,6 +117,15 @@ class NameRules:
         ):
             self._backups.add(inode)
             return
+        last = draft.tree.names_of(inode)
+        lasting = [one for one in draft.entries(inode) if one in last]
+        if (
+            draft.remote(inode) is None
+            and draft.log.stores(inode)
+            and lasting
+            and entry not in last
+        ):
+            self._placement.revive(inode, lasting[0])  # the data must not stay under this name
         if draft.remote(inode) is None:
             if self._local.is_linked(inode):
                 self._placement.revive(inode, entry)
@@ -265,6 +274,11 @@ class NameRules:
     def _exposes(self, inode: int, old: EntryKey, new: EntryKey) -> bool:
         """Report a new name that would let more users read the work of another client."""
         draft = self._draft
+        if not any(
+            draft.is_at(inode, one) for one in (old, *draft.entries(inode))
+        ) and draft.is_changed(inode):
+            self._not_moved(inode, old, new, "changed it under another name")
+            return True
         if not (leaves_private(draft, inode, old[0], new[0]) and has_remote_work(draft, inode)):
             return False
         self._not_moved(inode, old, new, "changed it in a private directory")

@@ -7,6 +7,7 @@ sent. After any interruption, a probe either returns the reply or consumes the n
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import pairwise
 from typing import Any
 
 import msgspec
@@ -137,7 +138,6 @@ class Channel:
         if reply.refused:
             self._log.sent()
             at, code, detail = msgspec.structs.astuple(reply.refused[0])
-            await self._undo(steps[:at] if guards is None else [])
             raise RefusedError(steps[at] if at < len(steps) else None, Code(code), detail)
         return reply
 
@@ -167,7 +167,18 @@ class Channel:
             inode = getattr(step.request, "inode", 0) * is_attribute
             (batch if inode not in labelled else after if inode in created else before).append(step)
         await self._send_singly(before, [])
-        reply = await self._send(batch, [outcome.effects], prepared, None)
+        # The servers continue after a refusal, so only steps on a new inode may follow another.
+        starts = [
+            at for at, one in enumerate(batch) if getattr(one.request, "inode", 0) not in created
+        ]
+        for start, end in pairwise([0, *starts[1:], len(batch)]):
+            try:
+                reply = await self._send(
+                    batch[start:end], [outcome.effects] * (end == len(batch)), prepared, None
+                )
+            except RefusedError as error:
+                await self._undo(batch[: batch.index(error.step) if error.step else start])
+                raise
         await self._send_singly(after, batch)
         await self._ledger.record([outcome.effects], reply)
 

@@ -1,5 +1,7 @@
 """Uploads and compares the data of locally written files."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 

@@ -1,5 +1,7 @@
 """BeginLog and Reintegrate: apply the changes in a client's write-back log to the state."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from copy import copy
 from typing import Any

@@ -371,6 +371,7 @@ async def test_appends_restart_at_offset_zero_after_a_remote_truncation(
 ):
     """As logrotate(8) does with ``copytruncate``."""
     async with on(*modes) as (writer, other):
+        writer.vfs.contents.start(writer.vfs.core.nursery)
         inode, (log, _) = await open_on(writer, other)
 
         async def append():

@@ -200,7 +200,7 @@ async def test_removing(autojump_clock, cluster, on):
         await mount.rmdir(1, b"folder")
         assert await refused(mount.lookup(1, b"folder")) is Code.NO_ENTRY
         await trio.sleep(100)
-        assert await refused(mount.getattr(directory, None)) is Code.STALE_HANDLE
+        assert (await mount.getattr(directory, None)).attributes.links == 0  # as on a local disk
 
 
 async def test_symbolic_links_and_special_files(autojump_clock, cluster, on):
