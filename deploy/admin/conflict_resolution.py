@@ -14,6 +14,8 @@ from pathlib import Path
 from ...client.coda.disconnected.conflicts import Action
 from ...client.coda.disconnected.conflicts import Kind as Why
 from ...client.coda.disconnected.file_sets import SUFFIXES
+from ...client.coda.planner.permissions import Permissions
+from ...fs import acl
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages.mount import (
@@ -154,6 +156,12 @@ class Resolution:
         if copy == state.name:
             self._files.change_names([*changes, *self._removal(copy, BOTH)], self._inspected)
             return f"{self._name} is removed"
+        if state.has_shared_work and copy.inode and not self._force:
+            raise self._unresolved(
+                f"{self._files.path(copy)} has data that this machine only moved there, and"
+                f" {THEIRS} would delete it. Move that data back",
+                f"{BOTH}, or {THEIRS} --force",
+            )
         if copy.kind == Kind.DIRECTORY:
             self._remove_tree(copy)
         else:
@@ -395,10 +403,22 @@ class Resolution:
             now = files.inspect(self._entry.number)
             if (now.name, now.copy) != (state.name, state.copy):
                 raise TideError(Code.LAYOUT_CHANGED, "a version has changed during the merge")
+            if state.copy is not None:
+                self._restrict(theirs, ours)
             files.replace_content(state.name, given[0], state.cache)
         if state.copy is not None:
             files.change_names([NameChange(state.copy)])
         return f"{theirs} is the result of {program}"
+
+    def _restrict(self, theirs: Path, ours: Path) -> None:
+        """Let nobody read the merged file who cannot read the local version."""
+        before = _permissions(theirs)
+        if (mode := before.within(_permissions(ours))) != before.mode:
+            theirs.chmod(mode)
+            echo(
+                f"conflict {self._entry.number}: the local version has fewer readers, so the"
+                f" result gets mode {mode:o}"
+            )
 
     def _copy_base(self, path: Path) -> None:
         """Write the common ancestor to ``path``, or create an empty file if it is unavailable."""
@@ -411,6 +431,12 @@ class Resolution:
             f"conflict {self._entry.number}: the common ancestor was not preserved, so the base is"
             " empty"
         )
+
+
+def _permissions(file: Path) -> Permissions:
+    known = file.stat()
+    entries = os.getxattr(file, acl.ACCESS) if acl.ACCESS.decode() in os.listxattr(file) else None
+    return Permissions(False, stat.S_IMODE(known.st_mode), known.st_uid, known.st_gid, entries)
 
 
 def _vacated(name: Located) -> Located:

@@ -34,7 +34,8 @@ def describe_pause(status: ConnectionStatus | MountConnection) -> str:
     """Describe why changes are paused, and the remedy."""
     return (
         f"sending is paused because the servers refused {on_one_line(status.paused)}. It resumes"
-        " when you raise the quota, free space from another mount, or delete that file"
+        " when you raise the quota, free space from another mount, or move that file out of"
+        " the mount"
     )
 
 

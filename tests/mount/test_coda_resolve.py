@@ -612,3 +612,25 @@ def test_a_cache_of_release_0_2_is_reintegrated_and_resolved(make_cluster, stage
     files |= {"theirs": "theirs", "b/moved": "theirs", "a/moved": "unrelated", "v/refused": LARGE}
     desk.check(files)
     assert "no conflicts" in released.call("conflicts", "list", here).stdout
+
+
+@pytest.mark.parametrize(("source", "target"), [("d", "e"), ("d/f", "e"), ("d/f", "e/f")])
+def test_remote_does_not_delete_what_was_only_moved(desk, source, target):
+    write(desk.there, "shared", "d/f")
+    desk.leave()
+    (desk.here / target).parent.mkdir(exist_ok=True)
+    (desk.here / source).rename(desk.here / target)
+    write(desk.there, "theirs", "e")
+    conflict = desk.come_back()["e"]
+    assert "--force" in desk.resolve(conflict, "remote", code=1)
+    assert "shared" in contents(desk.there).values()
+    desk.resolve(conflict, "remote", "--force")
+    desk.check({"e": "theirs"})
+
+
+def test_a_merge_is_as_private_as_the_local_version(desk):
+    conflict = desk.conflict("f")["f"]
+    desk.copy(conflict).chmod(0o600)
+    assert "mode 600" in desk.resolve(conflict, "--with", "true")
+    assert (desk.there / "f").stat().st_mode & 0o777 == 0o600
+    desk.check({"f": "ours"})

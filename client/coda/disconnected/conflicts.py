@@ -110,6 +110,16 @@ class Conflict(msgspec.Struct, array_like=True, frozen=True):
     """``their_version`` is another locally written file, which another client has moved."""
     is_edited: bool = False
     """A change of the local version was logged after the conflict was listed."""
+    has_shared_work: bool = False
+    """The local version is, or contains, something that this machine has only moved."""
+    until: int = 0
+    """The end of the log when the conflict was listed."""
+
+    @property
+    def paths_affected(self) -> list[str]:
+        """The directories above ``path``, and ``path`` itself if its change was refused."""
+        path = self.path + "/" * (self.kind == Kind.REFUSED)
+        return [path[:at] or "/" for at, one in enumerate(path) if one == "/"]
 
     @property
     def kept(self) -> str:

@@ -60,7 +60,7 @@ _CONTENT_CHANGES = (Publish, SetAttributes, SetXattr, RemoveXattr)
 class Trail:
     """The logged changes of one inode, by their numbers; 0: there is none."""
 
-    __slots__ = ("attributes", "count", "last", "own", "stores")
+    __slots__ = ("attributes", "count", "entries", "last", "own", "stores")
 
     def __init__(self) -> None:
         self.count = 0
@@ -69,6 +69,8 @@ class Trail:
         """The last change that affected the inode. It may have been removed."""
         self.own: list[int] = []
         """The changes of the inode itself, excluding those of its directory entries."""
+        self.entries: dict[int, None] = {}
+        """The changes that remove, replace or move one of its entries."""
         self.stores: list[int] = []
         """The changes of its data."""
         self.attributes = 0
@@ -105,6 +107,8 @@ class Trails:
             trail = self._of.setdefault(inode, Trail())
             trail.count += 1
             trail.last = max(trail.last, number)
+        for directory in directories_of(request) if change.target else ():
+            self._of[directory].entries[number] = None
         trail = self._of[subject_of(change, request)]
         trail.own.append(number)
         if _swaps(change, request):
@@ -132,6 +136,7 @@ class Trails:
             trail.attributes = 0
         inodes = inodes_of(change, request)
         for inode in inodes:
+            self._of[inode].entries.pop(number, None)
             self._of[inode].count -= 1
             if not self._of[inode].count:
                 del self._of[inode]

@@ -9,7 +9,7 @@ from ....fs.attributes import MODE_XATTR, Kind
 from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr
 from ..disconnected.conflicts import Kind as ConflictKind
 from .draft import Draft
-from .privacy import has_remote_work
+from .privacy import has_remote_work, opened_ancestor
 from .reports import entry_of, report
 from .units import Item
 
@@ -28,13 +28,8 @@ def change_attributes(draft: Draft, item: Item) -> None:
             )
             report(draft, ConflictKind.UPDATE_REMOVE, entry_of(draft, inode), detail)
         return
-    ours = draft.last_permissions(inode)
-    if (
-        item.sets_permissions
-        and ours.exceeds(draft.permissions(now))
-        and has_remote_work(draft, inode)
-    ):
-        causes = ["more users got access locally, and another client changed its contents"]
+    if item.sets_permissions and (cause := _exposure(draft, item)):
+        causes = [f"the permissions were changed locally, and {cause}"]
     elif isinstance(request, SetAttributes):
         causes = _set_attributes(draft, request)
     else:
@@ -52,6 +47,23 @@ def change_attributes(draft: Draft, item: Item) -> None:
                 else ": the remote value is kept"
             ),
         )
+
+
+def _exposure(draft: Draft, item: Item) -> str:
+    """Why a change of permissions would expose data; empty if it would not."""
+    inode, request = item.subject, item.request
+    ours, theirs = draft.last_permissions(inode), draft.permissions(draft.existing(inode))
+    if ours.exceeds(theirs):
+        if has_remote_work(draft, inode):
+            return "its remote contents or permissions differ"
+        if opened_ancestor(draft, inode):
+            return "another client gave more users access to its directory"
+    if theirs != draft.base_permissions(inode):
+        new = {one: value for one in _SET if (value := getattr(request, one, None)) is not None}
+        merged = theirs._replace(**new)
+        if merged.exceeds(ours) and merged.exceeds(theirs):
+            return "another client changed them too, which together would add readers"
+    return ""
 
 
 def is_directory_time(draft: Draft, item: Item) -> bool:

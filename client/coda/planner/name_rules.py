@@ -9,22 +9,26 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from ....fs import acl
 from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import (
     Create,
     Link,
+    Publish,
     RemoveDirectory,
+    RemoveXattr,
     Rename,
     RenameFlags,
     SetAttributes,
+    SetXattr,
     Unlink,
 )
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.logged import EntryKey
 from .draft import FIRST_VERSION, Draft
-from .permissions import may_still_write
+from .permissions import Permissions, may_still_write
 from .placement import Placement
-from .privacy import has_remote_work, leaves_private, may_receive
+from .privacy import has_remote_work, leaves_private, may_receive, opened_ancestor
 from .reports import CHANGED_TOO, REMOVED, TAKEN, entry_of, path_of, report
 from .units import Item
 
@@ -49,6 +53,8 @@ class Former(NamedTuple):
     fate: Fate
     base: Attributes
     now: Attributes | None
+    was_deleted: bool = False
+    """It was deleted before the new file existed, so the two may be unrelated."""
 
 
 class NameRules:
@@ -192,6 +198,7 @@ class NameRules:
             return False
         return (
             (now.kind, now.links) == (Kind.FILE, 1)
+            and not former.was_deleted
             and draft.log.stores(inode)
             and draft.contents(inode) is not None
             and not draft.is_changed(former.inode)
@@ -219,13 +226,24 @@ class NameRules:
     def _arrived(self, inode: int, entry: EntryKey, *, is_taken: bool) -> None:
         """Report the conflict of an inode that has got a name, if there is one."""
         draft, former = self._draft, self._former.pop(entry, None)
-        later = self._local.next_at(entry, draft.change)
+        later, now = self._local.next_at(entry, draft.change), draft.existing(inode)
+        is_shared = isinstance(self._local.item(draft.change).request, Rename) and not (
+            now.inode in draft.progress.created
+            or draft.tree.was_written_locally(inode, now.data_version)
+        )
         if former is None or former.fate is Fate.ABSENT:
             is_temporary = later is not None and (
                 later.change.displaced or not self._local.is_linked(inode)
             )
             if is_taken and (draft.tree.find(*entry) or not is_temporary):
-                report(draft, ConflictKind.NAME_NAME, entry, TAKEN, has_ours=True)
+                report(
+                    draft,
+                    ConflictKind.NAME_NAME,
+                    entry,
+                    TAKEN,
+                    has_ours=True,
+                    has_shared_work=is_shared,
+                )
         elif is_taken or former.fate is Fate.MOVED:
             detail = (
                 CHANGED_TOO if is_taken else "another client moved it, and it was replaced locally"
@@ -237,21 +255,24 @@ class NameRules:
                 detail,
                 has_ours=True,
                 ancestor=former.base,
+                has_shared_work=is_shared,
             )
         elif former.fate is Fate.REMOVED:
             if self._local.item(draft.change).change.displaced:  # else both have removed it
                 report(draft, ConflictKind.UPDATE_REMOVE, entry, REMOVED, has_ours=True)
         elif former.now is not None and former.now.kind is draft.existing(inode).kind is Kind.FILE:
-            self._inherit(inode, entry, former.base, former.now)
+            self._inherit(
+                inode, entry, draft.base_permissions(former.inode), draft.permissions(former.now)
+            )
         if former is not None and former.fate not in (Fate.NOTHING, Fate.ABSENT):
             self._set_aside(former.inode, entry)
 
-    def _inherit(self, inode: int, entry: EntryKey, before: Attributes, now: Attributes) -> None:
+    def _inherit(self, inode: int, entry: EntryKey, before: Permissions, now: Permissions) -> None:
         """Give a saved file the permissions that another client has set on the former file."""
         draft = self._draft
         theirs = {
             one: getattr(now, one)
-            for one in ("mode", "uid", "gid")
+            for one in Permissions._fields
             if getattr(now, one) != getattr(before, one)
         }
         if not theirs or not draft.log.stores(inode):
@@ -264,7 +285,15 @@ class NameRules:
             )
             report(draft, ConflictKind.UPDATE_UPDATE, entry, detail)
             return
-        draft.consume(one for one in draft.pending(inode) if isinstance(one.request, SetAttributes))
+        draft.consume(
+            one
+            for one in draft.pending(inode)
+            if one.sets_permissions or isinstance(one.request, SetAttributes)
+        )
+        if merged.access_acl is not None:
+            draft.set_xattr(SetXattr(inode, acl.ACCESS, merged.access_acl, 0))
+        elif acl.ACCESS in draft.xattrs(draft.existing(inode)):
+            draft.set_xattr(RemoveXattr(inode, acl.ACCESS))
         draft.set_attributes(
             SetAttributes(
                 inode, merged.mode, merged.uid, merged.gid, None, last.atime_ns, last.mtime_ns
@@ -272,16 +301,19 @@ class NameRules:
         )
 
     def _exposes(self, inode: int, old: EntryKey, new: EntryKey) -> bool:
-        """Report a new name that would let more users read the work of another client."""
+        """Report a new name that would give data readers whom neither side has given it."""
         draft = self._draft
-        if not any(
-            draft.is_at(inode, one) for one in (old, *draft.entries(inode))
-        ) and draft.is_changed(inode):
-            self._not_moved(inode, old, new, "changed it under another name")
-            return True
-        if not (leaves_private(draft, inode, old[0], new[0]) and has_remote_work(draft, inode)):
+        is_moved = not any(draft.is_at(inode, one) for one in (old, *draft.entries(inode)))
+        is_readable = draft.permissions(draft.existing(inode)).readers
+        if is_moved and draft.is_changed(inode):
+            cause = "changed it under another name"
+        elif leaves_private(draft, inode, old[0], new[0]) and has_remote_work(draft, inode):
+            cause = "changed it in a private directory"
+        elif is_readable and opened_ancestor(draft, inode) not in (0, *self._local.upwards(old[0])):
+            cause = "gave more users access to that directory"
+        else:
             return False
-        self._not_moved(inode, old, new, "changed it in a private directory")
+        self._not_moved(inode, old, new, cause)
         return True
 
     # --- freeing a name
@@ -298,12 +330,14 @@ class NameRules:
         if isinstance(request, RemoveDirectory) and draft.number(inode):
             self._placement.find_directory(inode)
         former = self._examine(inode, entry)
+        if self._lacks_successor(inode, entry):
+            return
         if former.fate is Fate.NOTHING:
             self._unlink(inode, entry)
         elif former.fate is Fate.REMOVED and former.now is not None:
             draft.rebase(inode, links=former.base.links - 1)
         if self._is_reused(entry):
-            self._former[entry] = former
+            self._former[entry] = former._replace(was_deleted=True)
         else:
             self._report_kept(entry, former)
 
@@ -318,6 +352,24 @@ class NameRules:
         draft.set_entry(entry, 0)
         draft.add_links(inode, -1)
         self._placement.vacated(entry)
+
+    def _lacks_successor(self, inode: int, entry: EntryKey) -> bool:
+        """Keep a file that was deleted to make way for one that another client has moved."""
+        draft, later = self._draft, self._local.next_at(entry, self._draft.change)
+        if later is None or not isinstance(later.request, Rename) or self._local.is_linked(inode):
+            return False
+        if not (
+            self._local.is_kind(inode, Kind.FILE)
+            and draft.is_at(inode, entry)
+            and draft.remote(later.subject)
+        ):
+            return False
+        if any(draft.is_at(later.subject, one) for one in draft.entries(later.subject)):
+            return False
+        detail = "it was replaced locally by a file that another client has moved: it is kept"
+        report(draft, ConflictKind.REMOVE_UPDATE, entry, detail, their_version=draft.remote(inode))
+        draft.bind(inode, None)
+        return True
 
     def _is_reused(self, entry: EntryKey) -> bool:
         return bool(
@@ -371,6 +423,8 @@ class NameRules:
             self._exchange(inode, old, displaced, new)
         elif not is_here and draft.is_at(inode, new):
             draft.rebase(inode)
+        elif self._lacks_successor(inode, old):
+            self._displace(displaced, new)
         elif self._begins_save(source, old, new):
             self._former[old] = source._replace(fate=Fate.NOTHING) if is_intact else source
             if is_intact or source.fate is Fate.NOTHING:
@@ -392,7 +446,8 @@ class NameRules:
             self._placement.revive(inode, new)
 
     def _begins_save(self, source: Former, old: EntryKey, new: EntryKey) -> bool:
-        """Whether a file makes way for a newly written one, and is removed or becomes a backup."""
+        """Whether a file makes way for a newly written one, and is removed or becomes a backup. The
+        rotation of a log is no save."""
         draft = self._draft
         if (
             source.base.kind is not Kind.FILE
@@ -400,7 +455,11 @@ class NameRules:
             or not self._is_reused(old)
         ):
             return False
-        if not any(one.change.made for one in self._local.own(draft.tree.find(*old) or 0)):
+        changes = self._local.own(draft.tree.find(*old) or 0)
+        is_log = all(one.change.is_append for one in changes if isinstance(one.request, Publish))
+        if not any(one.change.made for one in changes) or (
+            is_log and self._local.is_linked(source.inode)
+        ):
             return False
         is_backup = new[1].startswith(old[1]) or not self._local.is_linked(source.inode)
         return is_backup or (source.fate is Fate.CHANGED and self._placement.can_copy(source.inode))
@@ -464,6 +523,9 @@ class NameRules:
 
     def _not_moved(self, inode: int, old: EntryKey, new: EntryKey, cause: str) -> None:
         draft = self._draft
-        detail = f"it was moved to {path_of(draft.tree, new)} locally, and another client {cause}"
+        verb = (
+            "linked as" if isinstance(self._local.item(draft.change).request, Link) else "moved to"
+        )
+        detail = f"it was {verb} {path_of(draft.tree, new)} locally, and another client {cause}"
         report(draft, ConflictKind.MOVED, old, detail, their_version=draft.remote(inode))
         draft.effects.diverged.append(new[0])

@@ -108,7 +108,7 @@ class _Planner:
 
     def add(self, at: int, unit: Unit) -> None:
         draft, refused = self.draft, self._refusals.spread(unit)
-        for item in unit:
+        for item in sorted(unit, key=draft.local.position):
             if item.number in draft.progress.done:
                 continue
             draft.change, draft.time_ns = item.number, item.change.time_ns

@@ -3,6 +3,7 @@
 from ....fs.attributes import Attributes, Kind
 from .draft import Draft
 from .facts import Ask
+from .reports import path_of
 
 
 def opened_ancestor(draft: Draft, inode: int) -> int:
@@ -45,12 +46,36 @@ def leaves_private(draft: Draft, inode: int, parent: int, new_parent: int) -> bo
 
 
 def has_remote_work(draft: Draft, top: int) -> bool:
-    """Whether another client has changed an inode's contents, or a cached inode below it."""
-    inodes = [top]
+    """Whether an inode, or a cached inode below it, differs from what its user has seen: because of
+    another client's contents or permissions, or because of a conflict."""
+    inodes, found = [top], {top}
     for inode in inodes:
         if draft.local.is_kind(inode, Kind.DIRECTORY):
-            inodes += [one for _, one in draft.tree.names(inode) if draft.tree.inode(one)]
-    return any(map(draft.is_changed, inodes))
+            changes = [draft.local.item(one).change for one in draft.log.trails.of(inode).entries]
+            below = {one for _, one in draft.tree.names(inode)}
+            below.update(one for change in changes for one in (change.target, change.displaced))
+            inodes += sorted(one for one in below - found if draft.tree.inode(one))
+            found |= below
+    return _has_conflict(draft, top) or any(
+        draft.is_changed(one) or _has_new_readers(draft, one) for one in inodes
+    )
+
+
+def _has_new_readers(draft: Draft, inode: int) -> bool:
+    now = draft.remote(inode)
+    return (
+        now is not None
+        and _is_opened(draft, inode, now)
+        and draft.permissions(now) != draft.base_permissions(inode)
+    )
+
+
+def _has_conflict(draft: Draft, inode: int) -> bool:
+    paths = {draft.tree.path(inode), *(path_of(draft.tree, one) for one in draft.entries(inode))}
+    planned = (one.conflict for outcome in draft.outcomes for one in outcome.effects.conflicts)
+    return any(draft.local.conflicted.get(path, 0) > draft.change for path in paths) or any(
+        not paths.isdisjoint(one.paths_affected) for one in planned
+    )
 
 
 def _gets_local_permissions(draft: Draft, inode: int, now: Attributes) -> bool:

@@ -54,7 +54,9 @@ def report(
     """List a conflict. ``has_ours``: the local version has the remote name of the entry. For the
     rest, see ``Listed`` and ``Conflict``."""
     path, at = path_of(draft.tree, entry), remote_entry(draft, entry)
-    conflict = Conflict(kind, path, "", detail, draft.time_ns, entry=at, **fields)
+    conflict = Conflict(
+        kind, path, "", detail, draft.time_ns, entry=at, until=draft.log.end, **fields
+    )
     if has_ours:
         copy = entry[0], draft.remote_name(entry)
         conflict = replace(

@@ -7,6 +7,7 @@ prerequisites, which then overtake unrelated changes.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator
+from functools import cached_property
 from typing import Any, NamedTuple, Protocol
 
 from ....fs import acl
@@ -106,6 +107,12 @@ class LocalState:
         """Whether a conflict holds the local data of a file."""
         return self._conflicts.has_version(self.tree.path(inode))
 
+    @cached_property
+    def conflicted(self) -> dict[str, int]:
+        """The ``paths_affected`` by listed conflicts, each with the highest ``Conflict.until``."""
+        listed = sorted((one for _, one in self._conflicts.all()), key=lambda one: one.until)
+        return {path: one.until for one in listed for path in one.paths_affected}
+
     def upwards(self, directory: int) -> list[int]:
         """A directory and its ancestors, after all changes."""
         if directory not in self._paths:
@@ -172,6 +179,18 @@ class LocalState:
             for directory in self.above(item.subject) if item.change.until else ():
                 own = self.log.trails.of(directory).own
                 yield from (one for one in own if one < item.change.until)
+
+    def position(self, item: Item) -> tuple[int, int]:
+        """The order within a unit. The newest data follows the moves to other directories that came
+        before it, because a cluster without transactions shows each step."""
+        moves = [
+            one.number
+            for one in (self.own(item.subject) if item.change.until else ())
+            if one.number < item.change.until
+            and len(set(directories_of(one.request))) > 1
+            and (not one.change.displaced or self.is_linked(one.change.displaced))
+        ]
+        return max([item.number, *moves]), -item.number
 
     def span(self, item: Item) -> int:
         """The last change that should accompany a change, if all between do."""

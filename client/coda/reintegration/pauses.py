@@ -10,10 +10,11 @@ from typing import NamedTuple
 
 import trio
 
+from ....fs.attributes import Kind
 from ....fs.codec import unpack
 from ....fs.errors import TideError
 from ....fs.limits import INLINE_MAX_BYTES
-from ....fs.messages.meta import GetSpace, RemoveDirectory, Unlink
+from ....fs.messages.meta import GetSpace, Publish, RemoveDirectory, Unlink
 from ..disconnected import records
 from ..disconnected.local import Local
 from ..disconnected.logged import directories_of
@@ -151,9 +152,12 @@ class Pauses:
 
 
 def _may_end_a_move(state: LocalState, item: Item) -> bool:
-    """Any removal may, except that of a companion, which shares the fate of its main file."""
+    """Any removal may, except that of a companion, which shares the fate of its main file. So may
+    emptying a file, and replacing it with a symbolic link."""
+    if isinstance(item.request, Publish):
+        return not item.request.size and not state.own(item.subject)[0].change.made
     if not isinstance(item.request, Unlink | RemoveDirectory):
-        return False
+        return bool(item.change.displaced) and state.is_kind(item.subject, Kind.SYMLINK)
     files = state.set_of(entry := (item.request.parent, item.request.name))
     return files is None or entry == files.main
 

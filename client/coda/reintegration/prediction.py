@@ -125,7 +125,9 @@ def described(
         case MakeDirectory():
             what = f"create the directory {path}"
         case Link():
-            what = f"create {path} as another name of {tree.path(request.inode)}"
+            others = (path_of(tree, one) for one in tree.names_of(request.inode))
+            first = next((one for one in others if one != path), "a file")
+            what = f"create {path} as another name of {first}"
         case Unlink() | RemoveDirectory():
             what = f"remove {path}"
         case Rename():

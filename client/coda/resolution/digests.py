@@ -106,6 +106,8 @@ async def complete_records(meta: MetaServers, local: Local, numbers: InodeNumber
                 renewed = await _with_ours(meta, digests, conflict)
                 if all(_is_own(local, numbers, one) for one in digests.covered):
                     conflict = renewed
+                elif not conflict.companions:
+                    conflict = replace(conflict, has_shared_work=True)
         elif local.log.touches(numbers.to_local(ours.inode)):
             continue
         if (now := local.conflicts.get(number)) is not None:

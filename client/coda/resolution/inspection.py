@@ -109,6 +109,7 @@ class Inspector:
             has_ours,
             is_removed,
             is_unversioned=conflict.entry is None,
+            has_shared_work=conflict.has_shared_work,
             has_own_work=conflict.has_own_work and self._is(name, conflict.their_version),
         )
 

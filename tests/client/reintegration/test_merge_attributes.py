@@ -1,16 +1,19 @@
 """Attributes that two machines have changed are merged individually."""
 
+import struct
+
 import pytest
 from msgspec.structs import astuple
 from tidefs.client.coda.disconnected.logged import request_of
 from tidefs.client.coda.disconnected.records import DOUBT, Attempt, Doubt
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.vfs.interface import NewAttributes
+from tidefs.fs import acl
 from tidefs.fs.codec import pack
 from tidefs.fs.messages.meta import StoredReply
 from tidefs.fs.rpc.connection import Mutation
 from tidefs.metaserver.state.keys import numbered
-from tidefs.tests.client.reintegration.test_merge_table import F
+from tidefs.tests.client.reintegration.test_merge_table import F, play, replace
 
 YEAR_NS = 365 * 86_400 * 10**9
 
@@ -159,3 +162,27 @@ async def test_the_bytes_of_others_are_cached_after_a_change_of_the_mode(autojum
         await anna.put("/f", b"newest")
         await anna.come_back()
         assert await bert.tree() == {"/f": b"newest"}
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_a_mode_and_a_group_do_not_add_up_to_new_readers(autojump_clock, two, order):
+    ours, theirs = [setting(mode=0o640), setting(gid=7)][::order]
+    async with two() as (anna, bert):
+        await play(anna, [("put", F, b"secret"), ("chmod", F, 0o600)])
+        await anna.leave()
+        await ours(anna)
+        await theirs(bert)
+        await anna.come_back()
+        found = await bert.look(F)
+        assert (found.mode, found.gid) != (0o640, 7)
+        assert len(anna.conflicts()) == 1
+
+
+async def test_a_save_inherits_a_denial(autojump_clock, two):
+    denial = struct.pack("<I" + "HHi" * 5, 2, 1, 6, -1, 2, 0, 1234, 4, 4, -1, 16, 4, -1, 32, 4, -1)
+    _, xattrs, said = await both(
+        two,
+        lambda anna: play(anna, replace(b"secret")),
+        lambda bert: bert.user.set_xattr((b"f.txt",), acl.ACCESS, denial, 0),
+    )
+    assert (xattrs, said) == ({acl.ACCESS: denial}, [])

@@ -155,8 +155,8 @@ LINKED = [*OLD, ("link", F, G)]
 ROWS = [
     Row("wrote a file", "wrote the file", "both versions", "`update/update`", savings()),
     Row(
-        "appended text to a file",
-        "appended text to the file",
+        "appended to a file",
+        "appended to the file",
         "one file with both additions, the first machine's first",
         "-",
         [
@@ -252,6 +252,38 @@ ROWS = [
         ],
     ),
     Row(
+        "removed a directory tree",
+        "moved a directory of that tree",
+        "the moved directory, with its contents if the move came first",
+        REMOVAL,
+        [
+            Case(
+                "rescue",
+                [("mkdir", D), ("put", f"{D}/x", b"x")],
+                [("remove", f"{D}/x"), ("remove", D)],
+                [("move", D, N)],
+                ({N: None}, {N: None, f"{N}/x": b"x"}),
+                STAYS[::-1],
+            )
+        ],
+    ),
+    Row(
+        "wrote a file",
+        "moved the file, and gave its name to another file",
+        "both versions",
+        "`update/update`",
+        [
+            Case(
+                "backup",
+                OLD,
+                [("put", F, b"one")],
+                [("move", F, G), ("put", F, b"other")],
+                tuple({**one, G: b"old"} for one in CONTESTED),
+                UPDATES,
+            )
+        ],
+    ),
+    Row(
         "removed a file or directory",
         "removed it",
         "it is removed",
@@ -306,7 +338,7 @@ ROWS = [
     Row(
         "created a directory, or changed its contents",
         "created or replaced a directory of that name",
-        "one directory with the entries of both",
+        "one directory with the entries of both, if [the same users can read both](#privacy)",
         "-",
         [
             Case(

@@ -99,6 +99,24 @@ async def test_other_volumes_continue(autojump_clock, two):
         await check_arrival(anna, bert)
 
 
+@pytest.mark.parametrize(
+    "calls",
+    [
+        [("put", "/free/f", b"")],
+        [("symlink", "/free/t", b"../full/copy"), ("move", "/free/t", "/free/f")],
+    ],
+)
+async def test_an_original_outlasts_the_wait_for_its_copy(autojump_clock, two, calls):
+    async with two() as (anna, bert):
+        full = await leave(anna)
+        original = await bert.get("/free/f")
+        await play(anna, [("put", "/full/copy", LARGE), *calls])
+        await anna.come_back_paused()
+        assert (await bert.tree())["/free/f"] == original
+        set_quota(anna, full)
+        await check_arrival(anna, bert)
+
+
 async def test_a_paused_mount_sees_the_changes_of_others(autojump_clock, two):
     async with two() as (anna, bert):
         await leave(anna)

@@ -94,7 +94,7 @@ async def test_a_refused_file_is_listed_under_its_last_name(autojump_clock, two,
             assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", G, b"new")
 
 
-@each_way
+@pytest.mark.parametrize("way", [way for way in WAYS if way != "anew"])  # see `planner_check`
 async def test_a_save_follows_a_rename(autojump_clock, two, way):
     async with two() as (anna, bert):
         await anna.put(F, b"old")
