@@ -73,7 +73,7 @@ async def run(case):
         laptop,
         case.local,
         "local",
-        lambda: case.fault in FAULTS[:2] and once_public.update(seen(laptop).public),
+        lambda: once_public.update(seen(laptop).public),
     )
     is_alone = not play(servers, case.remote, "remote")
     ours, theirs = seen(laptop), seen(servers)
@@ -89,6 +89,8 @@ async def run(case):
             leaked = {one for one in now.public - side.public if one.startswith(author)}
             leaked -= set() if is_complete else once_public
             assert not leaked, f"access widens: {leaked}, {now.tree}"
+        leaked = now.public - ours.public - theirs.public - once_public
+        assert not leaked, f"old data gets readers: {leaked}, {now.tree}"
         return now
 
     with (
