@@ -53,6 +53,8 @@ class Former(NamedTuple):
     fate: Fate
     base: Attributes
     now: Attributes | None
+    permissions: tuple[Permissions, Permissions] | None
+    """Those of the base and of the remote state."""
     was_deleted: bool = False
     """It was deleted before the new file existed, so the two may be unrelated."""
 
@@ -85,7 +87,8 @@ class NameRules:
         else:
             is_moved = now is not None and (now.kind is Kind.DIRECTORY or now.links >= base.links)
             fate = Fate.MOVED if is_moved else Fate.REMOVED
-        return Former(inode, fate, base, now)
+        permissions = (draft.base_permissions(inode), draft.permissions(now)) if now else None
+        return Former(inode, fate, base, now, permissions)
 
     # --- giving a name
 
@@ -260,10 +263,8 @@ class NameRules:
         elif former.fate is Fate.REMOVED:
             if self._local.item(draft.change).change.displaced:  # else both have removed it
                 report(draft, ConflictKind.UPDATE_REMOVE, entry, REMOVED, has_ours=True)
-        elif former.now is not None and former.now.kind is draft.existing(inode).kind is Kind.FILE:
-            self._inherit(
-                inode, entry, draft.base_permissions(former.inode), draft.permissions(former.now)
-            )
+        elif former.permissions and former.base.kind is now.kind is Kind.FILE:
+            self._inherit(inode, entry, *former.permissions)
         if former is not None and former.fate not in (Fate.NOTHING, Fate.ABSENT):
             self._set_aside(former.inode, entry)
 

@@ -231,6 +231,7 @@ def _as_based(base: Attributes, now: Attributes | None, *, is_exact: bool) -> At
     if now is None:
         return base
     fields = (*_CONTENTS * (now.data_version != base.data_version), *_PERMISSIONS * (not is_exact))
+    fields += ("links",) * (now.kind is Kind.FILE and now.links > base.links)
     if not fields:
         return replace(now, inode=base.inode)
     # The servers never had this state, so their next reply must count as a real change.
