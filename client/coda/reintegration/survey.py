@@ -58,6 +58,8 @@ class Survey:
                     self.facts.listed.add(number)
         for (directory, name), inode in plan.progress.entries.items():
             self.facts.entries.setdefault(directory, {})[name] = inode
+        for outcome in plan.outcomes:
+            self.facts.as_cached -= {*map(self._numbers.to_remote, outcome.effects.diverged)}
 
     def doubt(self) -> None:
         """Ask the servers for every entry from now on."""
