@@ -100,6 +100,7 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
         ("xattr d/c; append d/c", "ln d/c e/n"),
         ("chmod d/c 700; ln d/c e/c", ""),
         ("mv d/c e/n; chmod e/n 700; write e/n", "write d/c"),
+        ("write a.new; mv a.new a", "mv a e/n"),
         ("ln a n", "mv a d/n; write d/n"),
     ],
 )
