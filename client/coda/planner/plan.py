@@ -105,8 +105,7 @@ class _Planner:
         self.draft = draft = Draft(local, setting.numbers, setting.contents, facts, before.copy())
         placement = Placement(draft, setting.host, setting.owners)
         self.contents = ContentRules(draft, placement, setting.contended)
-        self._is_atomic = setting.is_atomic
-        self._names = NameRules(draft, placement)
+        self._names = NameRules(draft, placement, is_atomic=setting.is_atomic)
         self._refusals = Refusals(draft, refusals)
 
     def add(self, at: int, unit: Unit) -> None:
@@ -148,7 +147,6 @@ class _Planner:
             return (
                 not isinstance(step.request, Publish)
                 or draft.progress.inodes[step.request.inode].links > 0
-                or (not self._is_atomic and draft.local.is_linked(step.source))
             )
 
         outcomes = [
