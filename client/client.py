@@ -239,7 +239,7 @@ def new_meta(
         identity.pid,
         options.timeout_ms,
         leases,
-        options.mode.disconnects,
+        options.mode.sessions,
         known_history,
     )
     return MetaClient(

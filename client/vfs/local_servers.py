@@ -8,6 +8,7 @@ from ...fs.attributes import Attributes
 from ...fs.messages.base import Message, Request
 from ...fs.messages.meta import Node
 from ..coda.disconnected.doubts import Doubts
+from ..coda.disconnected.inode_numbers import InodeNumbers
 from ..coda.disconnected.records import Doubt, Origin
 from ..coda.disconnected.servers import LogWrites, WriteBack
 from ..modlog.log import Record, SentBatch
@@ -29,6 +30,8 @@ class LocalServers(Protocol):
     log_writes: LogWrites | None
 
     doubts: Doubts
+
+    numbers: InodeNumbers
 
     @property
     def emulates(self) -> bool:

@@ -45,12 +45,12 @@ class _Held:
 
 
 class _Download(NamedTuple):
-    """A container that is being fetched. ``identity``: the data version, size and mtime of the
-    file; after a conflict an inode number refers to another file, whose versions count from 1
-    again. ``sums``: see ``Transfers.fetch``."""
+    """A container that is being fetched. ``identity``: the remote inode and its data version;
+    after a conflict, a local inode number refers to another remote file.
+    ``sums``: see ``Transfers.fetch``."""
 
     container: Container
-    identity: tuple[int, int, int]
+    identity: tuple[int, int]
     sums: dict[Range, int]
 
 
@@ -174,7 +174,8 @@ class Fetcher:
 
     def _download(self, file: File) -> _Download:
         """The interrupted download of the file's current version, or a new one."""
-        identity = file.version, file.server_size, file.server_mtime_ns
+        remote = file.inode if self._local is None else self._local.numbers.to_remote(file.inode)
+        identity = remote, file.version
         earlier = self._interrupted.pop(file.inode, None)
         if earlier is not None:
             earlier.container.on_deleted = None

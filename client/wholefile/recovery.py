@@ -13,7 +13,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.meta import GetAttributes, Node
 from ..coda.disconnected.journal import SYNC_MS
 from ..vfs.core import Core
-from .container import Container, checksum_read
+from .container import Container, aligned, exactly, pieces
 from .fetch import Fetcher
 from .publish import FULL, Publisher
 from .store import Containers
@@ -128,10 +128,12 @@ class Recovery:
         except TideError as error:
             if may_wait and error.code in FULL:
                 return False
-            path = self._containers.quarantine(container)
-            if error.code is Code.LAYOUT_CHANGED and await self._is_on_servers(container):
-                self._containers.drop(container)  # it had been published just before the crash
+            # Only a container of an earlier mount cannot be opened during the comparison.
+            may_be_sent = error.code is Code.LAYOUT_CHANGED and container in self._containers.left
+            if may_be_sent and await self._is_on_servers(container):
+                self._containers.drop(container)
                 return True
+            path = self._containers.quarantine(container)
             self._containers.outdated(container, path)
             log.warning(
                 "inode %d was changed elsewhere before synced local writes were published (%s):"
@@ -163,7 +165,7 @@ class Recovery:
             self._unknown.discard(inode)
 
     async def _is_on_servers(self, container: Container) -> bool:
-        """Whether the servers already have the same data."""
+        """Whether the servers already have the same bytes, so that no copy is needed."""
         try:
             reply: Node = await self._meta.call(GetAttributes(container.inode))
             self._metadata.absorb(reply.attributes)
@@ -173,7 +175,12 @@ class Recovery:
         try:
             if remote.size != container.size:
                 return False
-            theirs = await checksum_read(remote, sparse=True)
-            return theirs == await checksum_read(container, sparse=True)
+            for piece in pieces(list(aligned([*remote.data, *container.data], remote.size))):
+                if bytes(await exactly(remote, *piece)) != bytes(await exactly(container, *piece)):
+                    return False
+        except TideError:
+            return False
+        else:
+            return True
         finally:
             self._containers.leave(remote)

@@ -10,6 +10,7 @@ entry.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 
 import msgspec
 import trio
@@ -23,10 +24,19 @@ from ...fs.limits import (
     INLINE_MAX_BYTES,
     SPARSE_MIN_BYTES,
 )
-from ...fs.messages.meta import CreateUnnamed, GetAttributes, Node, Publish
+from ...fs.messages.base import from_wire
+from ...fs.messages.meta import (
+    GET_REPLY_VERSION,
+    CreateUnnamed,
+    GetReply,
+    Node,
+    Publish,
+    StoredReply,
+)
 from ..cache.intervals import IntervalSet, Range
 from ..file_io.backend import chunk_runs
 from ..file_io.file import File
+from ..servers.slot_table import UnansweredError
 from ..vfs.core import Core
 from .container import CHECKSUM_END, Container, checksum_of, checksum_read, exactly, pieces
 from .delta.bases import Bases
@@ -41,7 +51,7 @@ _LOST = frozenset({Code.SESSION_EXPIRED, Code.STALE_HANDLE})
 
 
 class InDoubtError(TideError):
-    """A Publish is in doubt, because the session expired before the reply."""
+    """The session expired before the reply to a change, and its outcome cannot be determined."""
 
 
 class Transfers:
@@ -114,8 +124,7 @@ class Transfers:
         if it is known. Nothing may write to the container meanwhile.
 
         ``base``: replace only that data version, otherwise LAYOUT_CHANGED; 0: any version.
-        ``sync``: sync the data first. InDoubtError: either the new contents were published and have
-        since been replaced, or they were never published.
+        ``sync``: sync the data first. InDoubtError: the new contents may have been published.
         """
         retry = self._backend.retry()
         locked_in, known = self._backend.session_for(file), file.version
@@ -131,7 +140,7 @@ class Transfers:
                 return await self._publish_chunks(request, container, locked_in, sync)
             except TideError as error:
                 if in_doubt is not None and error.code is Code.LAYOUT_CHANGED:
-                    return await self._as_published(container, in_doubt), None
+                    raise in_doubt from None
                 if error.code not in _LOST or session == self._backend.meta.session:
                     raise
                 if locked_in is not None:
@@ -141,24 +150,25 @@ class Transfers:
                     in_doubt, base = error, base or known
                 await retry.pause(error)
 
-    async def _as_published(self, container: Container, in_doubt: InDoubtError) -> Node:
-        """Resolve a Publish in doubt whose file has changed since. It was applied if the file has
-        the size and mtime that it would have set."""
-        found = await self._backend.meta.call(GetAttributes(container.inode))
-        remote = found.attributes
-        if (remote.size, remote.mtime_ns) != (container.size, container.mtime_ns):
-            raise in_doubt
-        return found
-
     async def _replace(
         self, request: Publish, payload: Sequence[Buffer], session: int | None
     ) -> Node:
+        """Send a Publish. If the session ends before the reply, ask the servers for that reply."""
+        meta = self._backend.meta
         try:
-            return await self._backend.meta.call(request, payload, session=session)
-        except TideError as error:
-            if error.code is Code.SESSION_EXPIRED:
+            return await meta.call(request, payload, session=session)
+        except UnansweredError as error:
+            if error.code is not Code.SESSION_EXPIRED:
+                raise
+            stored = StoredReply(is_known=False)
+            if meta.cluster_version >= GET_REPLY_VERSION:
+                with suppress(TideError):
+                    stored = await meta.call(GetReply(*error.mutation))
+            if not stored.is_known:
                 raise InDoubtError(error.code, error.detail, data=error.data) from error
-            raise
+            if stored.fields is None:
+                raise
+            return from_wire(Node, stored.fields)
 
     async def _publish_inline(
         self, request: Publish, container: Container, session: int | None
