@@ -42,13 +42,9 @@ class Appends(Workload):
         self._handles: dict[Worker, dict[str, _Handle]] = {worker: {} for worker in workers}
 
     def prepare(self) -> None:
-        """Create the files with one record: offline appends to an empty file do not merge."""
+        """Create the files."""
         for name in FILES:
-            number, change = next(self._numbers), self._shared.begin_change(self.workers[0])
-            data = record(number, 0)
-            step = self._shared.create(name, data)
-            commit([change], synced=True)
-            self._appends[name].append(Append(number, len(data), step, change, step))
+            self._shared.create(name, b"")
         self._shared.probe_connections()
 
     def step(self, worker: Worker) -> None:

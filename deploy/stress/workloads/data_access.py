@@ -52,20 +52,17 @@ class Access:
         self._path = worker.directory / file.name
         self._mounts = setting.mounts
         self._scratch = setting.scratch
-        self._has_sessions = has_sessions(setting.plan)
         self._is_coherent = shows_writes_at_once(setting.plan)
+        self._has_current_paths = self._is_coherent or has_sessions(setting.plan)
         self._syncs_locally = syncs_locally
         self._descriptors: dict[str, int] = {}
-        self._has_written = False
 
     def write(self) -> None:
         """Write anywhere, also beyond the end."""
         self._write(self._rng.choice(("O_RDWR", "O_RDWR", "O_RDWR", "O_DSYNC")))
 
     def write_locked(self) -> None:
-        """Write under a lock. With sessions, a lock would reopen only one of the descriptors."""
-        if self._has_sessions:
-            return
+        """Write under a lock."""
         descriptor, lock = self._open("O_RDWR"), self._rng.choice((fcntl.flock, fcntl.lockf))
         with suppress(OSError):
             with self._operation(lock.__name__, UNSUPPORTED, reports=True):
@@ -75,19 +72,15 @@ class Access:
                 lock(descriptor, fcntl.LOCK_UN)
 
     def append(self) -> None:
-        """Append. With sessions, O_APPEND bypasses the local copy, so no copy may be open."""
-        if self._has_sessions:
-            self.close()
+        """Append."""
         data, descriptor = self._rng.randbytes(self._length()), self._open("O_APPEND")
         with self._change(f"append {len(data)} bytes", self.file.contents + data):
             file_calls.write_all(descriptor, data, None)
-        if self._has_sessions:
-            self.close()
 
     def truncate(self) -> None:
         """Shrink or extend the file."""
         size = self._offset()
-        by_name = self._is_coherent and self._rng.random() < 0.5
+        by_name = self._has_current_paths and self._rng.random() < 0.5
         target = self._path if by_name else self._open("O_RDWR")
         end = self.file.base + size
         with self._change(f"truncate to {end} bytes", resized(self.file.contents, size)):
@@ -166,7 +159,7 @@ class Access:
 
     def stat(self) -> None:
         """Compare the size."""
-        target = self._path if self._is_coherent else self._open("O_RDONLY")
+        target = self._path if self._has_current_paths else self._open("O_RDONLY")
         with self._operation("stat") as step:
             size = os.stat(target).st_size
             step.result = f"{size} bytes"
@@ -183,19 +176,16 @@ class Access:
             os.utime(self._path, (1, self._rng.randrange(10**9)))
 
     def sync(self) -> None:
-        """Call fsync(2). With sessions, it covers only a copy that has been written."""
+        """Call fsync(2)."""
         descriptor = self._open("O_RDWR")
         with self._operation("fsync", syncs=True):
             os.fsync(descriptor)
         self.file.note_faults(self._worker.log)
-        if self._has_written or not self._has_sessions:
-            self.file.note_sync(self._mount, is_local=self._syncs_locally)
+        self.file.note_sync(self._mount, is_local=self._syncs_locally)
 
     def check_gap(self) -> None:
         """If a fault has left the file shorter than one of its versions, write beyond them all.
         The gap must read as zeros."""
-        if self._has_sessions:
-            return
         file, descriptor = self.file, self._open("O_RDWR")
         with self._operation("fsync, stat", syncs=True):
             os.fsync(descriptor)
@@ -251,7 +241,6 @@ class Access:
             self._release()
 
     def _release(self) -> None:
-        self._has_written = False
         if self.file.holder == self._mount:
             self.file.holder = ""
 
@@ -263,7 +252,6 @@ class Access:
             f"write {self._range(offset, length)} with {kind}", contents, syncs=kind == "O_DSYNC"
         ):
             file_calls.write_all(descriptor, data, self.file.base + offset)
-        self._has_written = True
 
     def _fallocate(self, verb: str, mode: int, offset: int, length: int, contents: bytes) -> None:
         descriptor, what = self._open("O_RDWR"), f"{verb} {self._range(offset, length)}"

@@ -57,9 +57,9 @@ BUGS = {
         *("mixed", "none", "trash"),
     ),
     "an offline write ignores its base version": Bug(
-        "client/coda/reintegration/files.py",
-        "if before.data_version == now.data_version:",
-        "if True:",
+        "client/coda/planner/draft.py",
+        "if now is not None and was_only_invalidated(base.attributes, now):",
+        "if now is not None and now.kind is Kind.FILE:",
         *("mixed", "none", "version"),
     ),
 }
