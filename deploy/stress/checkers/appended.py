@@ -17,8 +17,8 @@ _RECORD = re.compile(rb"(<(\d+) [\d.]* )([0-9a-f]{8})>\n")
 
 
 def record(number: int, padding: int) -> bytes:
-    """A line of text with a checksum. A ``coda`` mount merges offline appends only if they are
-    text. The padding repeats the number, so that it differs from that of other records."""
+    """A line of text with a checksum. The padding repeats the number, so that it differs from
+    that of other records."""
     body = b"<%d %s " % (number, (b"%d." % number * padding)[:padding])
     return body + b"%08x>\n" % zlib.crc32(body)
 
@@ -79,10 +79,8 @@ class AppendChecker:
             return True
         if change.mount.mode != "coda":
             return bool(exposure.client_faults(change))
-        # A lost session moves changes to the offline log, of which full servers can refuse some.
-        is_full = any(fault.fills_disk for fault in exposure.faults)
-        kills = exposure.kills(change.mount, change.began_s, change.committed_s)
-        return bool(kills) or (is_full and exposure.may_be_offline(change))
+        # A lost session moves changes to the offline log.
+        return bool(exposure.kills(change.mount, change.began_s, change.committed_s))
 
     def _check_version(self, file: Contents) -> set[int]:
         found: dict[int, Append] = {}

@@ -37,11 +37,10 @@ class Delivery:
         """Whether the change may have reached the servers within the period."""
         return self.leaves_s <= ended_s and began_s <= self.arrived_s
 
-    def assess(self, faults: Iterable[Fault], *, publishes: bool) -> None:
-        """Set ``is_doubtful``. ``publishes``: the mount sends whole files after close(2), so it can
-        report their refusal late, and does not sync them (docs/reference/guarantees.md)."""
+    def assess(self, faults: Iterable[Fault]) -> None:
+        """Set ``is_doubtful``. No fault undoes a synced change (docs/reference/guarantees.md)."""
         self.is_doubtful = not (self.is_complete or self.is_void) or (
-            (publishes or not self.syncs_data) and any(map(self._is_exposed_to, faults))
+            not self.syncs_data and any(map(self._is_exposed_to, faults))
         )
 
     def _is_exposed_to(self, fault: Fault) -> bool:

@@ -110,7 +110,7 @@ def test_a_file_that_never_reached_the_servers_need_not_be_in_the_trash():
 
 
 @pytest.mark.parametrize(
-    ("effects", "began_s", "size", "publishes", "expected"),
+    ("effects", "began_s", "size", "is_unsynced", "expected"),
     [
         ({"fills_disk": True}, 0, 1, True, True),
         ({"fills_disk": True}, 0, 1, False, False),
@@ -121,9 +121,10 @@ def test_a_file_that_never_reached_the_servers_need_not_be_in_the_trash():
         ({"restarts": ("m1",)}, 0, 1, True, False),
     ],
 )
-def test_a_fault_makes_few_complete_changes_doubtful(effects, began_s, size, publishes, expected):
+def test_a_fault_makes_few_complete_changes_doubtful(effects, began_s, size, is_unsynced, expected):
     delivery = direct(0, size)
-    delivery.assess([Fault("test", "", began_s, began_s + 1, **effects)], publishes=publishes)
+    delivery.syncs_data = not is_unsynced
+    delivery.assess([Fault("test", "", began_s, began_s + 1, **effects)])
     assert delivery.is_doubtful == expected
 
 
@@ -131,7 +132,7 @@ def test_a_power_loss_makes_unsynced_data_doubtful_in_any_mode():
     for syncs_data in True, False:
         delivery = direct(0, 20_000)
         delivery.syncs_data = syncs_data
-        delivery.assess([Fault("test", "", 5, 6, loses_power=True)], publishes=False)
+        delivery.assess([Fault("test", "", 5, 6, loses_power=True)])
         assert delivery.is_doubtful != syncs_data
 
 

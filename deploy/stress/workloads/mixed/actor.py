@@ -14,7 +14,6 @@ from .....fs.messages.mount import FlushLog
 from ...checkers import excused
 from ...checkers.call_errors import NO_ERRORS
 from ...checkers.delivery import Delivery, faults_near
-from ...checkers.exposure import WHOLE_FILE_MODES
 from ...connection import Connection
 from ...model import Step, ViolationError
 from ...time_source import now_s
@@ -93,7 +92,8 @@ class Actor:
     """A worker, and the state of its connection.
 
     ``is_offline``: the workload has disconnected the mount. ``cached_s``: when the mount last
-    validated its cache of the shared files.
+    validated its cache of the shared files. ``paused``: why its offline log was paused at the last
+    ``poll``.
     """
 
     def __init__(self, worker: Worker, *, is_laptop: bool) -> None:
@@ -103,6 +103,7 @@ class Actor:
         self.is_laptop = is_laptop
         self.is_offline = False
         self.cached_s = -inf
+        self.paused = ""
         self.deliveries: list[Delivery] = []
         self._underway: list[Delivery] = []
         self._can_work_offline = worker.mount.mode == control.OFFLINE_MODE
@@ -189,6 +190,7 @@ class Actor:
             with self.worker.operation("query the connection") as step:
                 status = control.ask(self.worker.mount, FlushLog())
                 step.result = f"{status.state}, {status.changes} changes to send"
+            self.paused = status.paused
             is_direct = control.was_connected_for(status, now_s() - since_s)
             has_sent_all = control.has_sent_all(status)
         if has_sent_all:
@@ -225,7 +227,7 @@ class Actor:
         self.note_arrival()
         faults = self.worker.log.faults()
         for delivery in self.deliveries:
-            delivery.assess(faults, publishes=self.worker.mount.mode in WHOLE_FILE_MODES)
+            delivery.assess(faults)
 
     def read_tree(self, top: Path, expected: Collection[int] = ()) -> dict[str, bytes]:
         """Return the files in ``top`` and in its subdirectories, by their relative paths."""

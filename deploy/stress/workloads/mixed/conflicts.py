@@ -13,7 +13,6 @@ from ..catalogue import MIXED
 from . import control
 from .actor import Actor
 from .documents import document_in
-from .layout import LIMITED
 
 
 class Listed(NamedTuple):
@@ -43,13 +42,13 @@ def listed_by(actor: Actor, setting: Setting) -> list[Listed]:
     ]
 
 
-def check_cause(conflict: Listed, documents: dict[str, Document]) -> None:
+def check_cause(conflict: Listed, documents: dict[str, Document], refused: set[str]) -> None:
     """Raise ViolationError if neither another mount's change, a quota nor a fault explains the
-    conflict."""
+    conflict. ``refused``: the files whose writers have received EDQUOT."""
     actor, entry = conflict.actor, conflict.entry
     document = documents.get(document_in(conflict.path))
     if entry.kind == Kind.REFUSED:
-        has_cause = conflict.path.startswith(f"{LIMITED}/")
+        has_cause = conflict.path in refused
     else:
         has_cause = document is not None and document.has_concurrent_edits()
     name = document.name if document else Path(conflict.path).name.partition(".")[0]

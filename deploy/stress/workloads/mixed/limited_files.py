@@ -2,9 +2,9 @@
 
 import errno
 import threading
-from collections.abc import Collection
 from contextlib import suppress
 from itertools import count
+from math import inf
 
 from ....admin import quotas, volumes
 from ....admin.session import Session
@@ -20,6 +20,7 @@ from ...checkers.quota_usage import (
 )
 from ...model import Check, Verdict, ViolationError
 from ...time_source import now_s
+from ...worker import InterruptedByFaultError
 from ..catalogue import MIXED
 from .actor import Actor, content_of, label_of
 from .layout import LIMITED, VOLUME_BYTES, Layout, on_leader, volume_name
@@ -30,6 +31,7 @@ BLOCKS_MAX = 12
 RELEASE_MAX_S = 30
 """The session of a killed client holds its unnamed files until it expires."""
 RETRY_S = 0.5
+DRAIN_MAX_S = 60
 REST_FACTOR = 2
 """A refusal can block its mount's worker for 3 s (docs/reference/volumes.md). No mount writes for
 this multiple of that time, so that the other parts of the workload proceed."""
@@ -55,13 +57,31 @@ class LimitedFiles:
         elif now_s() >= self._rest_until_s:
             self.write(actor, BLOCK_BYTES * actor.rng.randint(1, BLOCKS_MAX))
 
+    def end_pause(self, actor: Actor) -> None:
+        """Remove the file that has paused the mount's offline log, as
+        docs/guides/work-offline.md advises."""
+        actor.poll(now_s())
+        for charge in [*self._live[actor]]:
+            if f"/{LIMITED}/{charge.name}:" in actor.paused:
+                self._remove(actor, charge)
+
+    def drain(self, actor: Actor) -> None:
+        """End pauses until the mount has sent its files. The testbed reports a log that remains."""
+        deadline_s = now_s() + DRAIN_MAX_S
+        while now_s() < deadline_s:
+            with suppress(InterruptedByFaultError, OSError):
+                self.end_pause(actor)
+            if all(one.write.arrived_s < inf for one in self._live[actor]):
+                return
+            threading.Event().wait(RETRY_S)
+
     def exceed(self, actor: Actor) -> None:
         """Write a file that fits, and one that cannot fit."""
         self.write(actor, BLOCK_BYTES)
         self.write(actor, VOLUME_BYTES)
 
     def write(self, actor: Actor, size: int) -> None:
-        """Create a file. Without fsync(2), ``afs`` discards the data that the servers refuse."""
+        """Create a file. Without fsync(2), ``afs`` quarantines the data that the servers refuse."""
         user, name = actor.rng.choice(self._layout.users), f"file-{next(self._numbers)}"
         delivery = actor.plan(f"write {size} bytes to {LIMITED}/{name} as user {user}", size)
         delivery.syncs_data = False
@@ -81,13 +101,13 @@ class LimitedFiles:
         charge.note_removal(removal)
         with (
             actor.change(removal, LIMITED, charge.user, [errno.EDQUOT]) as directory,
-            suppress(FileNotFoundError),  # the servers have refused the file
+            suppress(FileNotFoundError),  # after a failed creation or an interrupted removal
         ):
             directory.unlink(charge.name)
         self._live[actor].remove(charge)
 
-    def check(self, reader: Actor, kept: Collection[bytes]) -> list[Check]:
-        """Check the history and the final usage. ``kept``: the data of refused changes."""
+    def check(self, reader: Actor) -> list[Check]:
+        """Check the history and the final usage."""
         limits, faults = self._layout.quotas, reader.worker.log.faults()
         refusals = check_refusals(limits, self.charges, faults)
         for charge in self.charges:
@@ -97,23 +117,23 @@ class LimitedFiles:
         return [
             Check(MIXED, WITHIN, Verdict.PASSED, check_limits(limits, self.charges)),
             Check(MIXED, JUSTIFIED, Verdict.PASSED, refusals),
-            Check(MIXED, SURVIVES, Verdict.PASSED, self._check_survival(reader, kept)),
+            Check(MIXED, SURVIVES, Verdict.PASSED, self._check_survival(reader)),
             Check(MIXED, ACCOUNTED, Verdict.PASSED, self._check_usage(reader)),
         ]
 
-    def _check_survival(self, reader: Actor, kept: Collection[bytes]) -> int:
+    def _check_survival(self, reader: Actor) -> int:
         files = reader.read_tree(LIMITED)
         saved = [one for one in self.charges if one.write.is_complete and one.removal is None]
         for charge in saved:
             content = content_of(charge.name, charge.write.size)
-            if files.get(charge.name) != content and content not in kept:
+            if files.get(charge.name) != content:
                 if charge.write.is_doubtful:
                     scope = charge.write.step.scope(LIMITED / charge.name)
                     reader.worker.ledger.use(excused.LOST_CHANGE, scope)
                     continue
                 end = reader.worker.recent[-1]
                 end.result = f"{charge.name}: {label_of(files.get(charge.name))}"
-                detail = f"{LIMITED}/{charge.name} is neither stored nor listed as a refused change"
+                detail = f"{LIMITED}/{charge.name} was saved, but is not stored"
                 raise ViolationError(
                     SURVIVES, detail, [charge.write.step, end], [LIMITED / charge.name]
                 )

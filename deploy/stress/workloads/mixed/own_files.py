@@ -16,8 +16,6 @@ from .layout import DIRECTORIES, FILES, SHARED, Layout, private
 PRIVATE = "another user cannot read a private file"
 LIVE_MAX = 4
 """The files of one mount at a time."""
-MISSING = (errno.ENOENT,)
-"""The servers may have refused an offline creation; the final check decides."""
 
 
 @dataclass(eq=False)
@@ -89,7 +87,7 @@ class OwnFiles:
         delivery = actor.plan(f"remove {file.path}")
         file.history.states.append(State(delivery, None, is_atomic=True))
         self.deletions[actor].append(Deletion(file, file.content, delivery))
-        with actor.change(delivery, place, file.user, MISSING) as directory:
+        with actor.change(delivery, place, file.user) as directory:
             directory.unlink(name)
 
     def replace(self, actor: Actor, file: OwnFile) -> None:
@@ -135,7 +133,7 @@ class OwnFiles:
     def read_as_other_user(self, actor: Actor) -> None:
         """Try to read a recent file of any mount as another user."""
         file = actor.rng.choice(self.all[-4 * LIVE_MAX :])
-        self.expect_denial(actor, file, FILES, file.path, "", MISSING)
+        self.expect_denial(actor, file, FILES, file.path, "", (errno.ENOENT,))
 
     def expect_denial(
         self,
@@ -176,7 +174,7 @@ class OwnFiles:
         what = f"write {label_of(content)} to {file.path} as user {file.user}"
         delivery = actor.plan(what, len(content))
         file.history.states.append(State(delivery, content, is_atomic=False))
-        with actor.change(delivery, place, file.user, MISSING) as directory:
+        with actor.change(delivery, place, file.user) as directory:
             directory.write(name, content, None if file.content else file.mode)
         file.content = content
 

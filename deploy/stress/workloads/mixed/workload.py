@@ -15,6 +15,7 @@ from ..base import Workload
 from ..catalogue import MIXED
 from . import conflicts, layout
 from .actor import Actor, label_of
+from .control import OFFLINE_MODE
 from .documents import Documents, document_in
 from .layout import DOCUMENTS, FILES, LIMITED, Layout
 from .limited_files import LimitedFiles
@@ -97,6 +98,8 @@ class Mixed(Workload):
             self._files.unprotect_directory: 0.3,
             self._files.read_as_other_user: 1,
         }
+        if actor.paused and not actor.is_offline:  # other mounts may free space first
+            actions[self._limited.end_pause] = 10
         if actor.is_laptop and not (actor.is_offline or actor.has_sent_all):
             return {**actions, lambda actor: actor.poll(now_s()): 20}  # let the offline log drain
         if self._layout.quotas:  # a refusal can take 3 s, which also delays a reintegration
@@ -142,9 +145,12 @@ class Mixed(Workload):
             self._laptop.note_restart()
 
     def finish(self, worker: Worker) -> None:
-        if self._actors[worker].is_laptop:
+        actor = self._actors[worker]
+        if actor.is_laptop:
             worker.wait_until_mounted()
-            self._laptop.reconnect()
+            actor.reconnect()
+        if worker.mount.mode == OFFLINE_MODE:
+            self._limited.drain(actor)
 
     def check(self) -> list[Check]:
         for actor in self._actors.values():
@@ -161,8 +167,9 @@ class Mixed(Workload):
         tree = reader.read_tree(FILES)
         checks = [Check(MIXED, SURVIVES, Verdict.PASSED, self._check_survival(reader, tree, kept))]
         documents = {document.name: document for document in self._documents.all}
+        refused = {f"{LIMITED}/{one.name}" for one in self._limited.charges if one.refused}
         for conflict in listed:
-            conflicts.check_cause(conflict, documents)
+            conflicts.check_cause(conflict, documents, refused)
         checks.append(Check(MIXED, HAS_CAUSE, Verdict.PASSED, len(listed) + len(documents)))
         if len(self._layout.users) > 1:
             checks.append(Check(MIXED, PRIVATE, Verdict.PASSED, len(self._files.denials)))
@@ -172,7 +179,7 @@ class Mixed(Workload):
         if self._snapshots is not None:
             checks += self._snapshots.check(reader)
         if self._layout.quotas:
-            checks += self._limited.check(reader, kept)
+            checks += self._limited.check(reader)
         return checks
 
     def _check_survival(self, reader: Actor, tree: dict[str, bytes], kept: set[bytes]) -> int:
