@@ -173,6 +173,7 @@ class ContainerRecord(Struct, array_like=True):
     changed: bool
     kept: bool
     verified: bool
+    written_ns: int | None = None
 
 
 class StoreRecord(Struct):

@@ -265,7 +265,7 @@ class Container:
         return ContainerRecord(
             *(self.path, self.inode, self.version, self.version_size, self.size),
             *(f"{self.checksum:x}", list(self.data), self.mtime_ns),
-            *(self.changed, self.kept, self.verified),
+            *(self.changed, self.kept, self.verified, self.written_ns),
         )
 
     def _opened(self) -> File:
@@ -312,7 +312,7 @@ def inherited_container(space: Space, record: ContainerRecord) -> Container:
     container.version_size, container.checksum = record.version_size, int(record.checksum, 16)
     container.data, container.mtime_ns = IntervalSet(record.data), record.mtime_ns
     container.changed, container.kept = record.changed, record.kept
-    container.verified = record.verified
+    container.verified, container.written_ns = record.verified, record.written_ns
     return container
 
 
