@@ -107,6 +107,18 @@ def test_a_write_retains_a_change_through_the_name(sites, call):
     sites.check("afs", repeated(f"p0 put a A*7; p0 open f a O_RDWR; p0 {call}; p0 write f C*1"))
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "p0 open f a O_RDWR; p0 write f B*1; p0 times a; takeover",
+        "disconnect; p0 put a B*1; p0 times a; reconnect",
+    ],
+    ids=["takeover", "reintegration"],
+)
+def test_the_ctime_remains_the_time_of_the_write(sites, text):
+    sites.check("traveller", repeated(f"p0 put a A*3; {text}; p0 times a"))
+
+
 def test_an_offline_append_retains_a_rewrite(sites):
     text = "p0 put a A*3; disconnect; p0 open f a O_WRONLY|O_APPEND; p0 put a B*2; p0 write f C*1"
     sites.check("traveller", repeated(text))
