@@ -265,7 +265,8 @@ class Container:
         return ContainerRecord(
             *(self.path, self.inode, self.version, self.version_size, self.size),
             *(f"{self.checksum:x}", list(self.data), self.mtime_ns),
-            *(self.changed, self.kept, self.verified, self.written_ns),
+            *(self.changed, self.kept, self.verified),
+            self.written_ns,
         )
 
     def _opened(self) -> File:
