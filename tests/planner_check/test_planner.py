@@ -101,6 +101,8 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
         ("chmod d/c 700; ln d/c e/c", ""),
         ("mv d/c e/n; chmod e/n 700; write e/n", "write d/c"),
         ("write a.new; mv a.new a", "mv a e/n"),
+        ("write n; swap d/c n", "rm d"),
+        ("mv d/c b; ln b d/c; write d/c.new; mv d/c.new d/c", ""),
         ("ln a n", "mv a d/n; write d/n"),
     ],
 )

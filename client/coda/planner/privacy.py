@@ -41,7 +41,10 @@ def leaves_private(draft: Draft, inode: int, parent: int, new_parent: int) -> bo
     upwards, own = draft.local.upwards, draft.permissions(draft.existing(inode))
     left = [one for one in upwards(parent) if one not in upwards(new_parent)]
     new = [own, *map(draft.last_permissions, upwards(new_parent))] if left else []
-    before = [draft.permissions(now) for now in map(draft.remote, left) if now]
+    before = [
+        draft.permissions(now) if (now := draft.remote(one)) else draft.last_permissions(one)
+        for one in left
+    ]
     return any(all(one.exceeds(old) for one in new) for old in before)
 
 

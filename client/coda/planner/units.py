@@ -143,6 +143,8 @@ class LocalState:
         base = self.log.base(item.subject) if isinstance(item.request, Link) else None
         if base is None or not entries_of(item.request)[0][1].startswith(base.name):
             return None
+        if (base.parent, base.name) in entries_of(item.request):
+            return None
         later = self.next_at((base.parent, base.name), item.number)
         is_replaced = (
             later and later.change.displaced == item.subject and entry_freed_by(later.request)
