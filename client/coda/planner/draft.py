@@ -384,7 +384,8 @@ class Draft:
             mtime_ns = held.mtime_ns
         start = self.base(inode).attributes.size if appends else None
         size = held.size if start is None else now.size + held.size - start
-        request = Publish(now.inode, 0, size, mtime_ns, now.data_version)
+        written_ns = self.last(inode)[0].ctime_ns
+        request = Publish(now.inode, 0, size, mtime_ns, now.data_version, written_ns)
         self._steps.append(Step(self.change, self.time_ns, request, 0, inode, start))
         values = {"size": size, "mtime_ns": mtime_ns, "data_version": now.data_version + 1}
         self.rebase(inode, **({"size": held.size} if appends else values))
