@@ -111,7 +111,8 @@ class Pauses:
     def _size(self, change: int) -> int:
         """The space that the staging file of a change needs."""
         known = self._local.tree.inode(LocalState(self._local).item(change).subject)
-        return known.stored_bytes if known and known.stored_bytes > INLINE_MAX_BYTES else 0
+        size_bytes = known.stored_bytes if known and known.links else 0
+        return size_bytes if size_bytes > INLINE_MAX_BYTES else 0
 
     def _reset(self) -> None:
         self.held.clear()

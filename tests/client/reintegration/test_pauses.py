@@ -2,9 +2,11 @@
 
 import pytest
 import trio
+from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.volumes import put_volume_roots
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.coda.reintegration.revalidation import INTERVAL_S
+from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import CreateUnnamed
 from tidefs.fs.messages.volumes import CreateVolume, Settings
@@ -149,6 +151,28 @@ async def test_deleting_the_file_ends_the_pause(autojump_clock, two, path, data)
         await play(anna, [("put", path, data), ("put", "/full/small", b"small")])
         assert path in await anna.come_back_paused()
         await anna.remove(path)
+        with trio.fail_after(5):
+            await check_arrival(anna, bert)
+
+
+@each_size
+@pytest.mark.parametrize("path", ["/full/new", "/full/f"])
+async def test_a_file_that_is_deleted_during_its_refused_upload_holds_nothing(
+    autojump_clock, two, path, data, monkeypatch
+):
+    is_deleted, refused = trio.Event(), Sender._refused
+
+    async def delete_first(self, *arguments):
+        await anna.remove(path)
+        is_deleted.set()
+        await refused(self, *arguments)
+
+    async with two() as (anna, bert):
+        await leave(anna)
+        await anna.put(path, data)
+        monkeypatch.setattr(Sender, "_refused", delete_first)
+        anna.servers.connectivity.order = Order.NONE
+        await is_deleted.wait()
         with trio.fail_after(5):
             await check_arrival(anna, bert)
 
