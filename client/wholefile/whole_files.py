@@ -211,7 +211,7 @@ class WholeFiles:
                     await self.publisher.publish(file, container)
             except TideError as error:
                 if container.changed and container.openings == 1:
-                    self._containers.abandon(container, str(error))
+                    self._abandon(container, error)
                 raise
             finally:
                 self._containers.leave(container)
@@ -593,7 +593,7 @@ class WholeFiles:
         except TideError as error:
             log.warning("inode %d: the last writes are not published: %s", file.inode, error)
             if container.openings == 1 and error.code is not Code.STALE_HANDLE:
-                self._containers.abandon(container, str(error))
+                self._abandon(container, error)
             if not file.writes.error_reported:
                 file.report_loss(error)
         finally:
@@ -601,6 +601,11 @@ class WholeFiles:
             self._containers.leave(opened.container)
             if container.changed and not container.openings:
                 self._containers.drop(container)
+
+    def _abandon(self, container: Container, cause: TideError) -> None:
+        if self._local is not None:
+            self._local.catch_up()  # the conflict list needs the path of a new file
+        self._containers.abandon(container, str(cause))
 
     async def _publish_or_retain(self, file: File, container: Container) -> None:
         """Publish without a caller that could receive an error. If the servers lack space, data
@@ -752,7 +757,7 @@ class WholeFiles:
             try:
                 await self.publisher.publish(file, container)
             except TideError as error:
-                self._containers.abandon(container, str(error))  # after the unlock it is too late
+                self._abandon(container, error)  # after the unlock it is too late
                 raise
         await self._pages.before_unlock(file)
 

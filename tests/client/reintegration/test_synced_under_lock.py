@@ -56,6 +56,17 @@ async def test_synced_writes_wait_after_a_close_over_the_quota(autojump_clock, t
         assert not anna.conflicts()
 
 
+async def test_a_new_file_whose_close_has_failed_is_listed_by_its_name(autojump_clock, two):
+    async with two() as (anna, _):
+        set_quota(anna, bytes_max=2_000)
+        listed = trio.Event()
+        anna.local.conflicts.added = lambda number, conflict: listed.set()
+        with pytest.raises(TideError):
+            await anna.put(F, LARGE)
+        await listed.wait()
+        assert [(one.path, kept(anna, one)) for one in anna.conflicts()] == [(F, LARGE)]
+
+
 async def test_a_later_close_that_succeeds_leaves_no_conflict(autojump_clock, two):
     async with two() as (anna, bert):
         file = await locked_and_synced(anna, flock=True)
