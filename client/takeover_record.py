@@ -284,6 +284,8 @@ class BackingRecord(Struct):
     path: str | None
     number: int
     handles: list[int]
+    has_one_version: bool = False
+    """The client serves the node, and opens of other versions get another node."""
 
 
 class PassthroughRecord(Struct):

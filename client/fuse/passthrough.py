@@ -206,19 +206,28 @@ class Passthrough:
                 None if use.backing is None else use.backing.path,
                 use.number,
                 list(use.handles),
+                use.reader is not None and use.reader.backing_file.has_own_node,
             )
             for node, use in self._uses.items()
         ]
         return PassthroughRecord(self.enabled, uses, [*self._unused.values()], [*self._reopening])
 
-    def inherit(self, record: PassthroughRecord, files: Mapping[str, BackingFile]) -> None:
-        """Adopt the backed files of a predecessor. ``files`` is keyed by path."""
+    def inherit(
+        self,
+        record: PassthroughRecord,
+        files: Mapping[str, BackingFile],
+        opened: Mapping[int, LocalFile],
+    ) -> None:
+        """Adopt the backed files of a predecessor. ``files`` is keyed by path, and ``opened`` by
+        handle."""
         self.enabled, self._reopening = self.enabled and record.enabled, set(record.reopening)
         for one in record.uses:
             backing = None if one.path is None else files.get(one.path) or _Deleted()
             if backing is not None:
                 backing.on_deleted = self._close_backing
-            use = self._uses[one.node] = _NodeUse(backing, one.number)
+            readers = (opened[at] for at in sorted(one.handles) if at in opened)
+            reader = next(readers, None) if one.has_one_version else None
+            use = self._uses[one.node] = _NodeUse(backing, one.number, reader)
             use.handles = set(one.handles)
             self._handles.update(dict.fromkeys(one.handles, one.node))
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 import trio
 
 from ..takeover_record import DriverRecord, ModeRecord
-from ..vfs.interface import BackingFile, FileSystem
+from ..vfs.interface import BackingFile, FileSystem, LocalFile
 from .directory_modes import DirectoryModes
 from .dispatch import NAMES
 from .kernel_driver import KernelDriver
@@ -115,14 +115,15 @@ def inherit(
     record: DriverRecord,
     others: Mapping[str, FileSystem],
     backing_files: Mapping[str, BackingFile],
+    local_files: Mapping[int, LocalFile],
 ) -> dict[str, ServedMode]:
     """Restore the state of a predecessor in a driver that does not serve yet. ``others`` has the
-    vfs of each per-directory mode. ``backing_files`` is keyed by path. Returns the modes by
-    name."""
+    vfs of each per-directory mode. ``backing_files`` is keyed by path, and ``local_files`` by
+    handle. Returns the modes by name."""
     own = driver.own_mode
     driver.use(Negotiated(record.minor, InitFlag(record.flags), record.max_readahead_bytes))
     if own.passthrough is not None and record.passthrough is not None:
-        own.passthrough.inherit(record.passthrough, backing_files)
+        own.passthrough.inherit(record.passthrough, backing_files, local_files)
     named = {record.modes[0].name: own}
     for mode in record.modes[1:]:
         assert isinstance(own.modes, DirectoryModes), "the options are inherited"

@@ -14,7 +14,7 @@ from .session import Session, has_copy
 from .whole_files import WholeFiles
 
 
-def _sessions(core: Core) -> dict[int, Session]:
+def sessions_of(core: Core) -> dict[int, Session]:
     """The handles that cannot do without their containers."""
     handles = core.open_files.handles.by_handle()
     return {
@@ -28,13 +28,13 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
     """Why the state cannot be exported now; empty if it can."""
     if contents.recovery.is_busy:
         return "closed files wait to be published, for space or for the servers"
-    used = [one.container for one in _sessions(core).values()] + contents.containers.all_changed()
+    used = [one.container for one in sessions_of(core).values()] + contents.containers.all_changed()
     return "a file is being published" if any(one.write_lock.locked() for one in used) else ""
 
 
 def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRecord]:
     """The containers, and how they are used."""
-    sessions, publisher = _sessions(core), contents.publisher
+    sessions, publisher = sessions_of(core), contents.publisher
     uses = {
         handle: ContainerUseRecord(
             one.container.path, one.emptied, list(one.writers), one.is_passthrough, one.attributes

@@ -44,6 +44,18 @@ def test_an_open_file_keeps_its_version(mount):
         assert reader.read() == old
 
 
+def test_an_open_version_keeps_its_size_and_pages_across_a_takeover(mount):
+    one, two = mount("one"), mount("two")
+    (one / "file").write_bytes(b"old and long")
+    with open(two / "file", "rb", 0) as old:
+        mount.cluster.call("mount", "--takeover", mount.cluster.directory, two)
+        (one / "file").write_bytes(b"new")
+        with open(two / "file", "rb", 0) as new:
+            for file, contents in (new, b"new"), (old, b"old and long"):
+                with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapping:
+                    assert mapping[:] == contents
+
+
 def test_the_writes_of_a_program_are_published_when_it_exits(mount):
     """Before writing, the shell opens the file with O_TRUNC and closes a duplicate descriptor."""
     one, two = mount("one"), mount("two")

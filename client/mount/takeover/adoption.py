@@ -18,6 +18,7 @@ from ...fuse.choice import kernel_driver_on
 from ...fuse.logged_device import AccessSink
 from ...modes import mode_named
 from ...servers.counters import Counters
+from ...wholefile.takeover import sessions_of
 from ..clients import Clients, OpenClient
 from ..request import TakenOver
 from ..serving import Inherited, target_of, use_caches
@@ -70,7 +71,11 @@ async def adopt(
     containers = inherited[request.options.mode.name].containers
     by_name = {other.vfs.core.mode.name: other.vfs for other in others}
     modes = driver_takeover.inherit(
-        driver, record.driver, by_name, {} if containers is None else containers.by_path()
+        driver,
+        record.driver,
+        by_name,
+        {} if containers is None else containers.by_path(),
+        sessions_of(own.vfs.core),
     )
     for name, vfs in by_name.items():
         vfs.kernel = modes[name].caches
