@@ -11,7 +11,6 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import islice
 from typing import Any, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from ....fs.attributes import Attributes, Kind
@@ -33,23 +32,8 @@ from .file_sets import FileSets
 from .git_directory import REF_MAX_BYTES, git_directory_of
 from .logged import entry_freed_by, entry_given_by, inodes_of, request_of
 from .optimise import Trails
-from .records import Base, LoggedChange, Sending, Settings
+from .records import Base, ChannelRecord, LoggedChange, Sending, Settings
 from .tree import Tree, decoded
-
-CHANNEL = b"\xe1"
-COMMON_SIZE = b"\xe2"
-
-
-class ChannelRecord(msgspec.Struct, array_like=True, frozen=True):
-    """The cache's log on the servers. ``effects``: of the transaction ``batch`` while it is in
-    doubt, packed. ``changes``: those that it completes. ``refused_until``: the end of the offline
-    log when the servers last refused file data for good."""
-
-    log: int = 0
-    batch: int = 0
-    changes: list[int] = []
-    effects: bytes = b""
-    refused_until: int = 0
 
 
 class Fill(NamedTuple):
@@ -350,12 +334,12 @@ class OfflineLog:
     @property
     def channel(self) -> ChannelRecord:
         """The state of the transactions."""
-        packed = self._kv.get(CHANNEL)
+        packed = self._kv.get(records.CHANNEL)
         return ChannelRecord() if packed is None else decoded(ChannelRecord, packed)
 
     def note_channel(self, **fields: Any) -> None:
         """Change fields of ``channel``."""
-        self._kv.put(CHANNEL, pack(replace(self.channel, **fields)))
+        self._kv.put(records.CHANNEL, pack(replace(self.channel, **fields)))
 
     @property
     def sender(self) -> int:
@@ -393,7 +377,7 @@ class OfflineLog:
         inode = attributes.inode
         base = self.base(inode) or Base(attributes, *(self._tree.entry(inode) or (0, b"")))
         parent, name = dentry or (base.parent, base.name)
-        before, key = base.attributes, keys.numbered(COMMON_SIZE, inode)
+        before, key = base.attributes, keys.numbered(records.COMMON_SIZE, inode)
         if attributes.data_version > before.data_version:
             self._kv.delete(key)
         elif (
@@ -408,7 +392,7 @@ class OfflineLog:
     def common_size(self, base: Attributes) -> int:
         """The size that the remote file had at the version of a base. The size of the base also
         counts the local appends that have arrived behind those of other clients."""
-        packed = self._kv.get(keys.numbered(COMMON_SIZE, base.inode))
+        packed = self._kv.get(keys.numbered(records.COMMON_SIZE, base.inode))
         found: Any = (0, 0) if packed is None else unpack(packed)
         return int(found[1]) if found[0] == base.data_version else base.size
 

@@ -22,6 +22,8 @@ empty in a client:
 | ``W`` inode            | the inode needs a refresh; whether that includes its entries      |
 | ``X`` inode            | its ``change`` when all its extended attributes were cached       |
 | 0xe0 directory, name   | a file that was locked offline: the suffixes of its companions    |
+| 0xe1                   | ChannelRecord: the transaction that is in doubt                   |
+| 0xe2 inode             | (data version, size): see ``OfflineLog.common_size``              |
 | 0xee                   | HoardCheck: the last comparison of the hoard with the servers     |
 | 0xef                   | the inode numbers of the roots of all volumes but the first       |
 | 0xea inode             | PartialUpload: the progress of an interrupted upload              |
@@ -60,6 +62,8 @@ SETTINGS = b"S"
 WANTED = b"W"
 XATTRS = b"X"
 FILE_SET = b"\xe0"
+CHANNEL = b"\xe1"
+COMMON_SIZE = b"\xe2"
 HOARD_CHECK = b"\xee"
 VOLUME_ROOTS = b"\xef"
 PARTIAL_UPLOAD = b"\xea"
@@ -207,8 +211,20 @@ class LoggedChange(msgspec.Struct, array_like=True, frozen=True):
     """The end of the log when a later Publish was last merged into this one."""
 
 
+class ChannelRecord(msgspec.Struct, array_like=True, frozen=True):
+    """The cache's log on the servers. ``effects``: of the transaction ``batch`` while it is in
+    doubt, packed. ``changes``: those that it completes. ``refused_until``: the end of the offline
+    log when the servers last refused file data for good."""
+
+    log: int = 0
+    batch: int = 0
+    changes: list[int] = []
+    effects: bytes = b""
+    refused_until: int = 0
+
+
 class SentGroup(msgspec.Struct, array_like=True, frozen=True):
-    """The effect of a batch that applies a group (`client/coda/reintegration/groups.py`).
+    """The effect of a batch with which release 0.3 applies a save or a file set.
 
     ``files``: the local inode number, remote inode number, directory and name of each file that
     gets its contents from the batch. ``names``: each directory, with the number of data versions
