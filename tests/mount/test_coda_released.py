@@ -1,0 +1,175 @@
+"""Offline work across releases: caches, mounts and servers that run the released source."""
+
+import json
+import os
+import shutil
+import sqlite3
+import stat
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.mount.test_coda_resolve import LARGE, Desk, contents, save_with_backup, write
+from tidefs.tests.mount.test_released import shown
+from tidefs.tests.released.source import unpack
+
+pytestmark = [pytest.mark.mount, needs_fuse]
+
+FILES = "edited", "appended", "saved", "backed", "linked", "private", "dir/f", "gone/deep/f"
+CONFLICTS = {
+    "both": "update/update",
+    "saved": "update/update",
+    "new": "name/name",
+    "kept": "remove/update",
+    "revived": "update/remove",
+}
+RESOLVED = {
+    "ours": dict.fromkeys(("both", "saved", "new", "revived"), "ours"),
+    "theirs": dict.fromkeys(("both", "saved", "new", "kept"), "theirs"),
+}
+
+
+class Site:
+    """A cluster with a strict mount. A release of None is this one."""
+
+    def __init__(self, stage, servers):
+        self._stage = stage
+        self.cluster = self._of(servers)
+        self.cluster.up("--chunkservers", 1, "--replicas", 1)
+        self._office = self.cluster.mount("office")
+
+    def _of(self, release):
+        source = release and unpack(release, self._stage / release)
+        return LiveCluster(self._stage / "cluster", source)
+
+    def mount(self, release):
+        options = "--mode", "coda", "-o", f"cache_dir={self._stage / 'cache'}"
+        point = self._of(release).mount("laptop", *options)
+        return Desk(point, point, self._office)
+
+    def limit(self, action, quota):
+        self.cluster.call("volume", action, self.cluster.directory, "v", "--quota", quota)
+
+
+def work(top):
+    """Make every kind of change to ``FILES``, and return the result."""
+    write(top, "ours", "edited", "made/deep/small", "temporary")
+    write(top, LARGE, "made/large")
+    with (top / "appended").open("a") as file:
+        file.write(" and more")
+    (top / "temporary").rename(top / "saved")
+    save_with_backup(top / "backed", "ours")
+    os.link(top / "linked", top / "made/link")
+    (top / "symlink").symlink_to("edited")
+    (top / "private").chmod(0o600)
+    for name in ("private", "made/large"):
+        os.setxattr(top / name, "user.note", b"kept")
+    os.utime(top / "edited", (1, 2))
+    (top / "dir").rename(top / "made/moved")
+    shutil.rmtree(top / "gone")
+    with closing(sqlite3.connect(top / "db")) as database:
+        database.executescript("create table t (n); insert into t values (1)")
+    return state_of(top)
+
+
+def state_of(top):
+    """Only the mtimes of regular files are compared."""
+    return {
+        path: facts if stat.S_ISREG(facts["mode"]) else facts | {"mtime_ns": 0}
+        for path, facts in shown(top).items()
+    }
+
+
+def diverge(desk, top):
+    """Disconnect, and cause ``CONFLICTS`` once for each resolution. Return the expected kinds."""
+    for way in RESOLVED:
+        write(desk.there / top / way, "base", *CONFLICTS.keys() - {"new"})
+    desk.leave()
+    for way in RESOLVED:
+        here, there = desk.here / top / way, desk.there / top / way
+        write(here, "ours", "both", "temporary", "new", "revived")
+        (here / "temporary").rename(here / "saved")
+        (here / "kept").unlink()
+        write(there, "theirs", *RESOLVED["theirs"])
+        (there / "revived").unlink()
+    return {f"{top}/{way}/{name}": kind for way in RESOLVED for name, kind in CONFLICTS.items()}
+
+
+def resolve(desk, kinds):
+    listed = desk.come_back()
+    assert {path: one["kind"] for path, one in listed.items()} == kinds
+    for path, conflict in listed.items():
+        desk.resolve(conflict, Path(path).parent.name)
+    for top in {Path(path).parent for path in kinds}:
+        assert contents(desk.here / top) == contents(desk.there / top) == RESOLVED[top.name]
+    assert desk.listed() == {}
+
+
+@pytest.mark.parametrize(
+    ("writer", "sender", "servers"),
+    [
+        ("0.2", None, None),
+        ("0.3", None, None),
+        ("0.3", None, "0.3"),
+        (None, None, "0.3"),
+        ("0.3", "0.3", None),
+        (None, "0.3", "0.3"),
+    ],
+    ids=lambda release: release or "this",
+)
+def test_unsent_changes_arrive_and_conflicts_are_resolved(stage, writer, sender, servers):
+    """Open conflicts of 0.2 have no versions: see ``test_coda_resolve.py``."""
+    site, kinds = Site(stage, servers), {}
+    desk = site.mount(writer)
+    if writer != "0.2":
+        kinds = diverge(desk, "open")
+        assert desk.come_back().keys() == kinds.keys()
+    write(desk.there / "work", "base", *FILES)
+    kinds |= diverge(desk, "unsent")
+    expected = work(desk.here / "work")
+    site.cluster.umount(desk.point)
+
+    resolve(site.mount(sender), kinds)
+    assert state_of(desk.there / "work") == expected
+    assert state_of(desk.here / "work") == expected
+    site.cluster.call("fsck", site.cluster.directory, "--read")
+
+
+def test_data_that_release_0_3_has_quarantined_is_restored(stage):
+    site = Site(stage, None)
+    site.limit("create", "1MiB")
+    desk = site.mount("0.3")
+    write(desk.there, "base", "v/old")
+    desk.leave()
+    write(desk.here, LARGE, "v/old", "v/new")
+    assert [one["kind"] for one in desk.come_back().values()] == ["refused"] * 2
+    site.cluster.umount(desk.point)
+
+    site.limit("set", "none")
+    site.mount(None).come_back()
+    desk.resolve("all", "ours")
+    desk.check({"v/old": LARGE, "v/new": LARGE})
+
+
+def test_a_quota_on_servers_of_release_0_3_pauses_the_volume(stage, wait_until):
+    site = Site(stage, "0.3")
+    site.limit("create", "1MiB")
+    desk = site.mount(None)
+    write(desk.there, "base", "v/saved", "v/original")
+    desk.leave()
+    write(desk.here, "ours", "v/before")
+    write(desk.here, LARGE, "v/temporary")
+    (desk.here / "v/temporary").rename(desk.here / "v/saved")
+    (desk.here / "v/original").unlink()
+
+    def connection():
+        return json.loads(desk.run("stats", "--json"))["connection"]
+
+    assert desk.come_back() == {}
+    assert "quota" in connection()["paused"]
+    assert contents(desk.there / "v") == {"before": "ours", "saved": "base", "original": "base"}
+    site.limit("set", "none")
+    wait_until(lambda: connection()["state"] == "connected")
+    desk.check({"v/before": "ours", "v/saved": LARGE})
