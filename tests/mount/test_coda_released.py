@@ -29,6 +29,18 @@ RESOLVED = {
     "ours": dict.fromkeys(("both", "saved", "new", "revived"), "ours"),
     "theirs": dict.fromkeys(("both", "saved", "new", "kept"), "theirs"),
 }
+EXIT_AT_REPLY = """
+import os
+from tidefs.client.modlog.sender import BatchSender
+
+def answered(*arguments, original=BatchSender.answered):
+    if os.path.exists({flag!r}):
+        os.unlink({flag!r})
+        os._exit(1)
+    original(*arguments)
+
+BatchSender.answered = answered
+"""
 
 
 class Site:
@@ -173,3 +185,19 @@ def test_a_quota_on_servers_of_release_0_3_pauses_the_volume(stage, wait_until):
     site.limit("set", "none")
     wait_until(lambda: connection()["state"] == "connected")
     desk.check({"v/before": "ours", "v/saved": LARGE})
+
+
+def test_a_batch_whose_reply_release_0_3_did_not_record_applies_once(stage):
+    site = Site(stage, None)
+    write(stage / "0.3", EXIT_AT_REPLY.format(flag=str(stage / "flag")), "sitecustomize.py")
+    desk = site.mount("0.3")
+    write(desk.there / "work", "base", *FILES)
+    desk.leave()
+    expected = work(desk.here / "work")
+    (stage / "flag").touch()
+    site.cluster.call("reconnect", desk.point, check=False)
+    assert not (stage / "flag").exists()
+    site.cluster.call("umount", desk.point, check=False)
+
+    assert site.mount(None).come_back() == {}
+    assert state_of(desk.there / "work") == expected
