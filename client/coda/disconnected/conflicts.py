@@ -188,6 +188,10 @@ class Conflicts:
         """Whether a conflict on this path has a local version."""
         return ("version", path) in self._index
 
+    def affecting(self, path: str) -> list[Conflict]:
+        """The conflicts with this path among their ``paths_affected``."""
+        return [conflict for _, conflict in self._find("affects", path)]
+
     def put(self, number: int, conflict: Conflict) -> None:
         """Store a conflict under a number."""
         self.resolved(number)
@@ -287,6 +291,7 @@ def _identity(conflict: Conflict) -> tuple[object, ...]:
 
 def _index_keys(conflict: Conflict) -> Iterator[tuple[object, ...]]:
     yield _identity(conflict)
+    yield from (("affects", path) for path in dict.fromkeys(conflict.paths_affected))
     if conflict.ours:
         yield "version", conflict.path
     if conflict.is_moved:

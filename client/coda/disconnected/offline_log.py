@@ -114,7 +114,7 @@ class OfflineLog:
 
     def inode_before(self, dentry: tuple[int, bytes], done: Container[int] = ()) -> int:
         """The inode that had a name before all changes except those ``done``; 0: none."""
-        first = min((one for one in self.trails.at(dentry) if one not in done), default=0)
+        first = next((one for one in self.trails.at(dentry) if one not in done), 0)
         if not first:
             return self._tree.find(*dentry) or 0
         change = self.change(first)

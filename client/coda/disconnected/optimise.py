@@ -22,7 +22,8 @@ ctime may differ. Three rules limit merging:
 - A change in flight is not modified.
 """
 
-from collections.abc import Collection
+from bisect import bisect_left, insort
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from msgspec.structs import astuple, replace
@@ -82,7 +83,7 @@ class Trails:
 
     def __init__(self) -> None:
         self._of: dict[int, Trail] = {}
-        self._at: dict[EntryKey, set[int]] = {}
+        self._at: dict[EntryKey, list[int]] = {}
 
     def __contains__(self, inode: int) -> bool:
         return inode in self._of
@@ -91,8 +92,8 @@ class Trails:
         """The changes of an inode."""
         return self._of.get(inode) or Trail()
 
-    def at(self, dentry: EntryKey) -> Collection[int]:
-        """The numbers of the changes that use a name."""
+    def at(self, dentry: EntryKey) -> Sequence[int]:
+        """The numbers of the changes that use a name, in order."""
         return self._at.get(dentry, ())
 
     def stored(self) -> list[int]:
@@ -101,8 +102,8 @@ class Trails:
 
     def added(self, number: int, change: LoggedChange, request: Change[Any]) -> None:
         """Add a change to the index."""
-        for dentry in entries_of(request):
-            self._at.setdefault(dentry, set()).add(number)
+        for dentry in set(entries_of(request)):
+            insort(self._at.setdefault(dentry, []), number)
         for inode in inodes_of(change, request):
             trail = self._of.setdefault(inode, Trail())
             trail.count += 1
@@ -123,7 +124,7 @@ class Trails:
     def removed(self, number: int, change: LoggedChange, request: Change[Any]) -> set[int]:
         """Remove a change from the index. Return the inodes that it affected."""
         for dentry in set(entries_of(request)):
-            self._at[dentry].remove(number)
+            del self._at[dentry][bisect_left(self._at[dentry], number)]
             if not self._at[dentry]:
                 del self._at[dentry]
         trail = self._of[subject_of(change, request)]

@@ -3,7 +3,7 @@
 Arguments are local inode numbers and entries. Remote inodes are passed as their attributes.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from copy import copy
 from dataclasses import dataclass, field, fields
 from typing import Any, Protocol
@@ -113,16 +113,22 @@ class Draft:
 
     def entries(self, inode: int) -> list[EntryKey]:
         """The cached names of an inode."""
-        used = (entry for one in self.local.own(inode) for entry in entries_of(one.request))
-        base = self.progress.bases.get(inode) or self.log.base(inode)
-        first = [(base.parent, base.name)] if base else []
-        candidates = dict.fromkeys([*first, *self.tree.names_of(inode), *used])
+        candidates = dict.fromkeys(self._candidates(inode))
         return [entry for entry in candidates if self.occupant(entry) == inode]
+
+    def _candidates(self, inode: int) -> Iterator[EntryKey]:
+        base = self.progress.bases.get(inode) or self.log.base(inode)
+        if base and base.parent:
+            yield base.parent, base.name
+        yield from self.tree.names_of(inode)
+        for number in sorted(self.log.trails.of(inode).own):
+            yield from entries_of(self.local.item(number).request)
 
     def entry(self, inode: int) -> EntryKey | None:
         """A name of an inode, or a former name."""
-        if found := self.entries(inode):
-            return found[0]
+        for entry in self._candidates(inode):
+            if self.occupant(entry) == inode:
+                return entry
         base = self.log.base(inode)
         return (base.parent, base.name) if base and base.parent else self.tree.entry(inode)
 

@@ -306,7 +306,9 @@ class NameRules:
     def _exposes(self, inode: int, old: EntryKey, new: EntryKey) -> bool:
         """Report a new name that would give data readers whom neither side has given it."""
         draft = self._draft
-        is_moved = not any(draft.is_at(inode, one) for one in (old, *draft.entries(inode)))
+        is_moved = not (
+            draft.is_at(inode, old) or any(draft.is_at(inode, one) for one in draft.entries(inode))
+        )
         is_readable = draft.permissions(draft.existing(inode)).readers
         if is_moved and draft.is_changed(inode):
             cause = "changed it under another name"

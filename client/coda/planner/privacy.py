@@ -76,7 +76,7 @@ def _has_new_readers(draft: Draft, inode: int) -> bool:
 def _has_conflict(draft: Draft, inode: int) -> bool:
     paths = {draft.tree.path(inode), *(path_of(draft.tree, one) for one in draft.entries(inode))}
     planned = (one.conflict for outcome in draft.outcomes for one in outcome.effects.conflicts)
-    return any(draft.local.conflicted.get(path, 0) > draft.change for path in paths) or any(
+    return any(draft.local.is_conflicted(path, draft.change) for path in paths) or any(
         not paths.isdisjoint(one.paths_affected) for one in planned
     )
 

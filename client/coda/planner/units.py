@@ -6,8 +6,9 @@ needs of its changes. If that run is too long, the unit has only the needed chan
 prerequisites, which then overtake unrelated changes.
 """
 
-from collections.abc import Callable, Container, Iterable, Iterator
-from functools import cached_property
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Container, Iterator
+from functools import cache
 from typing import Any, NamedTuple, Protocol
 
 from ....fs import acl
@@ -90,8 +91,9 @@ class LocalState:
 
     def next_at(self, entry: EntryKey, after: int) -> Item | None:
         """The next change of a name."""
-        number = min((one for one in self.log.trails.at(entry) if one > after), default=0)
-        return self.item(number) if number else None
+        numbers = self.log.trails.at(entry)
+        at = bisect_right(numbers, after)
+        return self.item(numbers[at]) if at < len(numbers) else None
 
     def is_linked(self, inode: int) -> bool:
         """Whether an inode has a name after all changes."""
@@ -107,11 +109,9 @@ class LocalState:
         """Whether a conflict holds the local data of a file."""
         return self._conflicts.has_version(self.tree.path(inode))
 
-    @cached_property
-    def conflicted(self) -> dict[str, int]:
-        """The ``paths_affected`` by listed conflicts, each with the highest ``Conflict.until``."""
-        listed = sorted((one for _, one in self._conflicts.all()), key=lambda one: one.until)
-        return {path: one.until for one in listed for path in one.paths_affected}
+    def is_conflicted(self, path: str, change: int) -> bool:
+        """Whether a conflict that affects a path was listed after a change was logged."""
+        return any(one.until > change for one in self._conflicts.affecting(path))
 
     def upwards(self, directory: int) -> list[int]:
         """A directory and its ancestors, after all changes."""
@@ -211,7 +211,10 @@ class LocalState:
         inodes.update(*map(self.upwards, directories_of(item.request)))
         related = [
             *(trails.of(one).own for one in inodes),
-            *map(trails.at, entries_of(item.request)),
+            *(
+                one[: bisect_left(one, item.number)]
+                for one in map(trails.at, entries_of(item.request))
+            ),
         ]
         return (one for numbers in related for one in numbers if one < item.number)
 
@@ -229,32 +232,35 @@ def units_of(
     beyond = next(
         (one for one, _ in state.log.all(max(window, default=0)) if is_left(one)), state.log.end
     )
-    for at, first in enumerate(window):
-        if is_left(first):
-            unit = _run(state, filter(is_left, window[at:]), beyond, limit, is_left)
-            unit = unit or _closure(state, first, limit, is_left) or [state.item(first)]
-            taken.update(item.number for item in unit)
-            yield unit
 
-
-def _run(
-    state: LocalState,
-    numbers: Iterable[int],
-    beyond: int,
-    limit: int,
-    is_left: Callable[[int], bool],
-) -> Unit:
-    unit: Unit = []
-    last = 0
-    for number in numbers:
-        if unit and number > last:
-            break
-        unit.append(item := state.item(number))
+    @cache
+    def reach(number: int) -> int:
+        item = state.item(number)
         needed = filter(is_left, (*state.needs(item), *state.protections(item)))
-        last = max(last, state.span(item), *needed)
-        if last >= beyond or len(unit) > limit:
+        return max(number, state.span(item), *needed)
+
+    left = list(filter(is_left, window))
+    while left:
+        run = _run(left, left[limit] if len(left) > limit else beyond, reach)
+        unit = [state.item(number) for number in run]
+        unit = unit or _closure(state, left[0], limit, is_left) or [state.item(left[0])]
+        taken.update(item.number for item in unit)
+        left = left[len(run) :] if run else [one for one in left if one not in taken]
+        if unit[-1].number > min(left[:1], default=0):  # it has overtaken changes that may need it
+            reach.cache_clear()
+        yield unit
+
+
+def _run(numbers: list[int], beyond: int, reach: Callable[[int], int]) -> list[int]:
+    """The shortest prefix that has the ``reach`` of its changes; empty if that is ``beyond``."""
+    last = numbers[0]
+    for at, number in enumerate(numbers):
+        if number > last:
+            return numbers[:at]
+        last = max(last, reach(number))
+        if last >= beyond:
             return []
-    return unit
+    return numbers
 
 
 def _closure(state: LocalState, first: int, limit: int, is_left: Callable[[int], bool]) -> Unit:

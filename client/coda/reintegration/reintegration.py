@@ -112,9 +112,7 @@ class Reintegration:
                         local, Setting(self._host, numbers, self._containers.newest)
                     )
                 self._prediction = prediction if after + count < len(local.log) else None
-                survey = Survey(
-                    Queries(core.meta), Uploads(core, self._uploader), local.tree, numbers
-                )
+                survey = Survey(Queries(core.meta), Uploads(core, self._uploader), local, numbers)
                 return await prediction.describe(survey, after, count)
         raise TideError(Code.DISCONNECTED, "a plan needs the servers, to check for conflicts")
 

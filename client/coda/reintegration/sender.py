@@ -88,7 +88,7 @@ class Sender:
         self._pauses = pauses
         self._setting = setting
         self._uploads = uploads
-        self._survey = Survey(Queries(core.meta), uploads, local.tree, setting.numbers)
+        self._survey = Survey(Queries(core.meta), uploads, local, setting.numbers)
         self._inline = StepSize(core.clock, INLINE_FIRST_BYTES, REINTEGRATED_BYTES_MAX, INLINE_MS)
         self._units_max, self._changes_max = UNITS_MAX, CHANGES_MAX
         self._attempts: Counter[int] = Counter()
@@ -188,7 +188,9 @@ class Sender:
             if not self._local.log.channel.effects:
                 self._local.log.sent()
         self._survey.applied(plan)
-        self._units_max = min(2 * self._units_max, UNITS_MAX)
+        planned = plan.outcomes[-1].unit + 1 if plan.outcomes else UNITS_MAX
+        fitting = planned * REINTEGRATED_AT_ONCE_MAX // max(1, len(plan.steps))
+        self._units_max = min(2 * self._units_max, max(self._units_max, fitting), UNITS_MAX)
         self._changes_max = CHANGES_MAX
         return True
 

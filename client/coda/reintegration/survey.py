@@ -9,9 +9,9 @@ from ....fs.errors import TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.meta import ReadLink
 from ..disconnected.inode_numbers import InodeNumbers
-from ..disconnected.tree import Tree
 from ..planner.facts import Ask, Facts, Question
 from ..planner.plan import Plan
+from ..planner.units import Cache
 from .queries import AT_ONCE, UNREACHABLE, Queries, each
 from .upload import Uploads
 
@@ -23,15 +23,16 @@ class Survey:
     these plans change its version."""
 
     def __init__(
-        self, queries: Queries, uploads: Uploads, tree: Tree, numbers: InodeNumbers
+        self, queries: Queries, uploads: Uploads, local: Cache, numbers: InodeNumbers
     ) -> None:
         self.facts = Facts()
         self._queries = queries
         self._uploads = uploads
-        self._tree = tree
+        self._log, self._tree = local.log, local.tree
         self._numbers = numbers
         self._versions: dict[int, int] = {}
         self._trusts_cache = True
+        self._ever_listed: set[int] = set()
 
     async def plan(self, inodes: Iterable[int], planner: Callable[[Facts], Plan]) -> Plan:
         """Call the planner until it has no questions. ``inodes``: local inodes that it needs."""
@@ -87,17 +88,20 @@ class Survey:
 
     async def _without_listed(self, questions: list[Question]) -> list[Question]:
         """List the directories for which that takes fewer round trips than the lookups. Return the
-        remaining questions."""
+        remaining questions. The lookups of later plans count until a listing has become stale."""
         asked = Counter(one[1] for one in questions if one[0] is Ask.ENTRY)
 
         async def read(directory: int) -> None:
             size = self.facts.answers[Ask.ATTRIBUTES, directory].size
+            logged = self._log.trails.of(self._numbers.to_local(directory)).count
+            expected = max(asked[directory], 0 if directory in self._ever_listed else logged)
             if (
-                size <= LISTED_PER_QUESTION * asked[directory]
+                size <= LISTED_PER_QUESTION * expected
                 and (found := await self._queries.listing(directory)) is not None
             ):
                 self.facts.entries[directory] = {name: one.inode for name, one in found.items()}
                 self.facts.listed.add(directory)
+                self._ever_listed.add(directory)
 
         await each(read, list(asked))
         return [
