@@ -12,6 +12,7 @@ inode numbers for the files that it creates.
 """
 
 from functools import cached_property
+from hashlib import sha256
 from typing import Any
 
 import msgspec
@@ -52,8 +53,9 @@ TRANSACTIONS_VERSION = 4
 class Ancestor(Message):
     """The permissions of a deleted inode or of a directory above it, at the time of the deletion.
 
-    ``parent``: 0 for a file or a volume's root. ``revision`` stands for the ACL: it counts the
-    changes other than those of the contents, and is None without extended attributes.
+    ``parent``: 0 for a file, or if the client sees nothing above. Unless there is an
+    ``acl_digest``, ``revision`` stands for the ACL: it counts the changes other than those of the
+    contents, and is None without extended attributes.
     """
 
     inode: int
@@ -62,11 +64,16 @@ class Ancestor(Message):
     uid: int
     gid: int
     revision: int | None
+    acl_digest: bytes | None = None
 
     @staticmethod
     def of(known: Attributes, parent: int) -> "Ancestor":
         revision = known.change - known.data_version if known.has_xattrs else None
         return Ancestor(known.inode, parent, known.mode, known.uid, known.gid, revision)
+
+    def with_acl(self, acl: bytes) -> "Ancestor":
+        """A copy that states the access ACL, which may be empty, instead of a revision."""
+        return msgspec.structs.replace(self, revision=None, acl_digest=acl and sha256(acl).digest())
 
 
 class BatchedChange(Embedded, dict=True):

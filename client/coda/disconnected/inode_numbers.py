@@ -106,7 +106,9 @@ def _renumbered(value: Any, numbers: Mapping[int, int]) -> Any:
         return replace(value, versions=versions)
     if isinstance(value, BatchedChange):
         fields = list(to_wire(_renumbered(value.request, numbers)))
-        return replace(value, fields=fields, inode=numbers.get(value.inode, value.inode))
+        ancestors = tuple(_renumbered(one, numbers) for one in value.ancestors)
+        inode = numbers.get(value.inode, value.inode)
+        return replace(value, fields=fields, inode=inode, ancestors=ancestors)
     changed = {}
     for field in value.__struct_fields__:
         old: Any = getattr(value, field)

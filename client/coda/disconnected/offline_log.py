@@ -28,6 +28,7 @@ from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.tables.inode import Inode
 from . import optimise, records
+from .deletions import Deletions, deletes_in
 from .file_sets import FileSets
 from .git_directory import REF_MAX_BYTES, git_directory_of
 from .logged import entry_freed_by, entry_given_by, inodes_of, request_of
@@ -67,6 +68,7 @@ class OfflineLog:
         self.trails = Trails()
         self.added: Callable[[Change[Any]], None] = lambda request: None
         self.sets = FileSets(tree, lambda dentry: bool(self.trails.at(dentry)))
+        self.deletions = Deletions(tree, self.base)
         self._kv = kv
         self._tree = tree
         self._optimises = optimises
@@ -219,10 +221,12 @@ class OfflineLog:
         ``is_sent``: the change is in a batch that was sent. Neither kind is optimised, because a
         later change that undoes it must reach the servers too."""
         fields = list(to_version_1(request))  # release 0.3 can read the journal
+        directory = deletes_in(request, displaced)
         change = LoggedChange(
             *(request.METHOD, fields, time_ns, made, target, displaced),
             is_in_doubt=is_in_doubt,
             is_append=is_append,
+            ancestors=pack(self.deletions.ancestors(directory)) if directory else b"",
         )
         if is_sent:
             self.append(change)
@@ -429,4 +433,6 @@ class OfflineLog:
 
 def _size(change: LoggedChange) -> int:
     """The approximate size of a change in memory."""
-    return 200 + sum(len(field) for field in change.fields if isinstance(field, bytes))
+    return 200 + sum(
+        len(field) for field in (*change.fields, change.ancestors) if isinstance(field, bytes)
+    )

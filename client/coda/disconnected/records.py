@@ -209,6 +209,8 @@ class LoggedChange(msgspec.Struct, array_like=True, frozen=True):
     """All writes of this Publish were made with O_APPEND."""
     until: int = 0
     """The end of the log when a later Publish was last merged into this one."""
+    ancestors: bytes = b""
+    """Of a deletion, packed: see `deletions.py`. Releases 0.2 and 0.3 do not record them."""
 
 
 class ChannelRecord(msgspec.Struct, array_like=True, frozen=True):

@@ -13,10 +13,11 @@ from msgspec.structs import replace
 from ....fs import acl
 from ....fs.attributes import Attributes, Kind, was_only_invalidated
 from ....fs.messages.meta import Change, Publish, RemoveXattr, SetAttributes, SetXattr
-from ....fs.messages.modlog import Guard
+from ....fs.messages.modlog import Ancestor, Guard
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.logged import EntryKey, entries_of
 from ..disconnected.records import FIRST_LOCAL_INODE, Base
+from ..disconnected.tree import decoded
 from .facts import Ask, Facts
 from .outcomes import Effects, Outcome, Step
 from .permissions import Permissions
@@ -82,6 +83,7 @@ class Draft:
         self._steps: list[Step] = []
         self._rebased: dict[int, None] = {}
         self._guards: dict[int, Guard] = {}
+        self._stated: dict[int, Ancestor] = {}
         self._renamed: set[EntryKey] = set()
         """The remote entries that steps have changed."""
 
@@ -280,6 +282,22 @@ class Draft:
     def step(self, request: Change[Any], inode: int = 0) -> None:
         """Add a request. The caller describes its result."""
         self._steps.append(Step(self.change, self.time_ns, request, inode))
+
+    def state_deletion(self, inode: int, directory: int) -> None:
+        """Let the last step, which deletes a name of an inode, state the local permissions."""
+        deletions, packed = self.log.deletions, self.local.item(self.change).change.ancestors
+        seen: list[Ancestor] = decoded(list[Ancestor], packed) if packed else []
+        if not seen or seen[0].inode != directory:
+            seen = deletions.ancestors(directory)
+        if known := self.tree.inode(inode):
+            seen.append(deletions.described(known, directory))
+        remote = (
+            replace(one, inode=self.number(one.inode), parent=self.number(one.parent) or one.parent)
+            for one in seen
+        )
+        news = tuple(one for one in remote if one.inode and self._stated.get(one.inode) != one)
+        self._stated.update((one.inode, one) for one in news)
+        self._steps[-1] = self._steps[-1]._replace(ancestors=news)
 
     def update(self, inode: int, **values: Any) -> None:
         """Change attributes of an inode on the servers and in its base."""

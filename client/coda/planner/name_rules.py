@@ -354,6 +354,7 @@ class NameRules:
             (RemoveDirectory if now.kind is Kind.DIRECTORY else Unlink)(*self._remote(entry)),
             now.inode,
         )
+        draft.state_deletion(inode, entry[0])
         draft.set_entry(entry, 0)
         draft.add_links(inode, -1)
         self._placement.vacated(entry)
@@ -501,6 +502,7 @@ class NameRules:
         draft.set_entry(new, inode)
         draft.add_links(inode, 0)
         if replaces:
+            draft.state_deletion(displaced, new[0])
             draft.add_links(displaced, -1)
         placement.vacated(old, new)
         self._arrived(inode, new, is_taken=is_taken)

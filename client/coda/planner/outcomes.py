@@ -6,6 +6,7 @@ import msgspec
 
 from ....fs.attributes import Attributes
 from ....fs.messages.meta import Change
+from ....fs.messages.modlog import Ancestor
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.records import Base
 
@@ -13,8 +14,8 @@ from ..disconnected.records import Base
 class Step(NamedTuple):
     """One request, with remote inode numbers, for the logged change ``change``.
 
-    ``inode``: see ``BatchedChange``. ``source``: the local file whose data a Publish sends.
-    ``appended_from``: only the data from this offset on is sent, behind the remote data.
+    ``inode``, ``ancestors``: see ``BatchedChange``. ``source``: the local file whose data a Publish
+    sends. ``appended_from``: only the data from this offset on is sent, behind the remote data.
     """
 
     change: int
@@ -23,6 +24,7 @@ class Step(NamedTuple):
     inode: int = 0
     source: int = 0
     appended_from: int | None = None
+    ancestors: tuple[Ancestor, ...] = ()
 
 
 class Listed(msgspec.Struct, array_like=True, frozen=True):

@@ -32,6 +32,7 @@ from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.logged import inodes_of
 from ..disconnected.records import LoggedChange
+from ..disconnected.tree import DEPTH_MAX
 from ..planner.draft import Progress
 from ..planner.facts import Ask, Facts
 from ..planner.plan import Plan, Setting, plan, plan_open_set
@@ -49,6 +50,8 @@ log = logging.getLogger(__name__)
 
 CHANGES_MAX = UNITS_MAX = REINTEGRATED_AT_ONCE_MAX
 """The logged changes in one transaction."""
+ANCESTORS_MAX = 3 * DEPTH_MAX
+"""Those that one transaction states. One change can delete names in two directories."""
 UPLOADED_MAX_BYTES = 16 * MIB
 """The limit for the data of large files in a transaction of several units."""
 INLINE_FIRST_BYTES = 64 * KIB
@@ -256,6 +259,7 @@ def _is_too_large(plan: Plan) -> bool:
     return (
         len(steps) > REINTEGRATED_AT_ONCE_MAX
         or sum(1 + len(guard.entries) for guard in plan.guards) > GUARDS_MAX
+        or sum(len(one.ancestors) for one in steps) > ANCESTORS_MAX
         or sum(len(one.request.value) for one in steps if isinstance(one.request, SetXattr))
         > REINTEGRATED_BYTES_MAX // 2
     )

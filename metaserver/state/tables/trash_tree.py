@@ -148,12 +148,15 @@ class TrashTree:
 
     def _permissions_at_deletion(self, source: Inode, context: Context) -> Permissions:
         """Permissions that allow no more than an inode allows now, nor than it allowed when the
-        client buffered the deletion. The two differ only if the client has lost its lease."""
+        client buffered the deletion. The two differ only if the client has held no lease."""
         permissions, then = self._permissions_of(source), context.ancestors.get(source.number)
         if then is None:
             return permissions
         has_parent = source.kind is Kind.DIRECTORY and source.number != source.volume
-        now = Ancestor.of(source.attributes(), source.parent if has_parent else 0)
+        parent = source.parent if has_parent and then.parent else then.parent
+        now = Ancestor.of(source.attributes(), parent)
+        if then.acl_digest is not None:
+            now = now.with_acl(permissions.acl)
         if now == then:
             return permissions
         if permissions.acl or now != replace(then, mode=now.mode):

@@ -4,7 +4,7 @@ import pytest
 from tidefs.client.coda.disconnected.inode_numbers import InodeNumbers
 from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE as HERE
 from tidefs.fs.messages.meta import GetAttributes, Release, Rename, Space, Unlink
-from tidefs.fs.messages.modlog import BatchedChange, Reintegrate, Reintegrated
+from tidefs.fs.messages.modlog import Ancestor, BatchedChange, Reintegrate, Reintegrated
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 
 
@@ -43,3 +43,11 @@ def test_a_number_that_the_servers_have_reserved():
     numbers.add(8, 9)
     assert not numbers.is_local_only(8)
     assert [InodeNumbers(kv).to_remote(inode) for inode in (7, 8)] == [7, 9]
+
+
+def test_the_ancestors_of_a_buffered_deletion_are_translated():
+    numbers = InodeNumbers(MemoryKeyValue())
+    numbers.add(100, 7)
+    seen = Ancestor(5, 100, 0o755, 0, 0, None), Ancestor(100, 1, 0o700, 0, 0, None)
+    sent = numbers.to_servers(BatchedChange(Unlink.METHOD, [5, b"f"], 0, ancestors=seen))
+    assert [(one.inode, one.parent) for one in sent.ancestors] == [(5, 7), (7, 1)]
