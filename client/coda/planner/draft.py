@@ -3,7 +3,7 @@
 Arguments are local inode numbers and entries. Remote inodes are passed as their attributes.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from copy import copy
 from dataclasses import dataclass, field, fields
 from typing import Any, Protocol
@@ -13,10 +13,11 @@ from msgspec.structs import replace
 from ....fs import acl
 from ....fs.attributes import Attributes, Kind, was_only_invalidated
 from ....fs.messages.meta import Change, Publish, RemoveXattr, SetAttributes, SetXattr
-from ....fs.messages.modlog import Guard
+from ....fs.messages.modlog import Ancestor, Guard
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.logged import EntryKey, entries_of
 from ..disconnected.records import FIRST_LOCAL_INODE, Base
+from ..disconnected.tree import decoded
 from .facts import Ask, Facts
 from .outcomes import Effects, Outcome, Step
 from .permissions import Permissions
@@ -82,6 +83,7 @@ class Draft:
         self._steps: list[Step] = []
         self._rebased: dict[int, None] = {}
         self._guards: dict[int, Guard] = {}
+        self._stated: dict[int, Ancestor] = {}
         self._renamed: set[EntryKey] = set()
         """The remote entries that steps have changed."""
 
@@ -113,16 +115,22 @@ class Draft:
 
     def entries(self, inode: int) -> list[EntryKey]:
         """The cached names of an inode."""
-        used = (entry for one in self.local.own(inode) for entry in entries_of(one.request))
-        base = self.progress.bases.get(inode) or self.log.base(inode)
-        first = [(base.parent, base.name)] if base else []
-        candidates = dict.fromkeys([*first, *self.tree.names_of(inode), *used])
+        candidates = dict.fromkeys(self._candidates(inode))
         return [entry for entry in candidates if self.occupant(entry) == inode]
+
+    def _candidates(self, inode: int) -> Iterator[EntryKey]:
+        base = self.progress.bases.get(inode) or self.log.base(inode)
+        if base and base.parent:
+            yield base.parent, base.name
+        yield from self.tree.names_of(inode)
+        for number in sorted(self.log.trails.of(inode).own):
+            yield from entries_of(self.local.item(number).request)
 
     def entry(self, inode: int) -> EntryKey | None:
         """A name of an inode, or a former name."""
-        if found := self.entries(inode):
-            return found[0]
+        for entry in self._candidates(inode):
+            if self.occupant(entry) == inode:
+                return entry
         base = self.log.base(inode)
         return (base.parent, base.name) if base and base.parent else self.tree.entry(inode)
 
@@ -274,6 +282,22 @@ class Draft:
     def step(self, request: Change[Any], inode: int = 0) -> None:
         """Add a request. The caller describes its result."""
         self._steps.append(Step(self.change, self.time_ns, request, inode))
+
+    def state_deletion(self, inode: int, directory: int) -> None:
+        """Let the last step, which deletes a name of an inode, state the local permissions."""
+        deletions, packed = self.log.deletions, self.local.item(self.change).change.ancestors
+        seen: list[Ancestor] = decoded(list[Ancestor], packed) if packed else []
+        if not seen or seen[0].inode != directory:
+            seen = deletions.ancestors(directory)
+        if known := self.tree.inode(inode):
+            seen.append(deletions.described(known, directory))
+        remote = (
+            replace(one, inode=self.number(one.inode), parent=self.number(one.parent) or one.parent)
+            for one in seen
+        )
+        news = tuple(one for one in remote if one.inode and self._stated.get(one.inode) != one)
+        self._stated.update((one.inode, one) for one in news)
+        self._steps[-1] = self._steps[-1]._replace(ancestors=news)
 
     def update(self, inode: int, **values: Any) -> None:
         """Change attributes of an inode on the servers and in its base."""

@@ -306,7 +306,9 @@ class NameRules:
     def _exposes(self, inode: int, old: EntryKey, new: EntryKey) -> bool:
         """Report a new name that would give data readers whom neither side has given it."""
         draft = self._draft
-        is_moved = not any(draft.is_at(inode, one) for one in (old, *draft.entries(inode)))
+        is_moved = not (
+            draft.is_at(inode, old) or any(draft.is_at(inode, one) for one in draft.entries(inode))
+        )
         is_readable = draft.permissions(draft.existing(inode)).readers
         if is_moved and draft.is_changed(inode):
             cause = "changed it under another name"
@@ -352,6 +354,7 @@ class NameRules:
             (RemoveDirectory if now.kind is Kind.DIRECTORY else Unlink)(*self._remote(entry)),
             now.inode,
         )
+        draft.state_deletion(inode, entry[0])
         draft.set_entry(entry, 0)
         draft.add_links(inode, -1)
         self._placement.vacated(entry)
@@ -499,6 +502,7 @@ class NameRules:
         draft.set_entry(new, inode)
         draft.add_links(inode, 0)
         if replaces:
+            draft.state_deletion(displaced, new[0])
             draft.add_links(displaced, -1)
         placement.vacated(old, new)
         self._arrived(inode, new, is_taken=is_taken)
