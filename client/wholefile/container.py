@@ -246,13 +246,14 @@ class Container:
         """The attributes that the file will have when the container is published."""
         if not self.changed:
             return attributes
+        has_arrived = self.write_lock.locked() and attributes.data_version > self.version
         mtime_ns = attributes.mtime_ns if self.mtime_ns is None else self.mtime_ns
         return msgspec.structs.replace(
             attributes,
             size=self.size,
             stored_bytes=self.data.bytes,
             mtime_ns=mtime_ns,
-            ctime_ns=max(attributes.ctime_ns + 1, self.written_ns or 0),
+            ctime_ns=max(attributes.ctime_ns + (not has_arrived), self.written_ns or 0),
         )
 
     def as_opened(self, attributes: Attributes) -> Attributes:

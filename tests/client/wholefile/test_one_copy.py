@@ -10,6 +10,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.fs.messages import meta
 from tidefs.tests.client.wholefile.test_sessions import (
+    ME,
     close,
     new_file,
     open_file,
@@ -126,3 +127,23 @@ async def test_an_append_without_a_copy_reports_its_own_refusal(autojump_clock, 
         cluster.weather.call_failures[meta.Commit] = [FULL]
         with pytest.raises(TideError, match="the quota"):
             await mount.write(log, 0, b"new")
+
+
+async def test_the_ctime_is_steady_during_a_publication(autojump_clock, on):
+    async with on("afs") as mount:
+        known, opened = await mount.create(1, b"file", 0o644, os.O_RDWR, ME)
+        seen = set()
+
+        async def watch():
+            while True:
+                seen.add((await mount.getattr(known.attributes.inode, None)).attributes.ctime_ns)
+                await trio.sleep(0.0005)
+
+        for data in b"old", b"new":
+            await trio.sleep(1)
+            await mount.write(opened.handle, 0, data)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(watch)
+                await mount.flush(opened.handle)
+                nursery.cancel_scope.cancel()
+        assert len(seen) == 2
