@@ -127,15 +127,11 @@ class NameRules:
         ):
             self._backups.add(inode)
             return
-        last = draft.tree.names_of(inode)
-        lasting = [one for one in draft.entries(inode) if one in last]
-        if (
-            draft.remote(inode) is None
-            and draft.log.stores(inode)
-            and lasting
-            and entry not in last
-        ):
-            self._placement.revive(inode, lasting[0])  # the data must not stay under this name
+        if draft.remote(inode) is None and draft.log.stores(inode):
+            last = draft.tree.names_of(inode)
+            lasting = [one for one in draft.entries(inode) if one in last]
+            if lasting and entry not in last:  # the data must not stay under this name
+                self._placement.revive(inode, lasting[0])
         if draft.remote(inode) is None:
             if self._local.is_linked(inode):
                 self._placement.revive(inode, entry)
