@@ -10,7 +10,6 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.fs.messages import meta
 from tidefs.tests.client.wholefile.test_sessions import (
-    ME,
     close,
     new_file,
     open_file,
@@ -129,21 +128,22 @@ async def test_an_append_without_a_copy_reports_its_own_refusal(autojump_clock, 
             await mount.write(log, 0, b"new")
 
 
-async def test_the_ctime_is_steady_during_a_publication(autojump_clock, on):
+async def test_the_ctime_is_steady_during_a_publication(autojump_clock, on, monkeypatch):
     async with on("afs") as mount:
-        known, opened = await mount.create(1, b"file", 0o644, os.O_RDWR, ME)
-        seen = set()
+        inode, release, seen = await put(mount, b"old"), mount.vfs.appender._release, []
 
-        async def watch():
-            while True:
-                seen.add((await mount.getattr(known.attributes.inode, None)).attributes.ctime_ns)
-                await trio.sleep(0.0005)
+        async def look():
+            seen.append((await mount.getattr(inode, None)).attributes.ctime_ns)
 
-        for data in b"old", b"new":
-            await trio.sleep(1)
-            await mount.write(opened.handle, 0, data)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(watch)
-                await mount.flush(opened.handle)
-                nursery.cancel_scope.cancel()
-        assert len(seen) == 2
+        async def look_and_release(file):
+            await look()
+            await release(file)
+
+        await trio.sleep(1)
+        handle = await open_file(mount, flags=os.O_RDWR)
+        await mount.write(handle, 0, b"new")
+        await look()
+        monkeypatch.setattr(mount.vfs.appender, "_release", look_and_release)
+        await close(mount, handle)
+        await look()
+        assert seen == seen[:1] * 3
