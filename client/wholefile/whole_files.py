@@ -521,10 +521,17 @@ class WholeFiles:
 
     def _sync_remotely(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
         if has_copy(opened) and opened.container.changed:
-            if self._fsync_publishes or self._tails.of(opened.container):
-                return self._publish_and_report(opened, sync=True)
-            return self._make_safe(opened)
+            return self._sync_changed(opened)
         return self._pages.sync(opened, data_only=data_only)
+
+    async def _sync_changed(self, opened: Session) -> None:
+        """Another task may publish the changes first, without a sync."""
+        if self._fsync_publishes or self._tails.of(opened.container):
+            await self._publish_and_report(opened, sync=True)
+        else:
+            await self._make_safe(opened)
+        if not opened.container.kept and not self._is_offline:
+            await settled(self._pages.sync(opened, data_only=False))
 
     async def _sync_where_possible(self, opened: OpenFile, syncing: Awaitable[None]) -> None:
         """Sync remotely, or locally if the mount goes offline meanwhile. A file that was removed

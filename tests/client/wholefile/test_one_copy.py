@@ -4,6 +4,7 @@ import os
 
 import pytest
 import trio
+import trio.testing
 from msgspec.structs import replace
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
@@ -147,3 +148,19 @@ async def test_the_ctime_is_steady_during_a_publication(autojump_clock, on, monk
         await close(mount, handle)
         await look()
         assert seen == seen[:1] * 3
+
+
+@pytest.mark.parametrize("flags", [os.O_RDWR | os.O_APPEND, os.O_RDWR])
+async def test_fsync_covers_a_publication_in_progress(autojump_clock, cluster, on, flags):
+    data = b"x" * 100 * KIB
+    async with on("afs") as mount:
+        inode = await put(mount, b"")
+        writer, other = [await open_file(mount, flags=flags) for _ in range(2)]
+        await mount.write(writer, 0, data)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(close, mount, writer)
+            await trio.testing.wait_all_tasks_blocked()
+            assert mount.containers.newest(inode).write_lock.locked()
+            await mount.fsync(other, False)
+        cluster.crash_machine()
+        assert cluster.content(inode) == data
