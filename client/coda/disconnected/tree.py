@@ -70,8 +70,9 @@ class Tree:
         self.tables.totals.next_inode = INODES_END
         self.has_local_changes: Callable[[int], bool] = lambda inode: False
         """Whether an inode has unsent changes, which make the servers' replies about it stale."""
-        self.replaced: set[int] = set()
-        """Files whose data version has changed since they were first cached."""
+        self.replaced: dict[int, bool] = {}
+        """The files that got another data version, each with whether the servers have stated its
+        ``content_version``."""
         self.guessed: set[int] = set()
         """Directories whose entries were served from a cached version other than the latest."""
         self.has_new_directories = True
@@ -225,7 +226,7 @@ class Tree:
             self._seen[number] = known.change
             return False
         elif known.data_version != attributes.data_version and known.kind is Kind.FILE:
-            self.replaced.add(number)
+            self.replaced[number] = bool(attributes.content_version)
         inode = _inode(attributes, known)
         if number == self.mounted:
             inode.parent = inode.parent or ROOT  # see ``mount``
@@ -257,9 +258,9 @@ class Tree:
         elif self.is_complete(inode.number) and not self.is_listed(inode):
             self.want(inode.number, names=True)
 
-    def take_replaced(self) -> set[int]:
+    def take_replaced(self) -> dict[int, bool]:
         """Return and reset the files whose cached data may be stale."""
-        replaced, self.replaced = self.replaced, set()
+        replaced, self.replaced = self.replaced, {}
         return replaced
 
     def take_guessed(self) -> set[int]:
@@ -267,9 +268,11 @@ class Tree:
         guessed, self.guessed = self.guessed, set()
         return guessed
 
-    def show_version(self, number: int, version: int, size: int, mtime_ns: int | None) -> bool:
+    def show_version(
+        self, number: int, version: int, size: int, mtime_ns: int | None, *, is_stated: bool
+    ) -> bool:
         """Present a file at this data version until the next reply about it. Return whether its
-        version was different."""
+        version was different. ``is_stated``: see ``replaced``."""
         inode = self.inode(number)
         if inode is None or inode.data_version == version or self.has_local_changes(number):
             return False
@@ -277,7 +280,7 @@ class Tree:
         inode.mtime_ns = inode.mtime_ns if mtime_ns is None else mtime_ns
         self._seen.pop(number, None)
         inode.change -= 1  # so that the next reply counts as newer
-        inode.ctime_ns -= 1  # for clusters before version 4: see ``was_only_invalidated``
+        inode.ctime_ns -= not is_stated  # see ``was_only_invalidated``
         self.tables.inodes.put(inode)
         return True
 
@@ -588,7 +591,7 @@ class Tree:
         for prefix in (keys.INLINE, keys.ORPHAN, records.XATTRS, records.WANTED, records.SENT):
             self.kv.delete(keys.numbered(prefix, number))
         self.kv.delete(keys.numbered(records.REFUSED_ENTRY, number))
-        self.replaced.discard(number)
+        self.replaced.pop(number, None)
         self._seen.pop(number, None)
 
     def forget_names(self, directory: int) -> None:

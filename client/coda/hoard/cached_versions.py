@@ -18,17 +18,18 @@ class CachedVersions:
         self._tree = tree
         self._containers = containers
         self._metadata = metadata
-        tree.replaced.update(containers.inodes())  # the last mount ended at an unknown time
+        # The last mount ended at an unknown time.
+        tree.replaced.update(dict.fromkeys(containers.inodes(), False))
 
     def show(self) -> None:
         """Switch replaced files to their cached versions when emulation starts."""
         shown = []
-        for inode in self._tree.take_replaced():
+        for inode, is_stated in self._tree.take_replaced().items():
             container = self._containers.newest(inode)
             if container is None or container.changed or not container.version:
                 continue
             if self._tree.show_version(
-                inode, container.version, container.size, container.mtime_ns
+                inode, container.version, container.size, container.mtime_ns, is_stated=is_stated
             ):
                 shown.append(inode)
         self._metadata.forget(shown)

@@ -237,5 +237,9 @@ def _as_based(base: Attributes, now: Attributes | None, *, is_exact: bool) -> At
     # The servers never had this state, so their next reply must count as a real change.
     hidden = {field: getattr(base, field) for field in fields}
     return replace(
-        now, inode=base.inode, change=now.change - 1, ctime_ns=now.ctime_ns - 1, **hidden
+        now,
+        inode=base.inode,
+        change=now.change - 1,
+        ctime_ns=now.ctime_ns - (not now.content_version),
+        **hidden,
     )

@@ -73,3 +73,18 @@ async def test_a_version_is_raised_before_the_outcome_of_a_batch_is_recorded(
         assert len(anna.conflicts()) == is_changed
         ours = NEW if action == "write" else None
         assert (await bert.tree()).get("/file") == (theirs if is_changed else ours)
+
+
+async def test_a_raised_version_changes_no_time_offline(autojump_clock, two):
+    async with two() as (anna, _):
+        await anna.put("/file", OLD)
+        await anna.leave()
+        await anna.come_back()
+        before = await anna.look("/file")
+        raise_version(anna.cluster, before.inode)
+        anna.local.tree.node(anna.cluster.state.attributes(before.inode))
+        assert anna.local.tree.take_replaced()[before.inode]
+        assert anna.local.tree.show_version(
+            before.inode, before.data_version, before.size, None, is_stated=True
+        )
+        assert anna.local.tree.inode(before.inode).ctime_ns == before.ctime_ns
