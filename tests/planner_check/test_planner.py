@@ -103,6 +103,7 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
         ("write a.new; mv a.new a", "mv a e/n"),
         ("write n; swap d/c n", "rm d"),
         ("mv d/c b; ln b d/c; write d/c.new; mv d/c.new d/c", ""),
+        ("swap b d/c; write d/c.new; mv d/c.new d/c", "mv b b~; mv d/c b"),
         ("ln a n", "mv a d/n; write d/n"),
     ],
 )

@@ -27,7 +27,7 @@ def may_receive(draft: Draft, inode: int, holder: int) -> bool:
     is_ours = inode == holder and _gets_local_permissions(draft, inode, now)
     if not is_ours and theirs.exceeds(draft.last_permissions(inode)):
         return False
-    if not (draft.last_permissions(inode) if is_ours else theirs).readers:
+    if not (draft.last_permissions(inode) if is_ours or inode != holder else theirs).readers:
         return True
     private = _private(draft, draft.local.above(inode))
     return not (
