@@ -179,3 +179,24 @@ def test_an_expired_session_causes_no_conflict(monkeypatch):
 
     play(scene)
     assert conflicts == []
+
+
+def test_a_buffered_batch_applies_once_although_the_mount_closes_its_session(monkeypatch):
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
+
+    async def scene(stage):
+        laptop, office = await laptop_and_office(stage)
+        for name in (b"1", b"2", b"3"):  # the mount acquires a write lease on the directory
+            await create(laptop, (name,), name)
+            await trio.sleep(0.1)
+        await laptop.sync_directory(())
+        with stage.kept_back("m1", "laptop"):
+            await laptop.mkdir((b"new",), 0o755)
+            await stage.seen("laptop>m1", "Reintegrate#")
+            await stage.cluster.mounts["laptop"].disconnection.servers.changed.wait()
+            await laptop.rename((b"new",), (b"moved",), 0)
+        await met_servers(stage.cluster, "laptop")
+        assert await names(office) == {b"1", b"2", b"3", b"moved", *DOCUMENT}
+        assert not conflicts_of(stage.cluster, "laptop")
+
+    play(scene)

@@ -174,20 +174,27 @@ class WriteBackLogs:
 
     def end(self, session: int, time_ns: int, *, expired: bool) -> None:
         """Delete the logs of a session that was closed cleanly. The logs of an expired session can
-        be continued in another session for a day."""
+        be continued in another session for a day. Logs also last as long as the replies of their
+        session, because a mount that goes offline with a batch in flight closes that session."""
         keeps_all = self._totals.version >= LOGS_RETAINED_WITH_SESSION
         for summary in list(self._summaries):
             retention_ns = _NS_PER_MS * (
                 DURABLE_LOG_RETENTION_MS if summary.is_durable else WRITE_BACK_LOG_RETENTION_MS
             )
-            if summary.session == session and not (expired or summary.is_durable):
+            if (
+                summary.session == session
+                and not (expired or summary.is_durable)
+                and self._sessions.retained_for(summary.session) is None
+            ):
                 self.drop(summary.number)
             elif summary.session == session and keeps_all:
                 log = self.require(summary.number)
                 log.used_ns = time_ns
                 self.put(log)
-            elif time_ns - summary.used_ns > retention_ns and not (
-                keeps_all and self._sessions.get(summary.session) is not None
+            elif (
+                time_ns - summary.used_ns > retention_ns
+                and self._sessions.retained_for(summary.session) is None
+                and not (keeps_all and self._sessions.get(summary.session) is not None)
             ):
                 self.drop(summary.number)
 
