@@ -23,10 +23,10 @@ def short_histories(length):
     return [calls for count in range(length + 1) for calls in product(CALLS, repeat=count)]
 
 
-def random_history(random, paths):
+def random_history(random, paths, scale=1):
     """At least three calls, among them the three ways to save a file."""
     calls = []
-    for _ in range(random.randint(3, 7)):
+    for _ in range(scale * random.randint(3, 7)):
         one, other = random.choices(paths, k=2)
         calls += random.choice(
             [

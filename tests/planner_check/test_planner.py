@@ -1,5 +1,7 @@
 """The planner and the sender on pairs of histories: see `check.py`."""
 
+from random import Random
+
 import pytest
 from tidefs.client.coda.planner import privacy
 from tidefs.client.coda.planner.draft import Draft
@@ -7,6 +9,7 @@ from tidefs.client.coda.planner.permissions import Permissions
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.tests.depth import deep
 from tidefs.tests.planner_check.check import Case, check, random_cases, run, short_cases
+from tidefs.tests.planner_check.histories import PATHS, random_history
 
 
 async def test_all_pairs_of_single_calls(autojump_clock):
@@ -16,6 +19,11 @@ async def test_all_pairs_of_single_calls(autojump_clock):
 async def test_random_pairs(autojump_clock):
     for case in random_cases(0, deep(200)):
         await check(*case)
+
+
+async def test_long_histories_of_one_side(autojump_clock):
+    for seed in range(deep(30)):
+        await run(Case(random_history(Random(seed), PATHS, 15), (), is_stepwise=bool(seed % 2)))
 
 
 @pytest.mark.slow
@@ -104,6 +112,7 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
         ("write n; swap d/c n", "rm d"),
         ("mv d/c b; ln b d/c; write d/c.new; mv d/c.new d/c", ""),
         ("swap b d/c; write d/c.new; mv d/c.new d/c", "mv b b~; mv d/c b"),
+        ("mv a e/c; chmod e 700; rm e", ""),
         ("ln a n", "mv a d/n; write d/n"),
     ],
 )

@@ -82,9 +82,13 @@ def _has_conflict(draft: Draft, inode: int) -> bool:
 
 
 def _gets_local_permissions(draft: Draft, inode: int, now: Attributes) -> bool:
-    """Whether the remaining changes of an inode set its permissions without a conflict."""
+    """Whether the remaining changes of an inode set its permissions without a conflict. The log
+    omits such changes for an inode that it removes."""
     is_same = draft.permissions(now) == draft.base_permissions(inode)
-    return is_same and any(one.sets_permissions for one in draft.pending(inode))
+    return is_same and (
+        not draft.local.is_linked(inode)
+        or any(one.sets_permissions for one in draft.pending(inode))
+    )
 
 
 def _is_opened(draft: Draft, inode: int, now: Attributes) -> bool:
