@@ -93,9 +93,10 @@ class FileContents(Protocol):
         """Called before a lock is requested; None: there is nothing to wait for."""
         ...
 
-    async def lock_granted(self, opened: OpenFile, answer: LockAnswer) -> None:
+    async def lock_granted(self, opened: OpenFile, answer: LockAnswer, *, is_first: bool) -> None:
         """Called when a lock was granted. Its previous holder may have changed the file, so nothing
-        cached earlier, in the client or the kernel, may be read again."""
+        cached earlier, in the client or the kernel, may be read again. ``is_first``: the holder had
+        no fcntl(2) lock on the file."""
         ...
 
     async def before_unlock(self, file: File) -> None:

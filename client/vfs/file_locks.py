@@ -114,11 +114,12 @@ class FileLocks:
         piece = Piece(wanted.start, wanted.end, wanted.exclusive)
         is_fcntl = wanted.holder.kind is LockKind.RANGE  # flock(2) converts by releasing first
         is_held = is_fcntl and self._manager.held.covers(wanted.holder, piece)
+        is_first = not (is_fcntl and self._manager.held.holds(wanted.holder))
 
         async def prepare(answer: LockAnswer) -> None:
             if self._revalidation is not None and not is_held:
                 await self._revalidation.run()
-            await self._contents.lock_granted(opened, answer)
+            await self._contents.lock_granted(opened, answer, is_first=is_first)
 
         await self._manager.acquire(wanted, prepare)
         opened.check_not_lost()

@@ -393,7 +393,7 @@ class PagedFiles:
     def before_lock(self, opened: OpenFile) -> Awaitable[None] | None:
         return None
 
-    async def lock_granted(self, opened: OpenFile, answer: LockAnswer) -> None:
+    async def lock_granted(self, opened: OpenFile, answer: LockAnswer, *, is_first: bool) -> None:
         file = opened.file
         before = self._attributes.get(file.inode)
         change = None if before is None else before.attributes.change

@@ -730,9 +730,12 @@ class WholeFiles:
             return None
         return self.publisher.publish(opened.file, opened.container)
 
-    async def lock_granted(self, opened: OpenFile, answer: LockAnswer) -> None:
-        await self._pages.lock_granted(opened, answer)
+    async def lock_granted(self, opened: OpenFile, answer: LockAnswer, *, is_first: bool) -> None:
+        await self._pages.lock_granted(opened, answer, is_first=is_first)
         if not has_copy(opened):
+            return
+        # A local lock has not excluded other machines, and its holder relies on what it has read.
+        if not is_first and (self._is_offline or self.publisher.bases.is_checked(opened.container)):
             return
         before, newest = opened.container, await self._container_for(opened.file)
         if opened.is_passthrough and before is not newest:

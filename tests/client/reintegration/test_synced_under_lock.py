@@ -77,3 +77,19 @@ async def test_a_later_close_that_succeeds_leaves_no_conflict(autojump_clock, tw
         await file.close()
         assert await bert.get(F) == b"new" + LARGE[3:]
         assert not anna.conflicts()
+
+
+async def test_a_holder_keeps_its_version_if_its_lock_was_local(autojump_clock, two):
+    """SQLite reads under a shared lock, and then acquires an exclusive one."""
+    async with two() as (anna, bert):
+        await anna.put(F, b"old old")
+        await anna.leave()
+        file = await anna.user.open((b"f.txt",))
+        await file.lock(1, LockRange(False, 0, LOCK_END, 1), wait=False, flock=False)
+        await bert.put(F, b"new new")
+        await anna.come_back()
+        await file.lock(1, LockRange(True, 0, LOCK_END, 1), wait=False, flock=False)
+        await file.write(0, b"OLD")
+        await file.close()
+        await anna.come_back()
+        assert sorted((await bert.tree()).values()) == [b"OLD old", b"new new"]
