@@ -113,6 +113,7 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
         ("mv d/c b; ln b d/c; write d/c.new; mv d/c.new d/c", ""),
         ("swap b d/c; write d/c.new; mv d/c.new d/c", "mv b b~; mv d/c b"),
         ("mv a e/c; chmod e 700; rm e", ""),
+        ("mv d/c d/c~; write d/c", "chmod d/c 755; chmod d 755"),
         ("ln a n", "mv a d/n; write d/n"),
     ],
 )

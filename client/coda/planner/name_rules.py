@@ -278,7 +278,7 @@ class NameRules:
             return
         ours, last = draft.last_permissions(inode), draft.last(inode)[0]
         merged = ours._replace(**theirs)
-        if merged.exceeds(ours):
+        if merged.exceeds(ours) or (merged.readers and opened_ancestor(draft, inode)):
             detail = (
                 "another client gave more users access: the saved file has its local permissions"
             )
