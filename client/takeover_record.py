@@ -221,6 +221,7 @@ class OfflineRecord(Struct):
     remote_locks: list[SetLock]
     guessed: list[int]
     unnamed: dict[int, int]
+    orphans: list[int] = []
 
 
 class ClientRecord(Struct):

@@ -182,7 +182,7 @@ class WholeFiles:
         does offline, or if the mount may go offline before the container is fetched again."""
         if self._local is None or self._local.emulates:
             return self._local is not None
-        newest, known = self._containers.newest(inode), self._attributes.get_valid(inode)
+        newest, known = self._containers.newest(inode), self._attributes.peek(inode)
         if newest is None or known is None or newest.version != known.attributes.data_version:
             return False
         return max(size, newest.size) <= BUFFERED_FILE_MAX_BYTES
@@ -726,13 +726,17 @@ class WholeFiles:
 
     def before_lock(self, opened: OpenFile) -> Awaitable[None] | None:
         """Publish before locking: a lock acts as if the file were closed and reopened."""
-        if not has_copy(opened) or not opened.container.changed:
+        if not has_copy(opened) or not opened.container.changed or self._is_private(opened.file):
             return None
         return self.publisher.publish(opened.file, opened.container)
 
+    def _is_private(self, file: File) -> bool:
+        """Whether a file may exist only on this mount (`coda/disconnected/orphans.py`)."""
+        return self._local is not None and self._metadata.is_unlinked(file.inode)
+
     async def lock_granted(self, opened: OpenFile, answer: LockAnswer, *, is_first: bool) -> None:
         await self._pages.lock_granted(opened, answer, is_first=is_first)
-        if not has_copy(opened):
+        if not has_copy(opened) or self._is_private(opened.file):
             return
         # A local lock has not excluded other machines, and its holder relies on what it has read.
         if not is_first and (self._is_offline or self.publisher.bases.is_checked(opened.container)):
@@ -763,7 +767,7 @@ class WholeFiles:
                 self._move(opened, old)
 
     async def before_unlock(self, file: File) -> None:
-        for container in self._containers.changed(file.inode):
+        for container in () if self._is_private(file) else self._containers.changed(file.inode):
             try:
                 await self.publisher.publish(file, container)
             except TideError as error:

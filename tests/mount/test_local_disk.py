@@ -1,5 +1,7 @@
 """Mounts give the results of a local disk."""
 
+from itertools import product
+
 import pytest
 from tidefs.client.modes import MODES
 from tidefs.deploy.stress.workloads.reference.syntax import EVENTS
@@ -117,6 +119,33 @@ def test_a_write_retains_a_change_through_the_name(sites, call):
 )
 def test_the_ctime_remains_the_time_of_the_write(sites, text):
     sites.check("traveller", repeated(f"p0 put a A*3; {text}; p0 times a"))
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("disconnect;", "reconnect"),
+        pytest.param("", "suspend; reconnect; takeover", marks=pytest.mark.full),
+    ],
+)
+def test_an_open_file_without_a_name_stays_usable(sites, before, after):
+    unnamed = [
+        "p0 open f . O_RDWR|O_TMPFILE",
+        "p0 open f a O_RDWR; p1 open g a O_RDWR; p0 unlink a",
+    ]
+    early = ["p0 write f B*3", "p0 write f B*3; p0 fsync f; p0 flock f LOCK_EX"]
+    late = [
+        "p0 setlk f F_WRLCK 1 1; p0 write f C*1; p1 setlk g F_WRLCK 1 1",
+        "p1 flock g LOCK_EX; p0 flock f LOCK_UN; p1 flock g LOCK_EX",
+        "p0 fchmod f 0o600; p0 futime f 7; p0 ftruncate f 2; p0 fsync f",
+    ]
+    for linking in "", "p0 flink f b; p0 close f; p0 get b":  # a link ends the connected state
+        text = f"p0 put a A*3; {before} {{}}; {{}}; {after}; {{}}; p0 fstat f"
+        text += f"; p0 pread f 9 0; {linking}"
+        sites.check(
+            "traveller",
+            [program(text.format(*one).rstrip("; ")) for one in product(unnamed, early, late)],
+        )
 
 
 def test_an_offline_append_retains_a_rewrite(sites):

@@ -213,6 +213,16 @@ class Emulator:
         if is_truncation or isinstance(request, Publish | Commit | Punch):
             raise _not_cached("file data is stored in containers")  # see ``store``
         self._volumes.check(request)
+        # The tree has no such mark for an unnamed file that the servers have created.
+        if (
+            isinstance(request, Link)
+            and request.inode < records.FIRST_LOCAL_INODE
+            and request.inode in self.unnamed
+            and self._is_nameless(request)
+        ):
+            self._tables.inodes.begin_unnamed(
+                self._tables.inodes.require(request.inode), linkable=True
+            )
         end = self.log.end
         reply = self._apply_and_log(request, is_in_doubt=doubt is not None)
         self._record_doubt(end, doubt)
@@ -310,7 +320,7 @@ class Emulator:
         self.log.add(made, now_ns, made=number)
         for name, value in list(self._tables.xattrs.of(number)):
             self.log.add(SetXattr(number, name, value, 0), now_ns)
-        if inode.data_version >= records.LOCAL_VERSIONS:
+        if inode.size or inode.data_version >= records.LOCAL_VERSIONS:
             self.log.add(Publish(number, 0, inode.size, inode.mtime_ns, 0), now_ns)
         self._record_entries(request, number)
 

@@ -72,6 +72,15 @@ class LocalLocks:
         """Whether a process holds a lock on the inode."""
         return any(self._tables.locks.count_held(inode, kind) for kind in LockKind)
 
+    def held(self, inode: int) -> LockAnswer:
+        """The answer for a lock that is already held."""
+        return LockAnswer(
+            attributes=self._inodes.require(inode).attributes(),
+            token=TOKEN,
+            ticket=0,
+            after_loss=False,
+        )
+
     def answer(self, request: Request[Any]) -> Message:
         """Execute one of ``REQUESTS``; raises the same errors as the metaservers."""
         if isinstance(request, GetSessionLocks):

@@ -10,6 +10,7 @@ from ....fs.messages.locks import GetSessionLocks, LockAnswer, SetLock, Unlock, 
 from ...servers.interface import HeldLocks, MetaServers
 from .inode_numbers import InodeNumbers
 from .local_locks import LocalLocks
+from .orphans import Orphans
 
 log = logging.getLogger(__name__)
 
@@ -28,13 +29,20 @@ class LockTransfer:
     """Transfers the locks of one mount. The vfs sets ``locks``."""
 
     def __init__(
-        self, remote: MetaServers, local: LocalLocks, numbers: InodeNumbers, *, is_local: bool
+        self,
+        remote: MetaServers,
+        local: LocalLocks,
+        numbers: InodeNumbers,
+        orphans: Orphans,
+        *,
+        is_local: bool,
     ) -> None:
         """``is_local``: the mount starts offline."""
         self.locks: HeldLocks | None = None
         self._remote = remote
         self._local = local
         self._numbers = numbers
+        self._orphans = orphans
         self._is_local = is_local
         self._remote_locks: list[SetLock] = []
         """Locks that an earlier connection may have left on the servers, with the inode numbers of
@@ -58,8 +66,13 @@ class LockTransfer:
     def inherit(self, session: int, remote_locks: list[SetLock], *, is_local: bool) -> None:
         """Continue after a predecessor, whose locks the vfs has inherited."""
         self._is_local, self._remote_locks = is_local, remote_locks
-        if is_local and self.locks is not None:
-            self._local.begin(session, self.locks.held())
+        self._keep_local(session)
+
+    def _keep_local(self, session: int) -> None:
+        held = [] if self.locks is None else self.locks.held()
+        self._local.begin(
+            session, (one for one in held if self._is_local or self._orphans.concern(one))
+        )
 
     def is_agreed(self) -> bool:
         """Whether exactly the locally held locks have been requested from the servers."""
@@ -117,6 +130,8 @@ class LockTransfer:
         except TideError as error:
             if error.code not in (Code.WOULD_BLOCK, Code.STALE_HANDLE):
                 raise
+            if self._orphans.adopt(own := self._numbers.from_servers(request), error):
+                return self._local.held(own.inode)
             log.warning("a local lock is lost: %s", error)
             return None
 
@@ -124,6 +139,7 @@ class LockTransfer:
         """Move the locks back to the servers."""
         agreed, self._agreed, self._remote_locks = self._agreed, None, []
         self._is_local = False
+        self._keep_local(session)
         if self.locks is not None:
             answers = [] if agreed is None else zip(agreed.held, agreed.answers, strict=True)
             self.locks.moved(session, list(answers))

@@ -27,6 +27,7 @@ from ....fs.messages.locks import (
 from ....fs.messages.meta import (
     Commit,
     Create,
+    CreateUnnamed,
     Entry,
     GetAttributes,
     GetContent,
@@ -64,6 +65,7 @@ from .doubts import Doubts
 from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
 from .lock_transfer import LockTransfer
+from .orphans import Orphans
 from .records import Attempt, Doubt, Origin
 from .replies import Replies
 
@@ -180,9 +182,12 @@ class DisconnectableServers:
         self._storage = storage
         self._events: SessionEvents | None = None
         self._session = remote.session or 1
-        self._lock_transfer = LockTransfer(remote, emulator.locks, numbers, is_local=self.emulates)
         self._opened: dict[int, int] = {}
         """The open count of each inode."""
+        self._orphans = Orphans(emulator.tree, self._opened)
+        self._lock_transfer = LockTransfer(
+            remote, emulator.locks, numbers, self._orphans, is_local=self.emulates
+        )
         self._working: set[trio.CancelScope] = set()
         """Work that needs servers."""
         self._publishing: set[trio.CancelScope] = set()
@@ -342,7 +347,7 @@ class DisconnectableServers:
         return OfflineRecord(
             *(self.state.value, connectivity.is_flushing, connectivity.round_trip_ms),
             *(self._session, self._lock_transfer.export()),
-            *(list(emulator.tree.guessed), emulator.unnamed),
+            *(list(emulator.tree.guessed), emulator.unnamed, list(self._orphans.inodes)),
         )
 
     def inherit(self, record: OfflineRecord) -> None:
@@ -354,6 +359,7 @@ class DisconnectableServers:
         self._session = record.session
         self._emulator.tree.guessed.update(record.guessed)
         self._emulator.unnamed.update(record.unnamed)
+        self._orphans.inodes.update(record.orphans)
         self._remote.set_offline(self.state is State.DISCONNECTED)
 
     def inherit_locks(self, record: OfflineRecord) -> None:
@@ -412,6 +418,8 @@ class DisconnectableServers:
         """Serve a request from the emulator, and forward cache misses to the servers if they are
         reachable. ``doubt``: the request is in doubt. File data is never forwarded, because
         earlier changes may be in the log: the caller must use ``store``."""
+        if isinstance(request, Link) and not self.emulates:  # an orphan's creation must be logged
+            self._enter(State.REINTEGRATING)
         try:
             reply: Any = self._emulator.answer(request, doubt)
         except TideError as error:
@@ -429,6 +437,10 @@ class DisconnectableServers:
             )
         if isinstance(request, Create):
             self._sync_set_with_log((request.parent, request.name))
+        elif isinstance(request, Link):
+            self._orphans.inodes.discard(request.inode)
+        if not self.emulates and hasattr(reply, "leased"):
+            reply = replace(reply, leased=False)
         return reply  # type: ignore[no-any-return]
 
     async def _merged_listing(self, request: Any) -> Any:
@@ -473,6 +485,8 @@ class DisconnectableServers:
             reply = self.numbers.from_servers(reply)
             if self.emulates and isinstance(reply, Layout):
                 reply = self._with_fetched_version(reply)  # type: ignore[assignment]
+            if isinstance(request, CreateUnnamed) and request.linkable and isinstance(reply, Node):
+                self._emulator.unnamed[reply.attributes.inode] = request.parent
             self._replies.append((request, reply))
             # The next reply is emulated, and must be consistent with this one. Also, after a
             # process crash, recovery must not mistake a removed open file for a lost one.
@@ -542,10 +556,13 @@ class DisconnectableServers:
             if not self.emulates:
                 self._enter(State.REINTEGRATING)
             return True
+        if error.code is Code.STALE_HANDLE:
+            self.catch_up()
+            return self._orphans.adopt(request, error)
         return error.code is Code.NOT_CACHED and self.emulates
 
     def start(self, request: Request[R], payload: Sequence[Buffer] = ()) -> Awaitable[R]:
-        if self.emulates:
+        if self.emulates or self._orphans.concern(request):
             return resolved(lambda: self._emulated(request))
         coming = self._remote.start(self.numbers.to_servers(request), payload)
         return then(coming, self._learner(request), self._instead(request))
@@ -574,7 +591,7 @@ class DisconnectableServers:
     async def exchange(
         self, request: Request[R], payload: Sequence[Buffer] = (), *, session: int | None = None
     ) -> tuple[R, memoryview]:
-        was_sent, doubt = not self.emulates, None
+        was_sent, doubt = not (self.emulates or self._orphans.concern(request)), None
         is_write_back = isinstance(request, BeginLog | Reintegrate | ReserveBudgets)
         if is_write_back and not was_sent:  # the write-back sender has not yet noticed the takeover
             raise TideError(Code.NOT_CACHED, "write-back is suspended while offline")
@@ -592,7 +609,7 @@ class DisconnectableServers:
                 return self._learner(request)(reply), content
         await trio.lowlevel.checkpoint()
         # the caller must learn that locks are now local
-        if was_sent and isinstance(request, SetLock):
+        if was_sent and isinstance(request, SetLock) and not self._orphans.concern(request):
             raise TideError(Code.SESSION_EXPIRED, "no server can be reached")
         if self._is_elsewhere(request):
             return await self._fetched(request)
@@ -755,6 +772,7 @@ class DisconnectableServers:
         self._opened[inode] -= 1
         if not self._opened[inode]:
             del self._opened[inode]
+            self._orphans.inodes.discard(inode)
             self._emulator.closed(inode)
         if not self.emulates:
             self._remote.released(self.numbers.to_remote(inode), known=known)
@@ -829,7 +847,7 @@ class DisconnectableServers:
 
     def _granted_locally(self, notice: LocksGranted) -> None:
         if self._events is not None:
-            self._events.granted(notice)
+            self._events.granted(replace(notice, session=self.session))
 
 
 def _doubt_of(request: Request[Any], error: TideError) -> Doubt | None:
