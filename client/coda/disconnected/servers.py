@@ -347,7 +347,8 @@ class DisconnectableServers:
         return OfflineRecord(
             *(self.state.value, connectivity.is_flushing, connectivity.round_trip_ms),
             *(self._session, self._lock_transfer.export()),
-            *(list(emulator.tree.guessed), emulator.unnamed, list(self._orphans.inodes)),
+            *(list(emulator.tree.guessed), emulator.unnamed),
+            list(self._orphans.inodes),
         )
 
     def inherit(self, record: OfflineRecord) -> None:
