@@ -7,6 +7,7 @@ from typing import NamedTuple
 from ...fs.discovery.members import Readdress
 from ...fs.discovery.members_file import MembersFile
 from ...fs.ids import ROOT
+from ...fs.messages.access import OWNER
 from ..options import MountOptions
 from ..wholefile.cache_dir import directory_of
 
@@ -52,6 +53,8 @@ class MountRequest(NamedTuple):
     """None: create a new mount."""
     words: tuple[str, ...] = ()
     """The ``-o`` options as they were given, for the status file."""
+    access: int = OWNER
+    """The access number that ``identity`` had when this process started."""
 
     @property
     def offline_directory(self) -> str:

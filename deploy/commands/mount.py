@@ -110,6 +110,12 @@ def mount(
     token, source_text = split_token(source_text)
     source = parse_source(source_text)
     if token is not None:
+        if takeover:
+            raise Failure(
+                Exit.USAGE,
+                "a takeover cannot change the access of a mount: omit the token, or unmount and"
+                " mount with it",
+            )
         join(token, source)
     limits = Keyring(keyring_directory()).limits(source.addresses)
     if limits.read_only:

@@ -68,8 +68,9 @@ def request_for(
 ) -> MountRequest:
     readdress = None if source.directory is None else readdressed(source.directory)
     memory = Target(name).memory()
+    access = Keyring(keyring_directory()).access_of(identity)
     return MountRequest(
-        addresses, point, name, options, readdress, identity=identity, memory=memory
+        addresses, point, name, options, readdress, identity=identity, memory=memory, access=access
     )
 
 

@@ -70,12 +70,16 @@ class Keyring:
             return Limits()
         return msgspec.json.decode((directory / LIMITS).read_bytes(), type=Limits)
 
-    def is_of_access(self, directory: Path | None) -> bool:
-        """Whether a directory is in this keyring, and has the identity of an enrolled machine
-        rather than that of a cluster's owner. Raises BAD_CONFIG."""
+    def access_of(self, directory: Path | None) -> int:
+        """The access number of the identity in a directory of this keyring; OWNER for any other
+        directory. Raises BAD_CONFIG."""
         if directory is None or directory.parent != self._directory:
-            return False
-        return IdentityFiles(directory, directory).read().own().principal.number != OWNER
+            return OWNER
+        return IdentityFiles(directory, directory).read().own().principal.number
+
+    def is_of_access(self, directory: Path | None) -> bool:
+        """Whether a directory has the identity of an enrolled machine: see ``access_of``."""
+        return self.access_of(directory) != OWNER
 
     def _directory_for(self, address: str) -> Path | None:
         """Find the newest identity for an address, which another cluster may have used earlier. An

@@ -101,8 +101,14 @@ class Authorization:
 
         return may_read
 
+    def check_continues(self, peer: Peer, session: int) -> None:
+        """Raise SESSION_EXPIRED if an unlimited peer would continue a limited session."""
+        if self.limits(peer) is None and self._state.tables.sessions.machine(session):
+            raise TideError(Code.SESSION_EXPIRED, f"session {session} has limited access")
+
     def resuming(self, peer: Peer, request: meta.ResumeSession) -> None:
         """Check the open files and leases that a session is about to reclaim."""
+        self.check_continues(peer, request.session)
         if (access := self.limits(peer)) is not None:
             self._paths.resuming(access, request)
 

@@ -521,6 +521,7 @@ class Service:
 
     def _keep_alive(self, request: meta.KeepAlive, caller: Caller) -> Answer:
         self._check_alive(request.session)
+        self._authorization.check_continues(caller.peer, request.session)
         self._sessions.renew(request.session)
         self._sessions.internal_errors[request.session] = request.internal_errors
         return self._alive()

@@ -5,6 +5,7 @@ import errno
 import json
 import mmap
 import os
+import re
 import shutil
 import signal
 import socket
@@ -556,3 +557,24 @@ def test_a_client_of_release_0_2_is_refused(mounted, tmp_path):
     mounted.mount(source=source, env={**os.environ, "PYTHONPATH": str(release)}, cwd="/")
     code, text = mounted.refusal()
     assert (code, "release 0.2" in text) == (Exit.MISSING_PREREQUISITE, True)
+
+
+@pytest.mark.parametrize("case", ["current", "offline", "upgrade", "rollback"])
+def test_a_takeover_retains_the_access_of_the_mount(embedded, last_release, case):
+    def invitation(name, *limits):
+        said = embedded.call("access", "add", embedded.directory, name, *limits).stdout
+        return re.search(r"tidefs mount (\S+)", said)[1]
+
+    embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
+    source = invitation("ann", "--user", "5001:5001")
+    first, second = (last_release if case == one else {} for one in ("upgrade", "rollback"))
+    with contextlib.closing(Mounted(embedded)) as mounted:
+        mounted.mount("--mode=coda", source=source, **first)
+        if case in ("offline", "upgrade"):
+            embedded.call("disconnect", mounted.point)
+        code, text = mounted.refusal(**second)
+        assert (code, "credentials" in text) == (Exit.MISSING_PREREQUISITE, True)
+        if case == "current":
+            process, _ = mounted.start("--takeover", source=invitation("bob"))
+            assert process.wait() == Exit.USAGE
+        mounted.take_over(source=source.partition("@")[2], **second)

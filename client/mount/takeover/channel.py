@@ -52,6 +52,8 @@ class Offer(Struct, tag="offer"):
     skips_opens: bool
     pid_namespace: int
     notify_socket: str
+    access: int | None = None
+    """The access number of the mount's identity. Release 0.3 does not send it."""
 
 
 class Proceed(Struct, tag="proceed"):

@@ -174,6 +174,7 @@ class Predecessor:
             not served.driver.own_mode.opens_directories,
             served.pid_namespace,
             os.environ.get(sd_notify.SOCKET, ""),
+            request.access,
         )
         with ExitStack() as closing:
             process = linux.pidfd_open(os.getpid())

@@ -13,8 +13,10 @@ from pathlib import Path
 
 import trio
 
+from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.errors import Code, TideError
 from ....fs.limits import MOUNT_CONNECT_TIMEOUT_MS, TAKEOVER_PREPARE_MS
+from ....fs.messages.access import OWNER
 from ....fs.messages.meta import KeepAlive
 from ....fs.ports import Ports
 from ....fs.process.identity import LOCK
@@ -95,6 +97,21 @@ class Successor:
                 Code.NOT_PERMITTED,
                 "the mount relies on a client that may inspect all processes: run the takeover with"
                 f" CAP_SYS_PTRACE and outside a user namespace, or {_REMOUNT}",
+            )
+
+    def check_access(self) -> None:
+        """Raise NOT_PERMITTED if the mount would escape the limits or the revocation of its access.
+        This needs no server, because the mount may be offline."""
+        offer, access = self.offer, self.offer.access
+        if access is None:
+            keyring, is_directory = Keyring(keyring_directory()), os.path.isabs(offer.name)
+            identity = None if is_directory else keyring.directory_for(offer.addresses)
+            access = keyring.access_of(identity)
+        if access not in (OWNER, self.request.access):
+            raise TideError(
+                Code.NOT_PERMITTED,
+                "a token has enrolled the mount, and this process has other credentials: give"
+                f" {offer.name} as SOURCE, with the same stored identity, or {_REMOUNT}",
             )
 
     def _cache_directory(self, mode: str, lock: tuple[int, int]) -> str:
@@ -222,6 +239,7 @@ async def contact(request: MountRequest, takeover: Takeover, closing: ExitStack)
     closing.callback(_close_all, descriptors)
     successor = Successor(request, takeover, mount, sockets, channel, offer, descriptors)
     successor.check_machine()
+    successor.check_access()
     return successor
 
 
