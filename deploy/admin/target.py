@@ -22,6 +22,7 @@ from ...fs.messages.raft import Configuration
 from ...fs.ports.disk_real import RealDisk
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster, open_cluster
+from ..local_cluster.cluster_directory import other_owner
 from .group_view import GroupObserver
 from .rpc_client import ConnectionSettings, RpcClient
 from .server_names import ServerNames
@@ -79,7 +80,10 @@ class Target:
         )
 
     def memory(self) -> MembersFile | None:
-        """Return the store of remembered members; None if the cluster is unsecured."""
+        """Return the store of remembered members; None if the cluster is unsecured, or its
+        directory belongs to another user."""
+        if self.cluster is not None and other_owner(self.cluster.directory) is not None:
+            return None
         return memory_in(self._identity if self.cluster is None else self.cluster.memory_directory)
 
     def metaserver_addresses(self) -> list[str]:

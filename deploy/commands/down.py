@@ -26,7 +26,7 @@ def down(directory: Path, force: bool) -> None:
     DIR is the cluster directory. All data is preserved.
     """
     cluster = open_cluster(directory)
-    with locked(cluster.directory, echo):
+    with locked(cluster.directory, echo, any_user=True):
         mounts = [ref.mount_point for ref in live_refs(cluster.directory)]
         if mounts and not force:
             raise Failure(

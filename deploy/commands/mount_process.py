@@ -16,7 +16,7 @@ from ...fs.access.keyring import Keyring, keyring_directory
 from ..admin.sources import Source
 from ..admin.target import Target, readdressed
 from ..exits import Failure
-from ..local_cluster.cluster_directory import os_failures
+from ..local_cluster.cluster_directory import os_failures, other_owner
 from ..local_cluster.mount_refs import REFS_DIRECTORY, use_cluster
 from ..local_cluster.processes import exit_code_of, last_log_line, spawn, stop_processes
 
@@ -76,10 +76,9 @@ def request_for(
 
 def log_of(source: Source, point: str) -> Path:
     """The log file of a client process in the background."""
-    directory = (
-        runtime_directory() if source.directory is None else source.directory / REFS_DIRECTORY
-    )
-    return directory / log_name(point)
+    if source.directory is None or other_owner(source.directory) is not None:
+        return runtime_directory() / log_name(point)
+    return source.directory / REFS_DIRECTORY / log_name(point)
 
 
 def _stop_client(pid: int) -> None:

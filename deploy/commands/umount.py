@@ -76,5 +76,5 @@ def _stop_abandoned(source: str) -> None:
     """Stop a cluster whose last client was killed and could not stop it."""
     directory = Path(source)
     if directory.is_absolute() and is_cluster(directory):
-        with locked(directory, echo):
+        with locked(directory, echo, any_user=True):
             stop_if_unused(Cluster(directory, read(directory)), echo)

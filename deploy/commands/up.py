@@ -100,8 +100,8 @@ def up(
     wanted = (metaservers, chunkservers, replicas)
     if not is_cluster(path):
         check_shape(_shape(*wanted))
-    if address:
-        check_own_address(address)
+        if address:
+            check_own_address(address)
     path = make_directory(path)
     with locked(path, echo):
         cluster, made = open_or_create(path, _shape(*wanted))

@@ -23,7 +23,7 @@ from ...fs.ports import Ports
 from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.network import Principal
-from ...fs.ports.network_real import RealNetwork
+from ...fs.ports.network_real import RealNetwork, is_loopback
 from ...fs.ports.randomness import RealRandomness
 from ...fs.ports.replace_file import replace_file
 from ...fs.tls.certificates import (
@@ -67,8 +67,26 @@ def is_own_address(host: str) -> bool:
         return False
 
 
+def loopback_problem(host: str) -> str:
+    """The cause and remedy if a host name unexpectedly has only loopback addresses; else empty."""
+    if not host or is_loopback(host):
+        return ""
+    try:
+        found = [str(one[4][0]) for one in socket.getaddrinfo(host.strip("[]"), 0)]
+    except (OSError, UnicodeError):
+        return ""
+    if not all(map(is_loopback, found)):
+        return ""
+    return (
+        f"{host} resolves to the loopback address {found[0]} here, so no other machine can reach"
+        " the servers: correct its line in /etc/hosts, or use an IP address from `ip address`"
+    )
+
+
 def check_own_address(host: str, what: str = "--address") -> None:
-    """Failure(USAGE) unless the address is one of this machine."""
+    """Failure(USAGE) unless the address is one of this machine, and suits its servers."""
+    if problem := loopback_problem(host):
+        raise Failure(Exit.USAGE, f"{what} {problem}")
     if not is_own_address(host):
         raise Failure(
             Exit.USAGE,

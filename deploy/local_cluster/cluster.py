@@ -23,7 +23,14 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.ports.randomness import RealRandomness
 from ..exits import Exit, Failure
 from . import access, data_directories
-from .cluster_directory import Echo, find_cluster, os_failures, write_safely
+from .cluster_directory import (
+    Echo,
+    check_owner,
+    find_cluster,
+    os_failures,
+    other_owner,
+    write_safely,
+)
 from .cluster_file import ClusterFile, Member, Shape, compose, read, toml_lines, write
 from .metrics_ports import metrics_addresses, unusable_warning
 from .processes import (
@@ -136,6 +143,7 @@ class Cluster:
     def identify_commands(self) -> None:
         """Update the identity beside the sockets, if the cluster has an authority."""
         if self.file.secured:
+            check_owner(self.directory)
             self.make_socket_directory()
             with os_failures(self.directory):
                 access.identify_owner(self.directory, self.file.cluster, self.socket_directory())
@@ -200,7 +208,11 @@ class Cluster:
 
         If a metaserver fails to start and the others form a majority, the failure is returned in
         the result, as is that of a chunkserver without its disk. Any other failure is raised.
+        A user other than the owner starts nothing, and can only use the servers that run.
         """
+        if other_owner(self.directory) is not None and self.running():
+            return Started([], {})
+        check_owner(self.directory)
         data_directories.rename_new(self.directory, self.file.members)
         running = self.running()
         missing = [
@@ -210,6 +222,8 @@ class Cluster:
         ]
         if missing:
             self.check_address()
+            if problem := access.loopback_problem(self.file.address):
+                echo(f"warning: {problem}")
         failures = self.cannot_start(missing)
         names = [member.name for member in self.file.members if member.name not in failures]
         self._check_majority(failures, names)

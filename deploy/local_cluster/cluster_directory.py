@@ -22,9 +22,11 @@ directory may be moved while nothing runs.
 
 import fcntl
 import os
+import pwd
 import re
+import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import trio
@@ -100,11 +102,63 @@ def _foreign_entries(directory: Path) -> list[str]:
     return [name for name in found if not NEW_DIRECTORY.fullmatch(name)]
 
 
-@contextmanager
-def locked(directory: Path, echo: Echo, file: str = LOCK_FILE) -> Iterator[None]:
-    """Lock the cluster against other commands; the directory must exist."""
+def other_owner(directory: Path) -> int | None:
+    """The owner of a cluster directory, unless the new files of this process belong to that user.
+
+    The owner is the user who last started the servers, and so wrote their ``config.toml``. If
+    several users did, as release 0.3 allowed, root takes precedence.
+    """
+    owners = set()
+    with suppress(OSError):
+        for config in directory.glob("*/config.toml"):
+            with suppress(OSError):
+                owners.add(config.stat().st_uid)
+    owner = min(owners, default=os.geteuid())
+    if owner == os.geteuid():
+        return None
+    with suppress(OSError), tempfile.TemporaryFile(dir=directory) as probe:
+        if os.fstat(probe.fileno()).st_uid == owner:  # the file system maps users, as NFS can
+            return None
+    return owner
+
+
+def check_owner(directory: Path) -> None:
+    """Failure unless this user owns the cluster, whose owner could not use the files of another."""
+    if (owner := other_owner(directory)) is None:
+        return
+    try:
+        name = pwd.getpwuid(owner).pw_name
+    except KeyError:
+        name = str(owner)
+    raise Failure(
+        Exit.MISSING_PREREQUISITE,
+        f"the servers in {directory} belong to user {name}: start or change them as that user. To"
+        f" give them to another user, stop them and run `chown -R USER: {directory}` as root",
+    )
+
+
+def _open_lock(directory: Path, file: str) -> int:
+    """Open a lock file. A new one belongs to the owner of the cluster."""
+    path, flags = directory / file, os.O_RDWR | os.O_CLOEXEC
     with os_failures(directory):
-        lock = os.open(directory / file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            lock = os.open(path, flags | os.O_CREAT | os.O_EXCL, 0o600)
+        except FileExistsError:
+            return os.open(path, flags)
+        if os.geteuid() == 0 and (owner := other_owner(directory)):
+            os.fchown(lock, owner, -1)
+        return lock
+
+
+@contextmanager
+def locked(
+    directory: Path, echo: Echo, file: str = LOCK_FILE, *, any_user: bool = False
+) -> Iterator[None]:
+    """Lock the cluster against other commands; the directory must exist. Only its owner may, unless
+    the caller creates no file that the owner needs, and says so with ``any_user``."""
+    if not any_user:
+        check_owner(directory)
+    lock = _open_lock(directory, file)
     try:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -119,8 +173,7 @@ def locked(directory: Path, echo: Echo, file: str = LOCK_FILE) -> Iterator[None]
 @contextmanager
 def locked_if_free(directory: Path, file: str) -> Iterator[bool]:
     """Like ``locked``, without waiting; yields whether this process has the lock."""
-    with os_failures(directory):
-        lock = os.open(directory / file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    lock = _open_lock(directory, file)
     try:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

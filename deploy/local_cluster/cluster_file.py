@@ -18,6 +18,7 @@ from ...fs.labels import check_labels
 from ...fs.limits import MEMBERS_MAX, REPLICAS_MAX
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.ports.randomness import RealRandomness
+from ...fs.process.config import decode_text
 from ...fs.process.identity import toml_value
 from ..exits import Exit, Failure
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
@@ -219,7 +220,7 @@ def read(directory: Path) -> ClusterFile:
     with os_failures(directory):
         text = path.read_bytes()
     try:
-        values = tomllib.loads(text.decode())
+        values = tomllib.loads(decode_text(text))
         version = values.get("version")
         if isinstance(version, int) and version > FORMAT_VERSION:
             raise Failure(
@@ -229,6 +230,8 @@ def read(directory: Path) -> ClusterFile:
             )
         cluster = msgspec.convert(values, ClusterFile)
         _check(cluster)
+    except UnicodeDecodeError:
+        raise Failure(Exit.FOREIGN, f"{path} is not UTF-8 text: save it as UTF-8") from None
     except (ValueError, msgspec.ValidationError) as error:
         raise Failure(
             Exit.FOREIGN,

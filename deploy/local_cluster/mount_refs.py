@@ -7,14 +7,14 @@ process id and start time, so that a killed process does not count.
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
 
 from ...client.mount.status_file import began
 from .cluster import Cluster, make_directory, open_cluster, open_or_create
-from .cluster_directory import Echo, locked, os_failures, write_safely
+from .cluster_directory import Echo, locked, os_failures, other_owner, write_safely
 from .cluster_file import EMBEDDED
 
 KEEP_FILE = "keep"
@@ -79,14 +79,14 @@ def stop_if_unused(cluster: Cluster, echo: Echo) -> None:
 @contextmanager
 def started(directory: Path, echo: Echo) -> Iterator[None]:
     """Start the servers of an existing cluster, if needed, for the duration of a command."""
-    with locked(directory, echo):
+    with locked(directory, echo, any_user=True):
         cluster = open_cluster(directory)
         if not cluster.running():
             cluster.start(echo)
     try:
         yield
     finally:
-        with locked(directory, echo):
+        with locked(directory, echo, any_user=True):
             stop_if_unused(open_cluster(directory), echo)
 
 
@@ -98,7 +98,7 @@ def use_cluster(directory: Path, mount_point: Path, echo: Echo) -> Iterator[Clus
     """
     directory = make_directory(directory)
     record = directory / REFS_DIRECTORY / f"{os.getpid()}.json"
-    with locked(directory, echo):
+    with locked(directory, echo, any_user=True):
         cluster, made = open_or_create(directory, EMBEDDED)
         if made:
             echo(f"created a new file system in {directory}")
@@ -113,7 +113,7 @@ def use_cluster(directory: Path, mount_point: Path, echo: Echo) -> Iterator[Clus
     try:
         yield cluster
     finally:
-        with locked(directory, echo):
+        with locked(directory, echo, any_user=True):
             record.unlink(missing_ok=True)
             stop_if_unused(cluster, echo)
 
@@ -122,8 +122,24 @@ def _register(record: Path, mount_point: Path) -> None:
     pid = os.getpid()
     moment = began(pid)
     assert moment is not None, "this process is running"
-    with os_failures(record.parent):
-        record.parent.mkdir(mode=0o700, exist_ok=True)
+    owner = other_owner(record.parent.parent)
+    with os_failures(record.parent), suppress(FileExistsError):
+        record.parent.mkdir(mode=0o700)
+        if owner is not None:
+            _give_directory(record.parent, owner)
     remove_stale_refs(record.parent.parent)
     ref = MountRef(pid=pid, began=moment, mount_point=str(mount_point))
-    write_safely(record, msgspec.json.encode(ref).decode())
+    with os_failures(record.parent):
+        record.unlink(missing_ok=True)
+        with record.open("xb") as file:  # not synced: a crash also ends this process
+            if owner is not None:
+                os.fchown(file.fileno(), owner, -1)
+            file.write(msgspec.json.encode(ref))
+
+
+def _give_directory(path: Path, owner: int) -> None:
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        os.fchown(descriptor, owner, -1)
+    finally:
+        os.close(descriptor)

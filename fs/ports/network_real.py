@@ -7,6 +7,7 @@ import os
 import socket
 import stat
 from collections.abc import Awaitable, Callable, Sequence
+from ipaddress import ip_address
 from typing import Any, NamedTuple
 
 import trio
@@ -73,6 +74,14 @@ def parse_address(text: str) -> Address:
     if not (port.isascii() and port.isdigit() and len(port) <= 5 and int(port) < 1 << 16):
         raise TideError(Code.INVALID, f"{text!r}: {port!r} is not a port (0 to 65535)")
     return Address(text, "", host.strip("[]"), int(port))
+
+
+def is_loopback(host: str) -> bool:
+    """Whether a host is a loopback address, or a name that is reserved for one (RFC 6761)."""
+    try:
+        return ip_address(host.strip("[]")).is_loopback
+    except ValueError:
+        return host.lower().rstrip(".").rpartition(".")[2] == "localhost"
 
 
 class RealStream:
@@ -222,6 +231,13 @@ class RealNetwork:
                 raise _cannot_listen(parsed, error) from None
             return RealListener(listening, address, parsed.path)
         listening = _listen_on_all(parsed, await _resolve(parsed))
+        bound = [one.getsockname()[0] for one in listening]
+        if all(map(is_loopback, bound)) and not is_loopback(parsed.host):
+            log.warning(
+                "no other machine can reach %s, which resolves to the loopback address %s here:"
+                " check /etc/hosts",
+                *(address, bound[0]),
+            )
         host = f"[{parsed.host}]" if ":" in parsed.host else parsed.host
         return RealListener(listening, f"tcp:{host}:{listening[0].getsockname()[1]}", "")
 

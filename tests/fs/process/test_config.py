@@ -52,6 +52,6 @@ def test_errors_name_the_file_and_key(text, words):
 def test_files_that_cannot_be_read(tmp_path):
     with pytest.raises(TideError, match=r"nothing\.toml: cannot be read \(No such file"):
         load(tmp_path / "nothing.toml", Example)
-    (tmp_path / "binary").write_bytes(b"\xff\xfe")
+    (tmp_path / "binary").write_bytes(b"\xff\xfd")
     with pytest.raises(TideError, match="binary: is not UTF-8 text"):
         load(tmp_path / "binary", Example)
