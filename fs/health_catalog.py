@@ -321,8 +321,9 @@ GROUPS = (
                 "NO_LEADER",
                 ERROR,
                 "No metaserver answers, or the metaservers that answer have no leader",
-                "Check the address in SOURCE, and start a majority of the metaservers. If the"
-                " disks of a majority are lost, run `tidefs cluster recover`",
+                "Check the address in SOURCE, name resolution and the network, and start a majority"
+                " of the metaservers. Only if the disks of a majority are lost, run `tidefs cluster"
+                " recover`",
             ),
             Check(
                 "NO_ACCESS",
@@ -335,8 +336,8 @@ GROUPS = (
                 "ADDRESS_MISSING",
                 WARNING,
                 "The servers of DIR are configured to listen on an IP address that this machine"
-                " does not have",
-                "Run `tidefs cluster readdress`",
+                " does not have, or on a host name that cannot be resolved",
+                "Run `tidefs cluster readdress`, or repair name resolution",
             ),
             Check(
                 "SERVER_NOT_RUNNING",

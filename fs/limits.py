@@ -71,7 +71,12 @@ CALL_TIMEOUT_MS = 10_000
 """How long a process waits for the reply to most kinds of request. A mount then retries, so the
 application sees a delay and no error, unless the mount is ``soft``."""
 CONNECT_TIMEOUT_MS = 3_000
-"""The timeout of one attempt to connect to a server."""
+"""The timeout of one attempt to connect to a server, without name resolution."""
+RESOLVE_TIMEOUT_MS = 15_000
+"""The timeout for resolving a host name for the first time."""
+RESOLVE_AGAIN_TIMEOUT_MS = 200
+"""How long a connection waits for a host name that was looked up before. It then uses the last
+answer, while the lookup continues."""
 RENEW_WAIT_MS = 60_000
 """The longest time for which a metaserver delays its reply to a certificate renewal request (a long
 poll) while there is nothing to renew."""
@@ -645,3 +650,4 @@ assert FEED_CLOSES_MAX <= LEASE_BATCH_MAX, "one path check covers a report"
 assert HEARTBEAT_MS * 3 < CHUNKSERVER_DEAD_MS
 assert NFS_TTL_MIN_MS <= NFS_TTL_MAX_MS
 assert REPLICAS_MIN_DURING_REPAIR <= REPLICAS_DEFAULT <= REPLICAS_MAX
+assert RESOLVE_TIMEOUT_MS + CONNECT_TIMEOUT_MS < MOUNT_CONNECT_TIMEOUT_MS

@@ -10,11 +10,7 @@ import ctypes
 import errno
 import os
 import signal
-import socket
 from collections.abc import Callable
-
-TCP_NOTSENT_LOWAT: int = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
-"""include/uapi/linux/tcp.h"""
 
 _RWF_NOWAIT = 0x8
 _RENAME_NOREPLACE = 0x1

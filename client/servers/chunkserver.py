@@ -51,8 +51,8 @@ from ...fs.messages.chunk import (
 from ...fs.messages.locations import ChunkLocation, ServerAddress
 from ...fs.messages.meta import Layout, ReportFailure
 from ...fs.ports import Ports
+from ...fs.ports.happy_eyeballs import AllFailedError, first_success
 from ...fs.rpc.backoff import Backoff
-from ...fs.rpc.happy_eyeballs import AllFailedError, first_success
 from ...fs.rpc.peer import Mutation, Peer
 from .connection_pool import Connections
 from .direct_write import Failures, Replies, Serials

@@ -20,7 +20,7 @@ from ..local_cluster.data_directories import is_fenced, is_lost
 from ..local_cluster.mount_refs import MountRef
 from ..local_cluster.supervisor_state import crash_loops
 from . import results
-from .group_view import JOINING, LEADER, REMOVED, START_OTHERS, GroupView, full_disk
+from .group_view import JOINING, LEADER, REMOVED, GroupView, full_disk
 from .mount_client import connection_of
 from .results import Mount, MountConnection, Server
 from .target import with_names
@@ -117,7 +117,7 @@ def _no_status_alert(error: TideError, view: GroupView) -> Alert:
         remedy = "name a metaserver of this cluster"
     elif not view.up():
         why = f"no metaserver answers: {why}"
-        remedy = "check the address, and start a majority of the metaservers"
+        remedy = view.remedy()
     elif view.configuration is None:
         remedy = "name a metaserver that is a member of the group"
     elif view.leader is not None or view.may_elect():
@@ -126,11 +126,10 @@ def _no_status_alert(error: TideError, view: GroupView) -> Alert:
             " metaservers"
         )
     else:
-        why = why.removesuffix(f"; {START_OTHERS}")
-        remedy = (
-            f"{START_OTHERS}; only if their disks are lost, run `tidefs cluster recover DIR` on a"
-            " surviving machine"
-        )
+        remedy = view.remedy()
+        why = why.removesuffix(f"; {remedy}")
+        if not view.unreached():
+            remedy += "; only if their disks are lost, run `tidefs cluster recover DIR`"
     return Alert("NO_LEADER", ERROR, why, remedy)
 
 

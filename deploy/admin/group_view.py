@@ -18,6 +18,7 @@ from ...fs.messages.base import Message, Request
 from ...fs.messages.locations import ServerAddress
 from ...fs.messages.meta import GetStatus, Status
 from ...fs.messages.raft import Configuration, GetMember, MemberStatus
+from ...fs.ports.network import NotListeningError, UnresolvedError
 from .rpc_client import RpcClient
 
 R = TypeVar("R", bound=Message)
@@ -34,7 +35,6 @@ STATUS_TIMEOUT_MS = 5_000
 LEADER_TIMEOUT_MS = 20_000
 """An election takes less than a second. A command fails if it finds no leader for this long."""
 PROGRESS_AFTER_MS = 2_000
-START_OTHERS = "start the others"
 RETRYABLE = frozenset(
     {Code.NOT_LEADER, Code.DISCONNECTED, Code.TIMED_OUT, Code.BUSY, Code.UNAVAILABLE}
 )
@@ -102,6 +102,20 @@ class GroupView(NamedTuple):
         """Whether all members fail with permanent errors, so that waiting is pointless."""
         errors = [one.error for one in self.members]
         return all(error is not None and error.code not in RETRYABLE for error in errors)
+
+    def unreached(self) -> list[MemberView]:
+        """The members that do not answer, although they may be running."""
+        silent = [one for one in self.members if one.error is not None]
+        return [one for one in silent if not isinstance(one.error, NotListeningError)]
+
+    def remedy(self) -> str:
+        """What to do about the members that do not answer."""
+        if any(isinstance(one.error, UnresolvedError) for one in self.members):
+            return "check the host names, /etc/hosts and the name servers in /etc/resolv.conf"
+        start = "start the others" if self.up() else "start a majority of the metaservers"
+        if self.unreached():
+            return f"check the addresses, the network and firewalls, and {start}"
+        return start if self.up() else f"check the address, and {start}"
 
     def denial(self) -> TideError | None:
         """The error of a member that denies this machine access, if no member accepts it."""
@@ -370,10 +384,11 @@ def no_leader_error(view: GroupView) -> TideError:
         return TideError(
             Code.NOT_LEADER, "no metaserver leads at the moment, although enough are up"
         )
+    causes = "".join(f"; {one.why}" for one in view.unreached())
     return TideError(
         Code.NOT_LEADER,
         f"no metaserver can lead: {len(voters & up)} of {len(voters)} answer, and a majority is"
-        f" {majority}; {START_OTHERS}",
+        f" {majority}{causes}; {view.remedy()}",
     )
 
 

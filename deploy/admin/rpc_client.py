@@ -16,6 +16,7 @@ from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.network_real import RealNetwork
 from ...fs.ports.randomness import RealRandomness
+from ...fs.ports.resolver import connect_timeout
 from ...fs.rpc.handshake import Identity
 from ...fs.rpc.peer import Peer, connect, no_requests
 
@@ -62,7 +63,7 @@ class RpcClient:
 
     async def _reach(self, addresses: Sequence[str], timeout_ms: int) -> Peer:
         failure = TideError(Code.DISCONNECTED, "no address of a metaserver is known")
-        with trio.move_on_after(timeout_ms / 1000):
+        with connect_timeout(timeout_ms):
             for address in addresses:
                 failure = TideError(
                     Code.TIMED_OUT, f"{address} does not answer within {timeout_ms} ms"

@@ -26,6 +26,7 @@ from ...fs.limits import API_CONNECT_TIMEOUT_MS, SOFT_TIMEOUT_MS
 from ...fs.messages.volumes import ListVolumes
 from ...fs.ports import reactor
 from ...fs.ports.disk_real import RealDisk
+from ...fs.ports.network_real import wait_resolved
 from ..admin.library_errors import library_errors
 from ..admin.opening import open_target
 from ..admin.target import Target, readdressed
@@ -175,6 +176,7 @@ async def _tree_of(target: Target, settings: Settings, caches: ExitStack) -> Asy
         options = options_for(mode, settings.timeout_ms, read_only=read_only)
         timeout_ms = round(settings.connect_timeout * 1000)
         own_ports = ports._replace(network=network, disk=disk)
+        await wait_resolved(addresses)
         return await open_client(own_ports, identity, options, tasks, timeout_ms=timeout_ms)
 
     view = View(limits.volume or ROOT, settings.mode, read_only, settings.follow_symlinks)

@@ -289,6 +289,15 @@ class Cluster:
     def check_address(self) -> None:
         """Failure(CONFIG) when the address in ``cluster.toml`` is not one of this machine."""
         if self.file.address and not access.is_own_address(self.file.address):
+            try:
+                socket.getaddrinfo(self.file.address.strip("[]"), 0)
+            except (OSError, UnicodeError) as error:
+                raise Failure(
+                    Exit.CONFIG,
+                    f"the host name {self.file.address} of the servers in {self.directory} cannot"
+                    f" be resolved ({error}): check /etc/hosts and the name servers in"
+                    " /etc/resolv.conf",
+                ) from None
             raise Failure(
                 Exit.CONFIG,
                 f"this machine does not have the address {self.file.address}, on which the servers"

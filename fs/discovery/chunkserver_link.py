@@ -11,12 +11,9 @@ from ..ids import ServerId, server_name
 from ..messages.hello import CHUNKSERVER, Hello
 from ..messages.locations import ServerAddress
 from ..ports import Ports
-from ..rpc.happy_eyeballs import AllFailedError, first_success
+from ..ports.happy_eyeballs import NEXT_ADDRESS_MS, AllFailedError, first_success
 from ..rpc.peer import Peer, connect, no_requests
 from .members import UNIX
-
-NEXT_ADDRESS_MS = 250
-"""The delay before the next address is tried, as in RFC 8305, section 5."""
 
 
 async def reach_chunkserver(

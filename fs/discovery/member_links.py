@@ -11,6 +11,7 @@ from ..limits import MEMBER_CONNECT_TIMEOUT_MS
 from ..messages.hello import ANY_CLUSTER, METASERVER
 from ..messages.raft import GetMember, MembersAre, MemberStatus
 from ..ports import Ports
+from ..ports.resolver import connect_timeout
 from ..rpc.handshake import Identity
 from ..rpc.peer import Handler, Incoming, Peer, connect
 from .members import Contact, Members
@@ -112,7 +113,7 @@ class MemberLinks:
 
     async def _connect(self, address: str) -> Peer:
         peer: Peer | None = None
-        with trio.move_on_after(MEMBER_CONNECT_TIMEOUT_MS / 1000):
+        with connect_timeout(MEMBER_CONNECT_TIMEOUT_MS):
             peer = await connect(
                 self._ports,
                 address,

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, Protocol
 
 from ..codec import Buffer
+from ..errors import TideError
 
 
 class Principal(NamedTuple):
@@ -26,6 +27,14 @@ class Principal(NamedTuple):
 
 UNAUTHENTICATED = Principal("", "", 0)
 """A peer that has not authenticated, on a connection that uses authentication."""
+
+
+class UnresolvedError(TideError):
+    """A host name has no known address. This says nothing about the server."""
+
+
+class NotListeningError(TideError):
+    """No process listens at a Unix socket or a loopback address, so no network is at fault."""
 
 
 class Stream(Protocol):

@@ -1,5 +1,7 @@
 """The network port with the sockets of this machine: TCP and Unix sockets, non-blocking."""
 
+from __future__ import annotations
+
 import contextlib
 import errno
 import logging
@@ -7,18 +9,20 @@ import os
 import socket
 import stat
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from ipaddress import ip_address
 from typing import Any, NamedTuple
 
 import trio
 
-from .. import linux
 from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import MIB
 from ..log import WarningLimiter
 from . import reactor
-from .network import Principal
+from .happy_eyeballs import NEXT_ADDRESS_MS, AllFailedError, first_success
+from .network import NotListeningError, Principal, UnresolvedError
+from .resolver import Found, resolve
 
 BUFFERS_MAX = 1024
 """IOV_MAX: the most buffers that one sendmsg(2) takes."""
@@ -230,7 +234,7 @@ class RealNetwork:
             except OSError as error:
                 raise _cannot_listen(parsed, error) from None
             return RealListener(listening, address, parsed.path)
-        listening = _listen_on_all(parsed, await _resolve(parsed))
+        listening = _listen_on_all(parsed, await _resolve(parsed, Code.INVALID))
         bound = [one.getsockname()[0] for one in listening]
         if all(map(is_loopback, bound)) and not is_loopback(parsed.host):
             log.warning(
@@ -245,6 +249,17 @@ class RealNetwork:
 # --- connecting --------------------------------------------------------------------------------
 
 
+async def wait_resolved(addresses: Sequence[str]) -> None:
+    """Wait until one of the addresses is resolved, or none can be, before a timeout starts."""
+
+    async def attempt(address: str) -> None:
+        if (parsed := parse_address(address)).host:
+            await _resolve(parsed, Code.DISCONNECTED)
+
+    with contextlib.suppress(AllFailedError):
+        await first_success([partial(attempt, one) for one in addresses], 0)
+
+
 async def _connect_unix(parsed: Address) -> socket.socket:
     connecting = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
@@ -254,7 +269,7 @@ async def _connect_unix(parsed: Address) -> socket.socket:
             await trio.sleep(ACCEPT_PAUSE_S)
         await trio.lowlevel.checkpoint()
         if failed:
-            raise _cannot_connect(parsed, os.strerror(failed))
+            raise _cannot_connect(parsed, [failed])
     except BaseException:
         connecting.close()
         raise
@@ -263,27 +278,44 @@ async def _connect_unix(parsed: Address) -> socket.socket:
 
 async def _connect_tcp(parsed: Address) -> socket.socket:
     """Connect to the address that answers first, each tried after a delay (RFC 8305)."""
+    first, *others = await _resolve(parsed, Code.DISCONNECTED)
+    others.sort(key=lambda one: one[0] == first[0])  # a whole address family may be unusable
+    failures: list[int] = []
+    with contextlib.ExitStack() as closing:
+
+        async def attempt(family: int, where: Any) -> trio.socket.SocketType:
+            try:
+                connecting = closing.enter_context(trio.socket.socket(family))
+                await connecting.connect(where)
+            except OSError as error:
+                failures.append(error.errno or errno.EIO)
+                raise TideError(Code.DISCONNECTED) from None
+            return connecting
+
+        attempts = [partial(attempt, *one) for one in (first, *others)]
+        try:
+            _, connected = await first_success(attempts, NEXT_ADDRESS_MS)
+        except AllFailedError:
+            raise _cannot_connect(parsed, failures) from None
+        return socket.socket(fileno=connected.detach())
+
+
+def _cannot_connect(parsed: Address, errnos: Sequence[int]) -> TideError:
+    is_local = bool(parsed.path) or is_loopback(parsed.host)
+    is_absent = is_local and {*errnos} <= {errno.ECONNREFUSED, errno.ENOENT}
+    reasons = ", ".join(map(os.strerror, dict.fromkeys(errnos)))
+    kind = NotListeningError if is_absent else TideError
+    return kind(Code.DISCONNECTED, f"cannot connect to {parsed.text} ({reasons})")
+
+
+async def _resolve(parsed: Address, code: Code) -> Found:
     try:
-        stream = await trio.open_tcp_stream(parsed.host, parsed.port)
-    except (socket.gaierror, UnicodeError) as error:
-        raise _cannot_find(parsed, error, Code.DISCONNECTED) from None
-    except OSError as error:
-        causes = getattr(error.__cause__, "exceptions", (error,))
-        reasons = dict.fromkeys(os.strerror(one.errno) if one.errno else str(one) for one in causes)
-        raise _cannot_connect(parsed, ", ".join(reasons)) from None
-    connected = socket.socket(fileno=stream.socket.detach())
-    # trio lowers this limit; 0 restores the default of the system (tcp(7)).
-    connected.setsockopt(socket.IPPROTO_TCP, linux.TCP_NOTSENT_LOWAT, 0)
-    return connected
-
-
-def _cannot_connect(parsed: Address, reason: str) -> TideError:
-    return TideError(Code.DISCONNECTED, f"cannot connect to {parsed.text} ({reason})")
-
-
-def _cannot_find(parsed: Address, error: Exception, code: Code) -> TideError:
-    reason = getattr(error, "strerror", None) or error
-    return TideError(code, f"{parsed.text}: cannot find host {parsed.host!r} ({reason})")
+        return await resolve(parsed.host, parsed.port)
+    except (OSError, UnicodeError) as error:
+        reason = getattr(error, "strerror", None) or error
+        raise UnresolvedError(
+            code, f"{parsed.text}: cannot find host {parsed.host!r} ({reason})"
+        ) from None
 
 
 def _tune(connected: socket.socket) -> None:
@@ -306,20 +338,7 @@ def _tune(connected: socket.socket) -> None:
 # --- listening ---------------------------------------------------------------------------------
 
 
-async def _resolve(parsed: Address) -> list[tuple[int, Any]]:
-    """The addresses of a host, without duplicates: (family, socket address)."""
-    try:
-        found = await trio.socket.getaddrinfo(
-            parsed.host, parsed.port, type=socket.SOCK_STREAM, proto=socket.IPPROTO_TCP
-        )
-    except (OSError, UnicodeError) as error:
-        raise _cannot_find(parsed, error, Code.INVALID) from None
-    return list(dict.fromkeys((int(family), where) for family, _, _, _, where in found))
-
-
-def _listen_on_all(
-    parsed: Address, found: list[tuple[int, Any]], tries: int = PORT_TRIES
-) -> list[socket.socket]:
+def _listen_on_all(parsed: Address, found: Found, tries: int = PORT_TRIES) -> list[socket.socket]:
     """Listen on each address of a host that this machine has, with the same port."""
     listening: list[socket.socket] = []
     port, failure = parsed.port, OSError(errno.EADDRNOTAVAIL, "")

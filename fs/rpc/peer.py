@@ -25,6 +25,7 @@ from ..messages.hello import Hello, Welcome
 from ..ports import Ports
 from ..ports.clock import Clock
 from ..ports.network import UNAUTHENTICATED, Listener, Principal, Stream
+from ..ports.resolver import connect_timeout
 from ..ports.rounds import at_end_of_round, run_round
 from .connection import (
     MS,
@@ -517,7 +518,7 @@ async def connect(
     either side refuses.
     """
     stream: Stream | None = None
-    with trio.move_on_after(CONNECT_TIMEOUT_MS / 1000):
+    with connect_timeout(CONNECT_TIMEOUT_MS):
         stream = await ports.network.connect(address)
     if stream is None:
         raise TideError(

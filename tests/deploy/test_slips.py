@@ -97,3 +97,12 @@ def test_files_from_a_windows_editor_are_read(cluster, encoding):
     path.write_text("# é\n", "cp1252")
     with pytest.raises(Failure, match="save it as UTF-8"):
         read(cluster.directory)
+
+
+def test_an_unresolved_name_is_not_taken_for_a_changed_address(cluster, monkeypatch):
+    def getaddrinfo(*_):
+        raise socket.gaierror(socket.EAI_AGAIN, "told to fail")
+
+    access.secure(cluster.directory, cluster.file, "alpha.test")
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    assert "cannot be resolved" in run("up", cluster.directory).output

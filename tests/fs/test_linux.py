@@ -14,7 +14,6 @@ from tidefs.fs import linux as installed
 MISSING = {
     os: ["RWF_NOWAIT", "copy_file_range", "pidfd_open"],
     signal: ["pidfd_send_signal"],
-    socket: ["TCP_NOTSENT_LOWAT"],
 }
 
 
@@ -79,9 +78,3 @@ def test_a_cached_page_is_read_beyond_4_gib(linux, tmp_path):
                 raise
             pytest.skip("the temporary directory does not support RWF_NOWAIT")
         assert buffer[:count] == b"cached"
-
-
-def test_the_kernel_supports_the_socket_option(linux):
-    with socket.socket() as connection:
-        connection.setsockopt(socket.IPPROTO_TCP, linux.TCP_NOTSENT_LOWAT, 12345)
-        assert connection.getsockopt(socket.IPPROTO_TCP, linux.TCP_NOTSENT_LOWAT) == 12345

@@ -34,6 +34,7 @@ from ....fs.messages.raft import (
     RaftMessage,
 )
 from ....fs.ports import Ports
+from ....fs.ports.resolver import connect_timeout
 from ....fs.rpc.backoff import Backoff
 from ....fs.rpc.handshake import Identity
 from ....fs.rpc.peer import Handler, Incoming, Peer, connect, no_requests
@@ -238,7 +239,7 @@ class Transport:
 
     async def connect_to(self, address: str, handler: Handler = no_requests) -> Peer:
         """Open a connection to whichever metaserver of the cluster has this address."""
-        with trio.move_on_after(MEMBER_CONNECT_TIMEOUT_MS / 1000):
+        with connect_timeout(MEMBER_CONNECT_TIMEOUT_MS):
             return await connect(
                 self._ports,
                 address,

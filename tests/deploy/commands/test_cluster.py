@@ -133,6 +133,8 @@ class TestStatus:
         result = CliRunner().invoke(tidefs, ["status", group.members[0].address])
         assert result.exit_code == Exit.UNREACHABLE
         assert "1 of 3 answer, and a majority is 2" in result.output
+        assert "the network" in result.output
+        assert "cluster recover" not in result.output
 
     def test_status_follows_a_transfer_of_the_leadership(self, group_of):
         group = group_of(3)

@@ -276,18 +276,17 @@ async def test_a_name_is_listened_on_at_all_its_addresses():
     listener = await NETWORK.listen("tcp:many.addresses:0")
     name, _, port = listener.address.rpartition(":")
     assert name == "tcp:many.addresses"
-    remotes = []
+    sender, accepted = trio.open_memory_channel(3)
 
     async def handle(stream):
-        remotes.append(stream.remote.rpartition(":")[0])
+        sender.send_nowait(stream.remote.rpartition(":")[0])
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(listener.accept_forever, handle)
         for address in (IPV6, IPV4, SILENT):
             names(address)
             (await NETWORK.connect(f"tcp:one.address:{port}")).close()
-        while len(remotes) < 3:
-            await trio.testing.wait_all_tasks_blocked(0.01)
+        remotes = [await accepted.receive() for _ in range(3)]
         listener.close()
     assert "tcp:[::1]" in remotes
 

@@ -10,6 +10,9 @@ from ..errors import TideError
 
 T = TypeVar("T")
 
+NEXT_ADDRESS_MS = 250
+"""The delay before the next address is tried, as in RFC 8305, section 5."""
+
 
 class AllFailedError(Exception):
     """No attempt succeeded. ``errors`` are in the order in which they occurred."""
