@@ -19,8 +19,11 @@ ERRNO_AT = 100
 
 
 def look(point: str) -> None:
-    """Call stat(2). Like the other calls in this module, it blocks and raises OSError."""
-    _run_helper("look", point)
+    """Call stat(2). Like the other calls in this module, it blocks and raises OSError.
+
+    The helper stays in this process group, which autofs may require of a new mount.
+    """
+    _run_helper("look", point, new_session=False)
 
 
 def sync(point: str) -> None:
@@ -33,12 +36,12 @@ def unmount(point: str, *, lazy: bool) -> None:
     _run_helper("detach" if lazy else "unmount", point)
 
 
-def _run_helper(call: str, point: str) -> None:
+def _run_helper(call: str, point: str, *, new_session: bool = True) -> None:
     program = [sys.executable, "-I", "-S", __file__, call, point]
     try:
         # In a session of its own, so that a second Ctrl-C reaches only the client.
         code = subprocess.run(
-            program, check=False, stderr=subprocess.DEVNULL, start_new_session=True
+            program, check=False, stderr=subprocess.DEVNULL, start_new_session=new_session
         ).returncode
     except OSError:
         code = -1

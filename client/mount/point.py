@@ -9,6 +9,7 @@ import os
 import shutil
 import stat
 import subprocess
+from pathlib import Path
 
 import trio
 
@@ -20,6 +21,7 @@ from . import status_file
 log = logging.getLogger(__name__)
 
 FUSE_DEVICE = "/dev/fuse"
+AUTOFS = "autofs"
 STALE_CHECK_S = 5.0
 
 
@@ -59,11 +61,19 @@ def _check_device_opens() -> None:
         ) from None
 
 
+def is_automounted(point: str) -> bool:
+    """Whether autofs manages a path. Until its mount helper has exited, the kernel then blocks all
+    access from outside the automounter's process group (autofs_d_manage in fs/autofs/root.c)."""
+    return any(
+        one.type == AUTOFS and Path(point).is_relative_to(one.point) for one in mountinfo.mounts()
+    )
+
+
 async def free_point(path: str) -> str:
     """Check that a mount point is usable, and return its absolute path.
 
     The mount of a crashed client is unmounted first. Raises NO_ENTRY, NOT_A_DIRECTORY,
-    ACCESS_DENIED, or BUSY if something is mounted on it.
+    ACCESS_DENIED, or BUSY if something other than an autofs trigger is mounted on it.
     """
     point, mount = mountinfo.find(path)
     try:
@@ -76,7 +86,7 @@ async def free_point(path: str) -> str:
         log.warning("%s is the stale mount of a client that has exited: replacing it", point)
         detach(point, lazy=True)
         point, mount = mountinfo.find(path)
-    if mount is not None:
+    if mount is not None and mount.type != AUTOFS:
         name = mount.source.removeprefix(mountinfo.SOURCE_PREFIX)
         remedy = f"tidefs umount {point}" if mount.is_tidefs else f"umount {point}"
         remedy += " (to replace only its client process, add --takeover)" * mount.is_tidefs

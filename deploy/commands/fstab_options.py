@@ -1,8 +1,12 @@
-"""Filters out the mount options that are meant for mount(8) and service managers. Pure."""
+"""Handles the mount options that are meant for mount(8) and service managers. Pure."""
 
+import math
 from collections.abc import Iterable
+from contextlib import suppress
 
 from ...client.options import OPTIONS, split_words
+from ...fs.errors import TideError
+from ...fs.process.quantities import parse_duration
 
 NOT_OURS = frozenset(
     {
@@ -42,3 +46,21 @@ def own_options(texts: Iterable[str], *, sloppy: bool = False) -> tuple[list[str
     if sloppy:
         kept = [option for option in kept if option.partition("=")[0] in (*OPTIONS, "remount")]
     return kept, refused
+
+
+def retry_time_ms(texts: Iterable[str], cgroups: str) -> float:
+    """How long to retry while the servers are unreachable. ``cgroups``: /proc/self/cgroup.
+
+    In a mount unit, systemd enforces the timeout, which the helper cannot know: mount(8) passes on
+    no ``x-`` option (MNT_NOHLPS in libmount). Another caller may pass it.
+    """
+    if any(line.endswith(".mount") for line in cgroups.splitlines()):
+        return math.inf
+    for option in reversed(split_words(texts)):
+        name, _, value = option.partition("=")
+        if name == "x-systemd.mount-timeout":
+            if value in ("0", "infinity"):
+                return math.inf
+            with suppress(TideError):
+                return parse_duration(value + "s" * value.isdecimal())
+    return 0

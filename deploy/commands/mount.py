@@ -19,7 +19,7 @@ from ...client.fuse.choice import fallback_warning
 from ...client.fuse.mountinfo import find, mount_at
 from ...client.modes import DEFAULT_MODE, MODES, mode_named
 from ...client.mount.access_log import AccessFile
-from ...client.mount.point import check_machine, free_point
+from ...client.mount.point import check_machine, free_point, is_automounted
 from ...client.mount.process import run_mount
 from ...client.mount.request import MountRequest
 from ...client.options import MountOptions, help_text, parse_options, split_words
@@ -169,7 +169,9 @@ def _mount_in_background(
     how = "--mode" if options.is_mode_asked else "--unless-told"
     asked = [how, options.mode.name, "--root", str(root), *given]
     asked += [f"--access-log={options.access_log}"] if options.access_log else []
-    serve_in_background([name, point, *asked], log_of(source, point))
+    serve_in_background(
+        [name, point, *asked], log_of(source, point), new_session=not is_automounted(point)
+    )
 
 
 def _report_mounted(name: str, point: str, options: MountOptions, *, is_limited: bool) -> None:
@@ -291,6 +293,8 @@ def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int |
         if ready_descriptor is None:
             note(f"mounted {request.name} on {request.point} ({shown(options)})")
         else:
+            if is_automounted(request.point) and os.getpgrp() != os.getpid():
+                os.setsid()
             with suppress(BrokenPipeError):  # the command that started this process has ended
                 os.write(ready_descriptor, b"mounted\n")
             os.close(ready_descriptor)

@@ -29,11 +29,15 @@ from ..admin.sources import Source, parse_source
 from ..cli import tidefs
 from ..console import echo
 from ..exits import Exit, Failure, failure_of
-from .fstab_options import own_options
+from ..local_cluster.processes import elapsed_ms, now_ns
+from .fstab_options import own_options, retry_time_ms
 from .mount import check_exists
 
 WRONG_CALL, INTERNAL, INTERRUPTED, FAILED = 1, 4, 8, 32
 """mount(8), exit status."""
+
+CGROUPS = Path("/proc/self/cgroup")
+RETRY_PAUSE_S = 1.0
 
 _OF_EXIT = {Exit.OK: 0, Exit.USAGE: WRONG_CALL, Exit.INTERRUPTED: INTERRUPTED}
 
@@ -91,11 +95,23 @@ def mount(
         check_machine()
         trio.run(free_point, mount_point)
         return
+    cgroups = CGROUPS.read_text(errors="replace") if CGROUPS.exists() else ""
     with _only_if(verbose):
-        tidefs(
-            ["mount", source_text, mount_point, *(f"-o{word}" for word in kept)],
-            standalone_mode=False,
-        )
+        arguments = [source_text, mount_point, *(f"-o{word}" for word in kept)]
+        _mount_with_retries(arguments, retry_time_ms(words, cgroups))
+
+
+def _mount_with_retries(arguments: list[str], retry_ms: float) -> None:
+    began_ns = now_ns()
+    while True:
+        try:
+            tidefs(["mount", *arguments], standalone_mode=False)
+            return
+        except Failure as failure:
+            if failure.exit_code != Exit.UNREACHABLE or elapsed_ms(began_ns) >= retry_ms:
+                raise
+            echo(f"tidefs: {failure.message}; trying again")
+        trio.run(trio.sleep, RETRY_PAUSE_S)
 
 
 @click.command(name="umount.tidefs", context_settings={"help_option_names": ["-h", "--help"]})

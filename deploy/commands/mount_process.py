@@ -90,6 +90,8 @@ def serve_in_background(
     log: Path,
     awaited: str = "the metaserver",
     on_interrupt: Callable[[int], None] = _stop_client,
+    *,
+    new_session: bool = True,
 ) -> bytes:
     """Start the client process, wait for the mount, and return what the process reports. A Failure
     has the last line of its log."""
@@ -100,7 +102,7 @@ def serve_in_background(
             log_start_bytes = log.stat().st_size if log.exists() else 0
         words = ["mount", *arguments, "--foreground", "--ready-descriptor", str(writer)]
         try:
-            process = spawn(words, Path("/"), log, keep=[writer])
+            process = spawn(words, Path("/"), log, keep=[writer], new_session=new_session)
         finally:
             os.close(writer)
         try:

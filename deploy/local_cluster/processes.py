@@ -48,8 +48,9 @@ def spawn(
     *,
     keep: Iterable[int] = (),
     environment: Mapping[str, str] | None = None,
+    new_session: bool = True,
 ) -> subprocess.Popen[bytes]:
-    """Start ``tidefs ARGUMENTS`` in a new session, with its output appended to ``log``.
+    """Start ``tidefs ARGUMENTS``, with its output appended to ``log``.
 
     It runs in ``directory``, by which ``is_server_process`` identifies it. ``keep``: descriptors
     that it inherits.
@@ -62,7 +63,7 @@ def spawn(
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
-            start_new_session=True,
+            start_new_session=new_session,
             pass_fds=tuple(keep),
         )
     _spawned[:] = [*(one for one in _spawned if one.poll() is None), process]
