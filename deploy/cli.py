@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from .. import __version__
+from ..client.mount.sd_notify import extend_while_starting
 from ..fs.errors import TideError
 from .exits import Exit, Failure, failure_of, first_error, table
 
@@ -126,6 +127,8 @@ class Commands(click.Group):
         options = [word.partition("=")[0] for word in args[1:]]
         if args[0] == SERVER[0] and "--config" in options:
             return args[0], _command(*SERVER), args[1:]
+        if args[0] == "mount" and "--foreground" in options:
+            extend_while_starting()
         return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:

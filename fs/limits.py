@@ -530,6 +530,11 @@ INOTIFY_RETRY_MS = 1_000
 """The pause after which a mount reads the change feed again for inotify, after an error."""
 INOTIFY_WARNING_INTERVAL_MS = 60_000
 """The shortest interval between two log lines about inotify events missed for the same reason."""
+START_TIMEOUT_MS = 60_000
+"""How long a starting server or mount service may make no progress."""
+START_PROGRESS_CPU_MS = 1_000
+"""The processor time that counts as progress of a starting process. Any read from a disk also
+counts."""
 MOUNT_CONNECT_TIMEOUT_MS = 20_000
 """The time within which a new mount must reach a metaserver. Otherwise mounting fails."""
 TAKEOVER_PREPARE_MS = 20_000

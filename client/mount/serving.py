@@ -280,7 +280,7 @@ class Mounting:
             await self._inherited.announce(warning)
         if mount is not None:
             set_read_ahead(mount.device, options.read_ahead_bytes)  # overrides the kernel's value
-        sd_notify.notify("READY=1", f"STATUS=mounted on {point}")
+        sd_notify.notify_ready(f"mounted on {point}")
         self._on_ready()
 
 

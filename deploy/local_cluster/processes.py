@@ -14,12 +14,14 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from ...client.mount.sd_notify import extend_start
 from ...fs import linux
+from ...fs.limits import START_TIMEOUT_MS
 from ...fs.ports.clock import RealClock
+from ...fs.process.start_progress import StartProgress
 from ..exits import Exit, Failure
 from .cluster_directory import CLUSTER_FILE, Echo, os_failures
 
-START_TIMEOUT_MS = 60_000
 STOP_TIMEOUT_MS = 60_000
 PROGRESS_AFTER_MS = 2_000
 POLL_MS = 20
@@ -178,35 +180,40 @@ def now_ns() -> int:
 
 
 def wait_ready(starting: list[Spawned], echo: Echo) -> dict[str, Failure]:
-    """Wait until each process is ready, has ended, or timed out; the failures by name."""
+    """Wait until each process is ready, has ended, or has stalled; the failures by name."""
     began = now_ns()
     has_reported = False
     failures: dict[str, Failure] = {}
+    progress = {one.name: StartProgress(one.process.pid) for one in starting}
+    extended_ns = began
     while waiting := [
         one for one in starting if one.name not in failures and not one.ready.exists()
     ]:
         for one in waiting:
-            if failure := _failure_of(one, elapsed_ms(began)):
+            if failure := _failure_of(one, progress[one.name].stalled_ms(elapsed_ms(began))):
                 failures[one.name] = failure
         if not has_reported and elapsed_ms(began) > PROGRESS_AFTER_MS:
             has_reported = True
             echo(f"waiting for {', '.join(one.name for one in waiting)} to be ready ...")
+        if elapsed_ms(extended_ns) > PROGRESS_AFTER_MS:  # a mount service may start the servers
+            extended_ns = now_ns()
+            extend_start()
         alive = [one.process.pid for one in waiting if one.name not in failures]
         wait_for_end(alive, POLL_MS)
     return failures
 
 
-def _failure_of(one: Spawned, waited_ms: int) -> Failure | None:
+def _failure_of(one: Spawned, stalled_ms: int) -> Failure | None:
     """The reason why a process will not become ready; None: it still may."""
     if one.process.poll() is not None:
         return Failure(
             exit_code_of(one.process.returncode), f"{one.name} did not start: {_reason(one)}"
         )
-    if waited_ms > START_TIMEOUT_MS:
+    if stalled_ms > START_TIMEOUT_MS:
         return Failure(
             Exit.FAILURE,
-            f"{one.name} (pid {one.process.pid}) is not ready after {START_TIMEOUT_MS // 1000} s:"
-            f" {_reason(one)}",
+            f"{one.name} (pid {one.process.pid}) is not ready after {START_TIMEOUT_MS // 1000} s"
+            f" without progress: {_reason(one)}",
         )
     return None
 

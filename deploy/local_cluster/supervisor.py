@@ -19,14 +19,16 @@ from pathlib import Path
 
 from ...client.mount.status_file import began
 from ...fs.errors import TideError
+from ...fs.limits import START_TIMEOUT_MS
 from ...fs.ports.clock import Clock
+from ...fs.process.start_progress import StartProgress
 from ..exits import Exit, Failure
 from . import data_directories
 from .cluster import Cluster, open_cluster
 from .cluster_directory import LOCK_FILE, Echo, locked, locked_if_free, os_failures
 from .cluster_file import Member
 from .mount_refs import clear_keep_running, keeps_running
-from .processes import START_TIMEOUT_MS, Spawned, adopt_server, cause_of_end, has_pid_file
+from .processes import Spawned, adopt_server, cause_of_end, has_pid_file
 from .supervisor_state import (
     Failures,
     SupervisorState,
@@ -59,7 +61,7 @@ class _Server:
     """The process that ran at the last check; 0: none."""
     child: Spawned | None = None
     """That process, if this supervisor has started it."""
-    started_ms: int = 0
+    progress: StartProgress | None = None
     ready_ms: int | None = None
     failures: Failures | None = None
     retry_ms: int = 0
@@ -174,10 +176,12 @@ class Supervisor:
         server, now_ms = self._server(member), self._now_ms()
         if server.pid != pid:
             self._echo(f"adopted {member.name} (pid {pid})")
-            server.pid, server.child, server.started_ms, server.ready_ms = pid, None, now_ms, None
+            server.pid, server.child, server.ready_ms = pid, None, None
+            server.progress = StartProgress(pid, now_ms)
         if server.ready_ms is None and (self.cluster.member_directory(member) / "ready").exists():
             server.ready_ms = now_ms
-        if server.ready_ms is not None or now_ms - server.started_ms > START_TIMEOUT_MS:
+        assert server.progress is not None, "it is set with the pid"
+        if server.ready_ms is not None or server.progress.stalled_ms(now_ms) > START_TIMEOUT_MS:
             server.has_settled = True
         if server.ready_ms is not None and now_ms - server.ready_ms >= STABLE_MS:
             server.failures = None
@@ -237,7 +241,8 @@ class Supervisor:
         except (Failure, TideError, OSError) as error:
             self._note_failure(member, str(error))
         else:
-            server.pid, server.started_ms = server.child.process.pid, self._now_ms()
+            server.pid = server.child.process.pid
+            server.progress = StartProgress(server.pid, self._now_ms())
             self._echo(f"started {member.name} (pid {server.pid})")
 
     def _note_failure(self, member: Member, cause: str) -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.limits import START_TIMEOUT_MS
 from ...fs.messages.hello import METASERVER
 from ...fs.messages.locations import ServerAddress
 from ...metaserver.config import MetaserverConfig
@@ -19,7 +20,6 @@ from ..local_cluster.cluster import Cluster, open_cluster
 from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked
 from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_directories import DATA, is_fenced
-from ..local_cluster.processes import START_TIMEOUT_MS
 from . import local_members
 from .authority import Keys
 from .census import Survivor, addresses_of, as_owner, find_running

@@ -12,7 +12,7 @@ import socket
 import subprocess
 import sys
 import urllib.request
-from itertools import count
+from itertools import count, islice
 from pathlib import Path
 
 import pytest
@@ -375,7 +375,8 @@ def test_the_command_replaces_the_process_and_its_services(mounted, tmp_path):
         assert mounted.client.wait() == 0
         mount = mountinfo.mount_at(str(point))
         status = status_file.status_of(mount)
-        notices = [manager.recv(1000).split(b"\n")[0] for _ in range(3)]
+        heard = (manager.recv(1000).split(b"\n")[0] for _ in count())
+        notices = islice((one for one in heard if not one.startswith(b"EXTEND_TIMEOUT")), 3)
         assert sorted(notices) == [b"MAINPID=%d" % status.pid, b"READY=1", b"READY=1"]
     assert {"noexec", "cache=128MiB"} <= set(status.options)
 
