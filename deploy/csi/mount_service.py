@@ -91,7 +91,14 @@ class MountService:
         with locked(mount.point) as lock:
             status = status_of(mount)
             is_own = status is not None and status.pid in children(self._init)
-            if is_own or mount_at(mount.point) != mount or self._probes.is_dead(mount):
+            if is_own or mount_at(mount.point) != mount:
+                return ""
+            if self._probes.is_dead(mount):
+                self._warnings.warn(
+                    f"dead {mount.point}",
+                    "the mount on %s is dead, because its client has ended: delete its pod",
+                    mount.point,
+                )
                 return ""
             if self._entry.stopping.exists():
                 return "this mount service is stopping"

@@ -11,7 +11,8 @@ from pathlib import Path
 import trio
 
 from ...fs.access.authority_files import AUTHORITY
-from ...fs.access.identity_files import CERTIFICATE, KEY
+from ...fs.access.identity_files import CERTIFICATE, KEY, IdentityFiles
+from ...fs.access.identity_network import IdentityNetwork
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.access.tokens import enrol
 from ...fs.errors import Code, TideError
@@ -25,9 +26,9 @@ from ..admin.enrolment import authorise, with_leader
 from ..admin.joining import split_token
 from ..admin.target import Target
 from ..exits import Exit, Failure
-from ..local_cluster.access import real_ports
+from ..local_cluster.access import real_ports, write_secrets
 from ..local_cluster.cluster_file import new_server_id
-from .api import Secrets
+from .api import Secret, Secrets
 from .cluster_secret import ClusterSecret
 from .patience import not_yet, patiently
 
@@ -46,11 +47,13 @@ def become_owner(secret: ClusterSecret, addresses: Sequence[str]) -> str:
 
 def enrol_driver(secrets: Secrets, name: str, cluster: str, target: Target) -> str:
     """Enrol the driver and store its identity in the Secret ``name``, unless the Secret has an
-    identity of this cluster. Waits for a leader only in the first case. Returns a message."""
+    identity of this cluster, which is then renewed. Waits for a leader only in the first case.
+    Returns a message."""
     found = patiently(lambda: secrets.read(name))
     holder = None if found is None else holder_of(found.data.get(CERTIFICATE, b""))
-    if holder is not None and holder.cluster == cluster:
-        return f"the Secret {name} has the identity of the CSI driver"
+    if found is not None and holder is not None and holder.cluster == cluster:
+        outcome = _renew(secrets, found, target.addresses)
+        return f"the Secret {name} has the identity of the CSI driver; {outcome}"
     # With a fixed name, a second pod would revoke the identity that the first pod has stored.
     machine = f"csi-driver-{RealRandomness().bytes(4).hex()}"
     files = patiently(lambda: _enrol(target, machine))
@@ -65,6 +68,31 @@ def enrol_driver(secrets: Secrets, name: str, cluster: str, target: Target) -> s
         patiently(lambda: with_leader(target, lambda session: session.call(RemoveAccess(machine))))
         return f"another pod has stored the identity of the CSI driver in the Secret {name}"
     return f"enrolled the CSI driver as {machine}, and stored its identity in the Secret {name}"
+
+
+def _renew(secrets: Secrets, found: Secret, addresses: Sequence[str]) -> str:
+    """Renew the identity in the Secret, so that no new pod trusts a retired authority. Returns a
+    message. A failure must not keep the administration pod from starting."""
+    before = {file: found.data.get(file, b"") for file in FILES}
+
+    async def renew(directory: Path) -> None:
+        network = IdentityNetwork(real_ports(), IdentityFiles(directory, directory))
+        for address in addresses:
+            if refusal := await network.renew_anonymously(address):
+                raise refusal
+
+    with tempfile.TemporaryDirectory() as name:
+        write_secrets(Path(name), list(before.items()))
+        try:
+            trio.run(renew, Path(name))
+        except TideError as error:
+            return f"warning: it cannot be renewed: {error.detail}"
+        files = {file: Path(name, file).read_bytes() for file in FILES}
+    if len(certificates_in(files[AUTHORITY])) > 1:
+        return "restart this pod when the replacement of the authority is complete"
+    if files != before and patiently(lambda: secrets.update(found, files)):
+        return "renewed it for the new authority"
+    return "left it unchanged"
 
 
 def _enrol(target: Target, machine: str) -> dict[str, bytes]:

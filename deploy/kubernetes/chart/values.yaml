@@ -12,6 +12,9 @@ image:
 # The DNS domain of the Kubernetes cluster. It is part of the servers' recorded addresses.
 clusterDomain: cluster.local
 
+# true: allow `helm upgrade` while some servers are not ready, at the risk of an outage.
+upgradeDegraded: false
+
 # To install only the driver, name an existing TideFS cluster.
 existingCluster:
   # The metaservers, each as host:port.
@@ -88,6 +91,9 @@ csi:
   # The kubelet's root directory, such as /var/snap/microk8s/common/var/lib/kubelet.
   kubeletDir: /var/lib/kubelet
   logLevel: info
+  # File: the kubelet opens all files of a volume to the fsGroup of each pod that mounts it
+  # (https://kubernetes-csi.github.io/docs/support-fsgroup.html). Immutable before Kubernetes 1.29.
+  fsGroupPolicy: None
   controller:
     count: 1
     resources:

@@ -7,11 +7,12 @@ import signal
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import tidefs
-from tidefs.client.fuse.mountinfo import mount_at
-from tidefs.deploy.csi import roster
+from tidefs.client.fuse.mountinfo import TYPE, Mount, mount_at
+from tidefs.deploy.csi import mount_service, roster
 from tidefs.deploy.csi.init_process import children
 from tidefs.tests.conftest import clear
 from tidefs.tests.deploy.csi.calls import Caller, Container, sockets, status
@@ -153,3 +154,12 @@ def test_the_newest_service_that_is_not_stopping_is_current(tmp_path):
         old.stopping.touch()
         assert roster.running(tmp_path) == [old]
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_new_service_names_dead_mounts(tmp_path, monkeypatch, caplog):
+    mount = Mount(str(tmp_path), TYPE, "", "0:0")
+    monkeypatch.setattr(mount_service, "mount_at", lambda point: mount)
+    publisher = SimpleNamespace(targets=SimpleNamespace(mounts=lambda: [mount]))
+    probes = SimpleNamespace(is_dead=lambda mount: True)
+    assert mount_service.MountService(None, None, publisher, probes)._take_over_all()
+    assert f"{tmp_path} is dead" in caplog.text

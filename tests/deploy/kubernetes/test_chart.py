@@ -47,9 +47,9 @@ def test_the_dockerfile_copies_the_product_and_installs_extras_that_exist():
     assert VALUES["podSecurityContext"]["runAsUser"] == image.UID
 
 
-def helm(*words, values=()):
+def helm(*words, values=(), chart=CHART):
     options = [f"--set={one}" for one in (f"image.repository={IMAGE}", *values)]
-    command = ["helm", *words, CHART, *options]
+    command = ["helm", *words, chart, *options]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
@@ -131,3 +131,47 @@ def test_the_driver_alone_has_no_servers():
     objects = render("existingCluster.metaservers={alpha:7000,beta:7000}")
     assert all("csi" in one["metadata"]["labels"]["app.kubernetes.io/component"] for one in objects)
     assert "alpha:7000,beta:7000" in json.dumps(objects)
+
+
+def specs(kind, *values):
+    return [one["spec"] for one in render(*values) if one["kind"] == kind]
+
+
+@needs_helm
+@pytest.mark.full
+def test_the_kubelet_changes_permissions_only_on_request():
+    assert specs("CSIDriver")[0]["fsGroupPolicy"] == "None"
+    assert specs("CSIDriver", "csi.fsGroupPolicy=File")[0]["fsGroupPolicy"] == "File"
+
+
+@needs_helm
+@pytest.mark.full
+def test_system_priority_classes_have_a_quota():
+    [quota] = specs("ResourceQuota")
+    [scope] = quota["scopeSelector"]["matchExpressions"]
+    assert scope["values"] == ["system-cluster-critical", "system-node-critical"]
+    assert not specs("ResourceQuota", "csi.enabled=false")
+    assert specs("ResourceQuota", "csi.enabled=false,admin.priorityClassName=system-node-critical")
+
+
+@needs_helm
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("ready", "values", "is_refused"),
+    [
+        (3, [], False),
+        (2, [], True),
+        (0, [], False),
+        (2, ["upgradeDegraded=true"], False),
+        (2, ["metaserver.paused=true"], False),
+    ],
+)
+def test_no_upgrade_starts_while_a_server_is_down(ready, values, is_refused, tmp_path):
+    """A value stands in for the StatefulSet that the chart looks up."""
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    checks = chart / "templates/checks.yaml"
+    checks.write_text(re.sub(r"lookup .* \$name", "$.Values.global", checks.read_text()))
+    found = f"global.spec.replicas=3,global.status.readyReplicas={ready}"
+    done = helm("template", "tidefs", values=[found, *values], chart=chart)
+    assert bool(done.returncode) is is_refused, done.stderr
+    assert ("only 2 of 3 pods of tidefs-meta" in done.stderr) is is_refused

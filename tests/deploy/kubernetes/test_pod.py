@@ -330,3 +330,18 @@ def test_the_driver_is_enrolled_once_and_a_running_cluster_is_not_founded_again(
     pods.api.before["GET"] = [lambda: None, lambda: pods.api.stored.update(cluster=stored)]
     assert "the Secret cluster is missing, but localhost runs" in pods.prepare(1)
     assert pods.formatted(1)["joining"]
+
+
+@pytest.mark.full
+def test_the_secret_of_the_driver_drops_a_retired_authority(pods, serve):
+    pods.source = pods.addresses[0]
+    serve(0)
+    admin = ["pod", "admin", pods.source, "--secret=cluster", "--driver-secret=driver"]
+    run(*admin)
+    before = pods.api.data("driver")
+    run("access", "replace-authority", pods.source, "--yes", "--force")  # no driver runs
+    assert "renewed it" in run(*admin)
+    after = pods.api.data("driver")
+    assert after["authority.pem"] == (pods.claim(0) / "identity/authority.pem").read_bytes()
+    assert before["authority.pem"] not in after["authority.pem"]
+    assert holder_of(after["certificate.pem"]) == holder_of(before["certificate.pem"])

@@ -34,7 +34,7 @@ kind: StatefulSet
 spec:
   serviceName: {{ $name }}-{{ .component }}
   replicas: {{ int .values.count }}
-  # The first metaserver cannot become ready alone. Upgrades still replace one pod at a time.
+  # The first metaserver cannot become ready alone. See checks.yaml for the effect on upgrades.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "tidefs.selector" . | nindent 6 }}

@@ -17,6 +17,21 @@
 {{- if and .Values.csi.enabled .Values.storageClass.create (has (include "tidefs.storageClass" .) (list .Values.metaserver.storage.className .Values.chunkserver.storage.className)) }}
 {{- fail "the servers cannot store their data in their own StorageClass: change storage.className" }}
 {{- end }}
+{{- /*
+With podManagementPolicy Parallel, a rolling update deletes a ready pod while another pod is down
+(https://github.com/kubernetes/kubernetes/issues/96218).
+*/}}
+{{- if not (or .Values.upgradeDegraded .Values.metaserver.paused) }}
+{{- range list "meta" "chunk" }}
+{{- $name := printf "%s-%s" (include "tidefs.name" $) . }}
+{{- $found := lookup "apps/v1" "StatefulSet" $.Release.Namespace $name }}
+{{- $ready := int (dig "status" "readyReplicas" 0 $found) }}
+{{- $wanted := int (dig "spec" "replicas" 0 $found) }}
+{{- if and $ready (lt $ready $wanted) }}
+{{- fail (printf "only %d of %d pods of %s are ready, and an upgrade may stop another: repair them first, or add --set upgradeDegraded=true" $ready $wanted $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- else if not .Values.csi.enabled }}
 {{- fail "there is nothing to install: set csi.enabled, or remove existingCluster.metaservers" }}
 {{- end }}

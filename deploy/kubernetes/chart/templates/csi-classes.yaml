@@ -9,7 +9,7 @@ metadata:
 spec:
   attachRequired: false
   podInfoOnMount: false
-  fsGroupPolicy: File
+  fsGroupPolicy: {{ .Values.csi.fsGroupPolicy | default "None" }}
   volumeLifecycleModes: [Persistent]
 {{- if .Values.storageClass.create }}
 ---
