@@ -173,6 +173,7 @@ class ContainerRecord(Struct, array_like=True):
     changed: bool
     kept: bool
     verified: bool
+    written_ns: int | None = None
 
 
 class StoreRecord(Struct):
@@ -283,6 +284,8 @@ class BackingRecord(Struct):
     path: str | None
     number: int
     handles: list[int]
+    has_one_version: bool = False
+    """The client serves the node, and opens of other versions get another node."""
 
 
 class PassthroughRecord(Struct):

@@ -246,13 +246,14 @@ class Container:
         """The attributes that the file will have when the container is published."""
         if not self.changed:
             return attributes
+        has_arrived = self.write_lock.locked() and attributes.data_version > self.version
         mtime_ns = attributes.mtime_ns if self.mtime_ns is None else self.mtime_ns
         return msgspec.structs.replace(
             attributes,
             size=self.size,
             stored_bytes=self.data.bytes,
             mtime_ns=mtime_ns,
-            ctime_ns=max(attributes.ctime_ns + 1, self.written_ns or 0),
+            ctime_ns=max(attributes.ctime_ns + (not has_arrived), self.written_ns or 0),
         )
 
     def as_opened(self, attributes: Attributes) -> Attributes:
@@ -266,6 +267,7 @@ class Container:
             *(self.path, self.inode, self.version, self.version_size, self.size),
             *(f"{self.checksum:x}", list(self.data), self.mtime_ns),
             *(self.changed, self.kept, self.verified),
+            self.written_ns,
         )
 
     def _opened(self) -> File:
@@ -312,7 +314,7 @@ def inherited_container(space: Space, record: ContainerRecord) -> Container:
     container.version_size, container.checksum = record.version_size, int(record.checksum, 16)
     container.data, container.mtime_ns = IntervalSet(record.data), record.mtime_ns
     container.changed, container.kept = record.changed, record.kept
-    container.verified = record.verified
+    container.verified, container.written_ns = record.verified, record.written_ns
     return container
 
 

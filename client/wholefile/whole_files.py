@@ -211,7 +211,7 @@ class WholeFiles:
                     await self.publisher.publish(file, container)
             except TideError as error:
                 if container.changed and container.openings == 1:
-                    self._containers.abandon(container, str(error))
+                    self._abandon(container, error)
                 raise
             finally:
                 self._containers.leave(container)
@@ -521,10 +521,17 @@ class WholeFiles:
 
     def _sync_remotely(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
         if has_copy(opened) and opened.container.changed:
-            if self._fsync_publishes or self._tails.of(opened.container):
-                return self._publish_and_report(opened, sync=True)
-            return self._make_safe(opened)
+            return self._sync_changed(opened)
         return self._pages.sync(opened, data_only=data_only)
+
+    async def _sync_changed(self, opened: Session) -> None:
+        """Another task may publish the changes first, without a sync."""
+        if self._fsync_publishes or self._tails.of(opened.container):
+            await self._publish_and_report(opened, sync=True)
+        else:
+            await self._make_safe(opened)
+        if not opened.container.kept and not self._is_offline:
+            await settled(self._pages.sync(opened, data_only=False))
 
     async def _sync_where_possible(self, opened: OpenFile, syncing: Awaitable[None]) -> None:
         """Sync remotely, or locally if the mount goes offline meanwhile. A file that was removed
@@ -593,7 +600,7 @@ class WholeFiles:
         except TideError as error:
             log.warning("inode %d: the last writes are not published: %s", file.inode, error)
             if container.openings == 1 and error.code is not Code.STALE_HANDLE:
-                self._containers.abandon(container, str(error))
+                self._abandon(container, error)
             if not file.writes.error_reported:
                 file.report_loss(error)
         finally:
@@ -601,6 +608,11 @@ class WholeFiles:
             self._containers.leave(opened.container)
             if container.changed and not container.openings:
                 self._containers.drop(container)
+
+    def _abandon(self, container: Container, cause: TideError) -> None:
+        if self._local is not None:
+            self._local.catch_up()  # the conflict list needs the path of a new file
+        self._containers.abandon(container, str(cause))
 
     async def _publish_or_retain(self, file: File, container: Container) -> None:
         """Publish without a caller that could receive an error. If the servers lack space, data
@@ -718,9 +730,12 @@ class WholeFiles:
             return None
         return self.publisher.publish(opened.file, opened.container)
 
-    async def lock_granted(self, opened: OpenFile, answer: LockAnswer) -> None:
-        await self._pages.lock_granted(opened, answer)
+    async def lock_granted(self, opened: OpenFile, answer: LockAnswer, *, is_first: bool) -> None:
+        await self._pages.lock_granted(opened, answer, is_first=is_first)
         if not has_copy(opened):
+            return
+        # A local lock has not excluded other machines, and its holder relies on what it has read.
+        if not is_first and (self._is_offline or self.publisher.bases.is_checked(opened.container)):
             return
         before, newest = opened.container, await self._container_for(opened.file)
         if opened.is_passthrough and before is not newest:
@@ -752,7 +767,7 @@ class WholeFiles:
             try:
                 await self.publisher.publish(file, container)
             except TideError as error:
-                self._containers.abandon(container, str(error))  # after the unlock it is too late
+                self._abandon(container, error)  # after the unlock it is too late
                 raise
         await self._pages.before_unlock(file)
 

@@ -62,7 +62,8 @@ class Former(NamedTuple):
 class NameRules:
     """The rules, for one plan."""
 
-    def __init__(self, draft: Draft, placement: Placement) -> None:
+    def __init__(self, draft: Draft, placement: Placement, *, is_atomic: bool) -> None:
+        self._is_atomic = is_atomic
         self._draft, self._local = draft, draft.local
         self._placement = placement
         self._former: dict[EntryKey, Former] = {}
@@ -126,15 +127,11 @@ class NameRules:
         ):
             self._backups.add(inode)
             return
-        last = draft.tree.names_of(inode)
-        lasting = [one for one in draft.entries(inode) if one in last]
-        if (
-            draft.remote(inode) is None
-            and draft.log.stores(inode)
-            and lasting
-            and entry not in last
-        ):
-            self._placement.revive(inode, lasting[0])  # the data must not stay under this name
+        if draft.remote(inode) is None and draft.log.stores(inode):
+            last = draft.tree.names_of(inode)
+            lasting = [one for one in draft.entries(inode) if one in last]
+            if lasting and entry not in last:  # the data must not stay under this name
+                self._placement.revive(inode, lasting[0])
         if draft.remote(inode) is None:
             if self._local.is_linked(inode):
                 self._placement.revive(inode, entry)
@@ -179,6 +176,7 @@ class NameRules:
         name, or the saved file if another client has moved it. ``source``: the name to remove."""
         draft, theirs, former = self._draft, self._draft.lookup(entry), self._former.get(entry)
         follows = theirs is None and former is not None and self._may_follow(inode, former)
+        follows &= source is None or self._is_atomic  # a refusal must not follow the removal
         target = former.now if former and follows else theirs
         if target is None or not (follows or self._placement.is_equal(inode, target)):
             return False
@@ -304,7 +302,9 @@ class NameRules:
     def _exposes(self, inode: int, old: EntryKey, new: EntryKey) -> bool:
         """Report a new name that would give data readers whom neither side has given it."""
         draft = self._draft
-        is_moved = not any(draft.is_at(inode, one) for one in (old, *draft.entries(inode)))
+        is_moved = not (
+            draft.is_at(inode, old) or any(draft.is_at(inode, one) for one in draft.entries(inode))
+        )
         is_readable = draft.permissions(draft.existing(inode)).readers
         if is_moved and draft.is_changed(inode):
             cause = "changed it under another name"
@@ -350,6 +350,7 @@ class NameRules:
             (RemoveDirectory if now.kind is Kind.DIRECTORY else Unlink)(*self._remote(entry)),
             now.inode,
         )
+        draft.state_deletion(inode, entry[0])
         draft.set_entry(entry, 0)
         draft.add_links(inode, -1)
         self._placement.vacated(entry)
@@ -497,6 +498,7 @@ class NameRules:
         draft.set_entry(new, inode)
         draft.add_links(inode, 0)
         if replaces:
+            draft.state_deletion(displaced, new[0])
             draft.add_links(displaced, -1)
         placement.vacated(old, new)
         self._arrived(inode, new, is_taken=is_taken)

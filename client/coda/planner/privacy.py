@@ -27,7 +27,7 @@ def may_receive(draft: Draft, inode: int, holder: int) -> bool:
     is_ours = inode == holder and _gets_local_permissions(draft, inode, now)
     if not is_ours and theirs.exceeds(draft.last_permissions(inode)):
         return False
-    if not (draft.last_permissions(inode) if is_ours else theirs).readers:
+    if not (draft.last_permissions(inode) if is_ours or inode != holder else theirs).readers:
         return True
     private = _private(draft, draft.local.above(inode))
     return not (
@@ -41,7 +41,10 @@ def leaves_private(draft: Draft, inode: int, parent: int, new_parent: int) -> bo
     upwards, own = draft.local.upwards, draft.permissions(draft.existing(inode))
     left = [one for one in upwards(parent) if one not in upwards(new_parent)]
     new = [own, *map(draft.last_permissions, upwards(new_parent))] if left else []
-    before = [draft.permissions(now) for now in map(draft.remote, left) if now]
+    before = [
+        draft.permissions(now) if (now := draft.remote(one)) else draft.last_permissions(one)
+        for one in left
+    ]
     return any(all(one.exceeds(old) for one in new) for old in before)
 
 
@@ -73,15 +76,19 @@ def _has_new_readers(draft: Draft, inode: int) -> bool:
 def _has_conflict(draft: Draft, inode: int) -> bool:
     paths = {draft.tree.path(inode), *(path_of(draft.tree, one) for one in draft.entries(inode))}
     planned = (one.conflict for outcome in draft.outcomes for one in outcome.effects.conflicts)
-    return any(draft.local.conflicted.get(path, 0) > draft.change for path in paths) or any(
+    return any(draft.local.is_conflicted(path, draft.change) for path in paths) or any(
         not paths.isdisjoint(one.paths_affected) for one in planned
     )
 
 
 def _gets_local_permissions(draft: Draft, inode: int, now: Attributes) -> bool:
-    """Whether the remaining changes of an inode set its permissions without a conflict."""
+    """Whether the remaining changes of an inode set its permissions without a conflict. The log
+    omits such changes for an inode that it removes."""
     is_same = draft.permissions(now) == draft.base_permissions(inode)
-    return is_same and any(one.sets_permissions for one in draft.pending(inode))
+    return is_same and (
+        not draft.local.is_linked(inode)
+        or any(one.sets_permissions for one in draft.pending(inode))
+    )
 
 
 def _is_opened(draft: Draft, inode: int, now: Attributes) -> bool:

@@ -32,6 +32,7 @@ from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.logged import inodes_of
 from ..disconnected.records import LoggedChange
+from ..disconnected.tree import DEPTH_MAX
 from ..planner.draft import Progress
 from ..planner.facts import Ask, Facts
 from ..planner.plan import Plan, Setting, plan, plan_open_set
@@ -49,6 +50,8 @@ log = logging.getLogger(__name__)
 
 CHANGES_MAX = UNITS_MAX = REINTEGRATED_AT_ONCE_MAX
 """The logged changes in one transaction."""
+ANCESTORS_MAX = 3 * DEPTH_MAX
+"""Those that one transaction states. One change can delete names in two directories."""
 UPLOADED_MAX_BYTES = 16 * MIB
 """The limit for the data of large files in a transaction of several units."""
 INLINE_FIRST_BYTES = 64 * KIB
@@ -88,7 +91,7 @@ class Sender:
         self._pauses = pauses
         self._setting = setting
         self._uploads = uploads
-        self._survey = Survey(Queries(core.meta), uploads, local.tree, setting.numbers)
+        self._survey = Survey(Queries(core.meta), uploads, local, setting.numbers)
         self._inline = StepSize(core.clock, INLINE_FIRST_BYTES, REINTEGRATED_BYTES_MAX, INLINE_MS)
         self._units_max, self._changes_max = UNITS_MAX, CHANGES_MAX
         self._attempts: Counter[int] = Counter()
@@ -106,6 +109,7 @@ class Sender:
                 await self._git.protect(git, item.change.time_ns)
                 return True
         before = Progress(await self._channel.first_inode())
+        self._setting.is_atomic = self._channel.is_atomic
 
         def planner(facts: Facts) -> Plan:  # programs can change the log between the calls
             state = LocalState(self._local)
@@ -187,7 +191,9 @@ class Sender:
             if not self._local.log.channel.effects:
                 self._local.log.sent()
         self._survey.applied(plan)
-        self._units_max = min(2 * self._units_max, UNITS_MAX)
+        planned = plan.outcomes[-1].unit + 1 if plan.outcomes else UNITS_MAX
+        fitting = planned * REINTEGRATED_AT_ONCE_MAX // max(1, len(plan.steps))
+        self._units_max = min(2 * self._units_max, max(self._units_max, fitting), UNITS_MAX)
         self._changes_max = CHANGES_MAX
         return True
 
@@ -253,6 +259,7 @@ def _is_too_large(plan: Plan) -> bool:
     return (
         len(steps) > REINTEGRATED_AT_ONCE_MAX
         or sum(1 + len(guard.entries) for guard in plan.guards) > GUARDS_MAX
+        or sum(len(one.ancestors) for one in steps) > ANCESTORS_MAX
         or sum(len(one.request.value) for one in steps if isinstance(one.request, SetXattr))
         > REINTEGRATED_BYTES_MAX // 2
     )

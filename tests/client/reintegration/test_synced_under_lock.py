@@ -56,6 +56,17 @@ async def test_synced_writes_wait_after_a_close_over_the_quota(autojump_clock, t
         assert not anna.conflicts()
 
 
+async def test_a_new_file_whose_close_has_failed_is_listed_by_its_name(autojump_clock, two):
+    async with two() as (anna, _):
+        set_quota(anna, bytes_max=2_000)
+        listed = trio.Event()
+        anna.local.conflicts.added = lambda number, conflict: listed.set()
+        with pytest.raises(TideError):
+            await anna.put(F, LARGE)
+        await listed.wait()
+        assert [(one.path, kept(anna, one)) for one in anna.conflicts()] == [(F, LARGE)]
+
+
 async def test_a_later_close_that_succeeds_leaves_no_conflict(autojump_clock, two):
     async with two() as (anna, bert):
         file = await locked_and_synced(anna, flock=True)
@@ -66,3 +77,19 @@ async def test_a_later_close_that_succeeds_leaves_no_conflict(autojump_clock, tw
         await file.close()
         assert await bert.get(F) == b"new" + LARGE[3:]
         assert not anna.conflicts()
+
+
+async def test_a_holder_keeps_its_version_if_its_lock_was_local(autojump_clock, two):
+    """SQLite reads under a shared lock, and then acquires an exclusive one."""
+    async with two() as (anna, bert):
+        await anna.put(F, b"old old")
+        await anna.leave()
+        file = await anna.user.open((b"f.txt",))
+        await file.lock(1, LockRange(False, 0, LOCK_END, 1), wait=False, flock=False)
+        await bert.put(F, b"new new")
+        await anna.come_back()
+        await file.lock(1, LockRange(True, 0, LOCK_END, 1), wait=False, flock=False)
+        await file.write(0, b"OLD")
+        await file.close()
+        await anna.come_back()
+        assert sorted((await bert.tree()).values()) == [b"OLD old", b"new new"]

@@ -4,6 +4,7 @@ import os
 
 import pytest
 import trio
+import trio.testing
 from msgspec.structs import replace
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
@@ -126,3 +127,40 @@ async def test_an_append_without_a_copy_reports_its_own_refusal(autojump_clock, 
         cluster.weather.call_failures[meta.Commit] = [FULL]
         with pytest.raises(TideError, match="the quota"):
             await mount.write(log, 0, b"new")
+
+
+async def test_the_ctime_is_steady_during_a_publication(autojump_clock, on, monkeypatch):
+    async with on("afs") as mount:
+        inode, release, seen = await put(mount, b"old"), mount.vfs.appender._release, []
+
+        async def look():
+            seen.append((await mount.getattr(inode, None)).attributes.ctime_ns)
+
+        async def look_and_release(file):
+            await look()
+            await release(file)
+
+        await trio.sleep(1)
+        handle = await open_file(mount, flags=os.O_RDWR)
+        await mount.write(handle, 0, b"new")
+        await look()
+        monkeypatch.setattr(mount.vfs.appender, "_release", look_and_release)
+        await close(mount, handle)
+        await look()
+        assert seen == seen[:1] * 3
+
+
+@pytest.mark.parametrize("flags", [os.O_RDWR | os.O_APPEND, os.O_RDWR])
+async def test_fsync_covers_a_publication_in_progress(autojump_clock, cluster, on, flags):
+    data = b"x" * 100 * KIB
+    async with on("afs") as mount:
+        inode = await put(mount, b"")
+        writer, other = [await open_file(mount, flags=flags) for _ in range(2)]
+        await mount.write(writer, 0, data)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(close, mount, writer)
+            await trio.testing.wait_all_tasks_blocked()
+            assert mount.containers.newest(inode).write_lock.locked()
+            await mount.fsync(other, False)
+        cluster.crash_machine()
+        assert cluster.content(inode) == data
