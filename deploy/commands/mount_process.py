@@ -16,7 +16,7 @@ from ...fs.access.keyring import Keyring, keyring_directory
 from ..admin.sources import Source
 from ..admin.target import Target, readdressed
 from ..exits import Failure
-from ..local_cluster.cluster_directory import os_failures
+from ..local_cluster.cluster_directory import os_failures, other_owner
 from ..local_cluster.mount_refs import REFS_DIRECTORY, use_cluster
 from ..local_cluster.processes import exit_code_of, last_log_line, spawn, stop_processes
 
@@ -68,17 +68,17 @@ def request_for(
 ) -> MountRequest:
     readdress = None if source.directory is None else readdressed(source.directory)
     memory = Target(name).memory()
+    access = Keyring(keyring_directory()).access_of(identity)
     return MountRequest(
-        addresses, point, name, options, readdress, identity=identity, memory=memory
+        addresses, point, name, options, readdress, identity=identity, memory=memory, access=access
     )
 
 
 def log_of(source: Source, point: str) -> Path:
     """The log file of a client process in the background."""
-    directory = (
-        runtime_directory() if source.directory is None else source.directory / REFS_DIRECTORY
-    )
-    return directory / log_name(point)
+    if source.directory is None or other_owner(source.directory) is not None:
+        return runtime_directory() / log_name(point)
+    return source.directory / REFS_DIRECTORY / log_name(point)
 
 
 def _stop_client(pid: int) -> None:
@@ -90,6 +90,8 @@ def serve_in_background(
     log: Path,
     awaited: str = "the metaserver",
     on_interrupt: Callable[[int], None] = _stop_client,
+    *,
+    new_session: bool = True,
 ) -> bytes:
     """Start the client process, wait for the mount, and return what the process reports. A Failure
     has the last line of its log."""
@@ -100,7 +102,7 @@ def serve_in_background(
             log_start_bytes = log.stat().st_size if log.exists() else 0
         words = ["mount", *arguments, "--foreground", "--ready-descriptor", str(writer)]
         try:
-            process = spawn(words, Path("/"), log, keep=[writer])
+            process = spawn(words, Path("/"), log, keep=[writer], new_session=new_session)
         finally:
             os.close(writer)
         try:

@@ -5,13 +5,14 @@ import errno
 import json
 import mmap
 import os
+import re
 import shutil
 import signal
 import socket
 import subprocess
 import sys
 import urllib.request
-from itertools import count
+from itertools import count, islice
 from pathlib import Path
 
 import pytest
@@ -374,7 +375,8 @@ def test_the_command_replaces_the_process_and_its_services(mounted, tmp_path):
         assert mounted.client.wait() == 0
         mount = mountinfo.mount_at(str(point))
         status = status_file.status_of(mount)
-        notices = [manager.recv(1000).split(b"\n")[0] for _ in range(3)]
+        heard = (manager.recv(1000).split(b"\n")[0] for _ in count())
+        notices = islice((one for one in heard if not one.startswith(b"EXTEND_TIMEOUT")), 3)
         assert sorted(notices) == [b"MAINPID=%d" % status.pid, b"READY=1", b"READY=1"]
     assert {"noexec", "cache=128MiB"} <= set(status.options)
 
@@ -556,3 +558,24 @@ def test_a_client_of_release_0_2_is_refused(mounted, tmp_path):
     mounted.mount(source=source, env={**os.environ, "PYTHONPATH": str(release)}, cwd="/")
     code, text = mounted.refusal()
     assert (code, "release 0.2" in text) == (Exit.MISSING_PREREQUISITE, True)
+
+
+@pytest.mark.parametrize("case", ["current", "offline", "upgrade", "rollback"])
+def test_a_takeover_retains_the_access_of_the_mount(embedded, last_release, case):
+    def invitation(name, *limits):
+        said = embedded.call("access", "add", embedded.directory, name, *limits).stdout
+        return re.search(r"tidefs mount (\S+)", said)[1]
+
+    embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
+    source = invitation("ann", "--user", "5001:5001")
+    first, second = (last_release if case == one else {} for one in ("upgrade", "rollback"))
+    with contextlib.closing(Mounted(embedded)) as mounted:
+        mounted.mount("--mode=coda", source=source, **first)
+        if case in ("offline", "upgrade"):
+            embedded.call("disconnect", mounted.point)
+        code, text = mounted.refusal(**second)
+        assert (code, "credentials" in text) == (Exit.MISSING_PREREQUISITE, True)
+        if case == "current":
+            process, _ = mounted.start("--takeover", source=invitation("bob"))
+            assert process.wait() == Exit.USAGE
+        mounted.take_over(source=source.partition("@")[2], **second)
