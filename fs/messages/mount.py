@@ -213,7 +213,7 @@ class ConflictState(Message):
     """The conflict record has only paths, and no versions."""
     has_own_work: bool = False
     """``name`` has a file that was written on this machine under another name."""
-    has_shared_work: bool = False
+    has_shared_work: Since2[bool] = False
     """``copy`` is, or contains, something that this machine has only moved."""
 
 
