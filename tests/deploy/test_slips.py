@@ -74,10 +74,9 @@ def test_root_stops_the_cluster_of_a_user(foreign):
     assert owners(foreign) == {USER}
 
 
-def test_a_host_name_on_loopback_is_refused(tmp_path, monkeypatch):
-    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.1.1", 0))]
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_: found)
-    result = run("up", tmp_path / "new", "--address", "alpha")
+def test_a_host_name_on_loopback_is_refused(tmp_path):
+    """This form counts as a name, but the C library resolves it without a name server."""
+    result = run("up", tmp_path / "new", "--address", "127.1")
     assert (result.exit_code, "/etc/hosts" in result.output) == (Exit.USAGE, True)
     assert not (tmp_path / "new").exists()
     for deliberate in ("localhost", "127.0.1.1"):
