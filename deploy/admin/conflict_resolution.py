@@ -264,6 +264,8 @@ class Resolution:
 
     def _keeps_inode(self, copy: Located) -> bool:
         """Whether ``ours`` must replace the contents of the remote file and preserve its inode."""
+        if self._entry.kind == Why.NAME_NAME:  # the two files are unrelated
+            return False
         if self._state.name.links > 1 or self._entry.kind == Why.REFUSED:
             return True
         if self._entry.kind != Why.UPDATE_UPDATE:
