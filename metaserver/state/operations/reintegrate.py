@@ -25,7 +25,6 @@ from ....fs.messages.modlog import (
     XATTR_CHANGES,
     Ancestor,
     BatchedChange,
-    BatchedClose,
     BeginLog,
     Guard,
     LogBegun,
@@ -83,7 +82,7 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
 
     def run(tables: Tables, log: WriteBackLogRecord, context: Context) -> _Result:
         with tables.quotas.drawing_on(log.session):
-            return _apply_batch(tables, log, todo, request.closes, memoryview(payload), context)
+            return _apply_batch(tables, log, todo, request, memoryview(payload), context)
 
     def run_transaction(guards: list[Guard], context: Context) -> _Result:
         """Operations cannot be undone, so they first run on a scratch copy of the state."""
@@ -143,17 +142,18 @@ def _apply_batch(
     tables: Tables,
     log: WriteBackLogRecord,
     todo: Sequence[tuple[BatchedChange, Change[Any]]],
-    closes: Sequence[BatchedClose],
+    batch: Reintegrate,
     payload: memoryview,
     context: Context,
 ) -> _Result:
     refused: list[tuple[int, TideError]] = []
     versions: dict[int, tuple[int, int, int]] = {}
+    ctimes: dict[int, int] = {}
     taken = 0
     ancestors: dict[int, Ancestor] = {}
     recorder = Recorder(tables, context) if tables.feeds.records else None
     closed: dict[int, list[int]] = {}
-    for close in closes:
+    for close in batch.closes:
         closed.setdefault(close.before, []).append(close.inode)
 
     def record_closes(at: int) -> None:
@@ -165,8 +165,7 @@ def _apply_batch(
             )
 
     for at, (batched, request) in enumerate(todo):
-        if closed:
-            record_closes(at)
+        record_closes(at)
         piece = payload[taken : taken + batched.payload_bytes]
         taken += batched.payload_bytes
         _add_ancestors(tables, ancestors, batched)
@@ -187,6 +186,8 @@ def _apply_batch(
         own = context._replace(time_ns=batched.time_ns, inode=number, ancestors=ancestors)
         reply = perform(own) if recorder is None else recorder.perform(request, perform, own)
         for attributes in _attributes_in(reply):
+            if batch.guards is not None:
+                _keep_latest_ctime(tables, ctimes, attributes)
             versions[attributes.inode] = (
                 attributes.inode,
                 attributes.change,
@@ -196,6 +197,15 @@ def _apply_batch(
         record_closes(len(todo))
         recorder.finish()
     return refused, list(versions.values())
+
+
+def _keep_latest_ctime(tables: Tables, latest: dict[int, int], now: Attributes) -> None:
+    """A transaction has the last write of a file in the place of the first, and so before earlier
+    changes. These must not set the ctime back."""
+    latest[now.inode] = max(now.ctime_ns, latest.get(now.inode, now.ctime_ns))
+    if latest[now.inode] > now.ctime_ns and (inode := tables.inodes.get(now.inode)):
+        inode.ctime_ns = latest[now.inode]
+        tables.inodes.put(inode)
 
 
 def _add_ancestors(tables: Tables, ancestors: dict[int, Ancestor], batched: BatchedChange) -> None:
