@@ -28,14 +28,14 @@ def rewritten_files(
 ) -> tuple[int, ...]:
     """During the recovery hold, the inodes of the chunks that have a version from the lost history,
     either on a replica or, once adopted, in the state."""
-    recovery = state.tables.recoveries.last
-    if recovery is None or not recovery.is_held:
+    recoveries = state.tables.recoveries
+    if not (lost := recoveries.lost_versions):
         return ()
-    lost = range(recovery.last_version + 1, version_of(recovery.term, 0))
     inodes = {
         chunk.inode
         for handle, chunk in chunks
         if chunk.version in lost
+        or recoveries.was_rewritten(handle)
         or any(holder.replicas[handle].version in lost for holder in servers.holders(handle))
     }
     return tuple(sorted(inodes - {0}))

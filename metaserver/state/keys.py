@@ -66,6 +66,7 @@ From cluster version 4 on:
 | 0xbd session, inode, handle     | nothing: the same record, by session                |
 | 0xc8 session                    | (machine, index of its end): ``tables/sessions.py`` |
 | 0xc9 term                       | (name, last index): see ``tables/terms.py``         |
+| 0xca handle                     | nothing: rewritten in a lost history                |
 
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes plus 19 other bytes; LMDB allows 511.
@@ -150,6 +151,7 @@ WRITTEN = b"\xbd"
 
 RETAINED = b"\xc8"
 TERM = b"\xc9"
+REWRITTEN = b"\xca"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

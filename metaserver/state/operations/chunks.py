@@ -75,6 +75,8 @@ def grant_chunk(tables: Tables, request: GrantChunk, payload: Buffer) -> Perform
             cut, cut_version = chunk.cut, version
         granted = replace(chunk, version=version, cut=cut, cut_version=cut_version, in_doubt=False)
         tables.chunks.put(handle, granted)
+        if tables.writers.are_recorded:  # the chunks of the lost writers are then settled
+            tables.recoveries.superseded(handle, chunk.version)
         if request.writer:
             tables.writers.add(handle, request.writer, chunk.inode)
         return Done()

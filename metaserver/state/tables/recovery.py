@@ -3,6 +3,7 @@
 from functools import cached_property
 
 from ....fs.codec import decode, pack, unpack
+from ....fs.ids import version_of
 from ....fs.messages.base import Message
 from ....fs.messages.locations import ServerAddress
 from .. import keys
@@ -41,6 +42,25 @@ class Recoveries:
     def put(self, record: RecoveryRecord) -> None:
         self._kv.put(keys.RECOVERY, pack(record))
         self.last = record
+        for key, _ in [] if record.is_held else list(self._kv.scan(keys.REWRITTEN)):
+            self._kv.delete(key)
+
+    @property
+    def lost_versions(self) -> range:
+        """The chunk versions of the lost history, until the recovery is accepted."""
+        last = self.last
+        if last is None or not last.is_held:
+            return range(0)
+        return range(last.last_version + 1, version_of(last.term, 0))
+
+    def superseded(self, handle: int, version: int) -> None:
+        """Record that a grant replaces this version of a chunk."""
+        if version in self.lost_versions:
+            self._kv.put(keys.numbered(keys.REWRITTEN, handle), b"")
+
+    def was_rewritten(self, handle: int) -> bool:
+        """Whether a chunk has had one of the ``lost_versions`` before its current one."""
+        return self._kv.get(keys.numbered(keys.REWRITTEN, handle)) is not None
 
     def holds(self, handle: int) -> bool:
         """Whether the replicas of this chunk are retained even if no file references it."""
