@@ -21,7 +21,7 @@ from ..coda.disconnected.records import Doubt, Origin
 from ..file_io.file import File
 from ..servers.fenced import fenced
 from ..vfs.core import Core
-from .container import Container, checksum_of_all, copy_into, exactly
+from .container import Container, checksum_of_all, checksum_read, copy_into, exactly
 from .delta.bases import MountBases
 from .store import SMALL_BYTES, Containers
 from .transfer import InDoubtError, Transfers
@@ -181,6 +181,11 @@ class Publisher:
             local.catch_up()  # after a kill, only the new version leads to the container
         self._containers.settle(container, published.data_version, checksum)
         self._containers.prefer(container)
+        if self._local is not None and not container.is_whole:  # it is needed after a remount
+            with suppress(TideError):
+                container.fill()
+                checksum = await checksum_read(container)
+                self._containers.settle(container, container.version, checksum)
         if local is not None:  # or the writes count as unsent after a power loss
             with suppress(TideError):  # they are published
                 await local.sync()

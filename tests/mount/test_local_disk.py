@@ -149,6 +149,15 @@ def test_an_open_file_without_a_name_stays_usable(sites, before, after):
         )
 
 
+@pytest.mark.full
+def test_a_file_with_a_hole_stays_cached_across_a_remount(sites):
+    text = "p0 put a A*{}; p0 truncate a {}; p0 append a B*{}; remount; disconnect; p0 get a"
+    sizes = product((1, 20_000), (5_000, 300_000, 5_000_000), (0, 1))
+    sites.check(
+        "traveller", [program(text.format(*one).replace("p0 append a B*0; ", "")) for one in sizes]
+    )
+
+
 def test_an_offline_append_retains_a_rewrite(sites):
     text = "p0 put a A*3; disconnect; p0 open f a O_WRONLY|O_APPEND; p0 put a B*2; p0 write f C*1"
     sites.check("traveller", repeated(text))
