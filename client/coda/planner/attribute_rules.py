@@ -9,7 +9,7 @@ from ....fs.attributes import MODE_XATTR, Kind
 from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr
 from ..disconnected.conflicts import Kind as ConflictKind
 from .draft import Draft
-from .privacy import has_remote_work, opened_ancestor
+from .privacy import has_remote_work, lacks_protection
 from .reports import entry_of, report
 from .units import Item
 
@@ -56,8 +56,8 @@ def _exposure(draft: Draft, item: Item) -> str:
     if ours.exceeds(theirs):
         if has_remote_work(draft, inode):
             return "its remote contents or permissions differ"
-        if opened_ancestor(draft, inode):
-            return "another client gave more users access to its directory"
+        if lacks_protection(draft, inode, inode):
+            return "its remote directory has more readers"
     if theirs != draft.base_permissions(inode):
         new = {one: value for one in _SET if (value := getattr(request, one, None)) is not None}
         merged = theirs._replace(**new)

@@ -199,7 +199,7 @@ class NameRules:
             return False
         return (
             (now.kind, now.links) == (Kind.FILE, 1)
-            and not former.was_deleted
+            and not (former.was_deleted or draft.log.stores(former.inode))
             and draft.log.stores(inode)
             and draft.contents(inode) is not None
             and not draft.is_changed(former.inode)

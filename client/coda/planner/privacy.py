@@ -29,10 +29,14 @@ def may_receive(draft: Draft, inode: int, holder: int) -> bool:
         return False
     if not (draft.last_permissions(inode) if is_ours or inode != holder else theirs).readers:
         return True
-    private = _private(draft, draft.local.above(inode))
-    return not (
-        opened_ancestor(draft, inode)
-        or any(_has_left(draft, holder, now, one) for _, one in private)
+    return not lacks_protection(draft, inode, holder)
+
+
+def lacks_protection(draft: Draft, inode: int, holder: int) -> bool:
+    """Whether a private directory above a local inode does not protect the remote ``holder``."""
+    private, now = _private(draft, draft.local.above(inode)), draft.existing(holder)
+    return bool(opened_ancestor(draft, inode)) or any(
+        _has_left(draft, holder, now, one) for _, one in private
     )
 
 

@@ -164,7 +164,8 @@ class Refusals:
     def _retain(self, item: Item, detail: str) -> None:
         """List a new inode or written data once, under its last name."""
         draft, inode = self._draft, item.subject
-        entry, pending = entry_of(draft, inode), draft.pending(inode)
+        entry = entry_of(draft, inode)
+        pending = [one for one in draft.pending(inode) if not one.is_exchange]
         if item.change.made or any(one.change.displaced for one in pending):
             entry, *others = draft.tree.names_of(inode) or [entry]
             draft.consume(pending)

@@ -13,7 +13,15 @@ from typing import Any, NamedTuple, Protocol
 
 from ....fs import acl
 from ....fs.attributes import Kind
-from ....fs.messages.meta import Change, Link, Publish, RemoveDirectory, SetAttributes
+from ....fs.messages.meta import (
+    Change,
+    Link,
+    Publish,
+    RemoveDirectory,
+    Rename,
+    RenameFlags,
+    SetAttributes,
+)
 from ..disconnected.conflicts import Conflicts
 from ..disconnected.file_sets import FileSet
 from ..disconnected.logged import (
@@ -42,6 +50,11 @@ class Item(NamedTuple):
     def sets_attributes(self) -> bool:
         """Whether the change affects neither entries nor contents."""
         return not (entries_of(self.request) or isinstance(self.request, Publish))
+
+    @property
+    def is_exchange(self) -> bool:
+        """Whether the change moves two inodes."""
+        return isinstance(self.request, Rename) and bool(self.request.flags & RenameFlags.EXCHANGE)
 
     @property
     def sets_permissions(self) -> bool:
