@@ -12,7 +12,7 @@ import os
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
-from tidefs.fs.errors import TideError
+from tidefs.fs.errors import Code, TideError
 
 from .byte_objects import Get, Replace, Size
 from .byte_witness import SharedFile
@@ -116,10 +116,18 @@ class SessionWitness(Witness):
         async def close() -> None:
             """Close the file. Synced data may be published from now on, even if this machine
             stops."""
+            self.may_be_done_in_part = False
             if syncs:
                 await file.fsync()
                 await self._wait(PAUSE_MAX_S)
-            await file.close()
+            try:
+                await file.close()
+            except TideError as error:
+                # Synced contents wait for space, and only this mount sees them meanwhile.
+                self.may_be_done_in_part = syncs and error.code is Code.NO_SPACE
+                while self.may_be_done_in_part and self.user.vfs.contents.recovery.is_busy:
+                    await self._wait(PAUSE_MAX_S)
+                raise
 
         await self._witness(what, close, is_done)
 
