@@ -117,6 +117,8 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
         ("write b-wal; rm a; write a; swap a b-wal", ""),
         ("mv a a~; write a~; write a", "mv a n"),
         ("mv b d/n; chmod d/n 755", "mv b n"),
+        ("swap d/c b; chmod d/c 755", "rm d/c"),
+        ("write n; swap a n; mv a d/n", "mv a e/n"),
         ("ln a n", "mv a d/n; write d/n"),
     ],
 )

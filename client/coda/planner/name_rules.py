@@ -521,7 +521,10 @@ class NameRules:
                 draft.add_links(arriving, 0)
             return
         for one, source, target in (inode, old, new), (other, new, old):  # into private directories
-            if draft.is_at(one, source) and leaves_private(draft, one, target[0], source[0]):
+            later = target, draft.tree.entry(one) or target
+            if draft.is_at(one, source) and any(
+                leaves_private(draft, one, parent, source[0]) for parent, _ in later
+            ):
                 self._move(one, source, 0, target)
 
     def _not_moved(self, inode: int, old: EntryKey, new: EntryKey, cause: str) -> None:
