@@ -3,6 +3,7 @@
 from typing import TypeGuard
 
 from ...fs.attributes import Attributes
+from ...fs.errors import TideError
 from ..file_io.file import File
 from ..vfs.open_files import OpenFile
 from .container import Container
@@ -17,7 +18,15 @@ class Session(OpenFile):
     it with other open files.
     """
 
-    __slots__ = ("attributes", "copy", "emptied", "is_passthrough", "needs_copy", "writers")
+    __slots__ = (
+        "attributes",
+        "copy",
+        "emptied",
+        "is_passthrough",
+        "needs_copy",
+        "refusal",
+        "writers",
+    )
 
     def __init__(
         self,
@@ -33,6 +42,8 @@ class Session(OpenFile):
         self.attributes: Attributes | None = None
         """The attributes of the file when it was opened, if they were cached."""
         self.copy = copy
+        self.refusal: TideError | None = None
+        """The lack of space that a close(2) has reported."""
         self.needs_copy = copy is not None
         self.emptied = emptied
         self.writers: set[int | None] = set()

@@ -502,8 +502,9 @@ class WholeFiles:
         opened.is_published()
         try:
             await self.publisher.publish(opened.file, opened.container, sync=sync)
-        except TideError:
+        except TideError as error:
             opened.file.writes.set_reported()
+            opened.refusal = error if error.code in FULL and not sync else None
             raise
 
     def sync(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
@@ -596,6 +597,8 @@ class WholeFiles:
         file, container = opened.file, opened.container
         try:
             if not self._metadata.is_unlinked(file.inode) and not opened.lost:
+                if opened.refusal and file.writes.error_reported and not container.kept:
+                    raise opened.refusal  # the writer was told that the file is unchanged
                 await self._publish_or_retain(file, container)
         except TideError as error:
             log.warning("inode %d: the last writes are not published: %s", file.inode, error)

@@ -1,6 +1,7 @@
 """All opens of a file on a mount share one container, and its data is never discarded."""
 
 import os
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -164,3 +165,15 @@ async def test_fsync_covers_a_publication_in_progress(autojump_clock, cluster, o
             await mount.fsync(other, False)
         cluster.crash_machine()
         assert cluster.content(inode) == data
+
+
+async def test_a_close_without_space_leaves_the_file_unchanged(autojump_clock, cluster, on):
+    async with on("afs") as mount:
+        inode, handle = await put(mount, b"old"), await open_file(mount, flags=os.O_RDWR)
+        await mount.write(handle, 0, b"new")
+        transfers = mount.vfs.contents.publisher._transfers
+        with patch.object(transfers, "publish", side_effect=FULL), pytest.raises(TideError):
+            await mount.flush(handle)
+        await mount.release(handle)
+        assert cluster.content(inode) == b"old"
+        assert mount.containers.files.quarantined_paths()
