@@ -119,6 +119,8 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
         ("mv b d/n; chmod d/n 755", "mv b n"),
         ("swap d/c b; chmod d/c 755", "rm d/c"),
         ("write n; swap a n; mv a d/n", "mv a e/n"),
+        ("mv d/c e/n; mkdir d/c 755; swap e d/c", "write d/c"),
+        ("swap b a; mv b a", ""),
         ("ln a n", "mv a d/n; write d/n"),
     ],
 )

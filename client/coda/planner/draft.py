@@ -17,7 +17,7 @@ from ....fs.messages.modlog import Ancestor, Guard
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.logged import EntryKey, entries_of
 from ..disconnected.records import FIRST_LOCAL_INODE, Base
-from ..disconnected.tree import decoded
+from ..disconnected.tree import DEPTH_MAX, decoded
 from .facts import Ask, Facts
 from .outcomes import Effects, Outcome, Step
 from .permissions import Permissions
@@ -133,6 +133,15 @@ class Draft:
                 return entry
         base = self.log.base(inode)
         return (base.parent, base.name) if base and base.parent else self.tree.entry(inode)
+
+    def upwards(self, directory: int) -> list[int]:
+        """A directory and its cached ancestors."""
+        path = [directory]
+        while (
+            len(path) < DEPTH_MAX and (entry := self.entry(path[-1])) and self.tree.inode(entry[0])
+        ):
+            path.append(entry[0])
+        return path
 
     def last(self, inode: int) -> tuple[Attributes, Xattrs]:
         """The local state of an inode after all changes."""

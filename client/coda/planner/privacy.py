@@ -41,10 +41,20 @@ def lacks_protection(draft: Draft, inode: int, holder: int) -> bool:
 
 
 def leaves_private(draft: Draft, inode: int, parent: int, new_parent: int) -> bool:
-    """Whether a local move takes an inode out of a directory that has kept readers from it."""
-    upwards, own = draft.local.upwards, draft.permissions(draft.existing(inode))
-    left = [one for one in upwards(parent) if one not in upwards(new_parent)]
-    new = [own, *map(draft.last_permissions, upwards(new_parent))] if left else []
+    """Whether a local move takes an inode out of a directory that has kept readers from it, at
+    once or after all changes."""
+    return parent != new_parent and any(
+        _leaves(draft, inode, upwards(parent), upwards(new_parent))
+        for upwards in (draft.upwards, draft.local.upwards)
+    )
+
+
+def _leaves(draft: Draft, inode: int, above: list[int], new_above: list[int]) -> bool:
+    left, own = (
+        [one for one in above if one not in new_above],
+        draft.permissions(draft.existing(inode)),
+    )
+    new = [own, *map(draft.last_permissions, new_above)] if left else []
     before = [
         draft.permissions(now) if (now := draft.remote(one)) else draft.last_permissions(one)
         for one in left

@@ -144,6 +144,8 @@ class Refusals:
         """Whether a change of names is in effect, or is part of a save whose file is listed."""
         if isinstance(item.request, Link):
             return any(self._local.item(one).change.displaced == item.subject for one in refused)
+        if item.is_exchange:
+            return False
         source, *targets = entries_of(item.request)
         later = self._local.next_at(source, item.number)
         is_in_effect = any(self._draft.is_at(item.subject, one) for one in targets)
