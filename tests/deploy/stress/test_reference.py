@@ -132,7 +132,7 @@ def test_a_program_without_a_difference_passes(stage, options, event):
 
 @pytest.mark.parametrize(
     ("plan", "is_default"),
-    [({}, True), ({"mode": "afs"}, False), ({"source": "c"}, False), ({"paths": ["p"]}, False)],
+    [({}, True), ({"mode": "afs"}, True), ({"source": "c"}, False), ({"paths": ["p"]}, False)],
 )
 def test_the_workload_is_a_default_only_where_it_must_pass(plan, is_default):
     assert (not exclusion(REFERENCE, empty(**plan).plan)) == is_default
