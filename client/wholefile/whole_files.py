@@ -85,6 +85,7 @@ class WholeFiles:
         self._open_files = core.open_files
         self._privileges = core.privileges
         self._leases = core.leases
+        self._appender = core.locks.appender
         self._prefetch = core.content_prefetch
         self._reintegrator = core.reintegrator
         self._local = core.local
@@ -197,7 +198,7 @@ class WholeFiles:
         try:
             await self._open_files.closing.wait_none(inode)
             if size and not self._is_offline:
-                await self._send_tails(file)
+                await self._collect_appends(file)
             await self._opening.wait_none(inode)
             if self._fetcher.shared(file) is None and not self._is_resized_locally(inode, size):
                 return await settled(self._bypass(inode, self._pages.setattr(inode, new, None)))
@@ -695,6 +696,14 @@ class WholeFiles:
             if self._tails.of(container) is not None:
                 with suppress(TideError):
                     await self.publisher.publish(file, container)
+
+    async def _collect_appends(self, file: File) -> None:
+        """Have all machines send their appends, before a truncation publishes an open copy."""
+        await self._send_tails(file)
+        shared = self._fetcher.shared(file)
+        if shared is not None and not shared.changed and not self._is_private(file):
+            async with self._appender.stopped(file):
+                pass
 
     def _movable(self, container: Container) -> list[Session]:
         """The handles of a container that the kernel does not read directly."""

@@ -59,8 +59,6 @@ def test_the_next_append_goes_to_the_new_end(appending, resizing, resize):
             await log.close()
             log = await (await stage.mount("c2", "coda")).open(PATH, os.O_WRONLY | os.O_APPEND)
         expected = await resize(there, file)
-        if (appending, resizing, resize) == ("nfs", "coda", extend):
-            expected = b"ol\0\0\0"  # its copy, which lacks the buffered append, replaces the file
         await file.close()
         await log.write(0, b"new")
         await log.close()
