@@ -122,6 +122,11 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
         ("mv d/c e/n; mkdir d/c 755; swap e d/c", "write d/c"),
         ("swap b a; mv b a", ""),
         ("ln a n", "mv a d/n; write d/n"),
+        ("write d/c; chmod d 755; rm d/c", ""),
+        ("chmod d/c 600; chmod d 755; rm d/c", ""),
+        ("write d/c; mv d/c n; mkdir e/n 755; rm n", ""),
+        ("write d/c; ln d/c n; rm d/c; rm n", ""),
+        ("write d/c; chmod d 755; mv a d/c", ""),
     ],
 )
 async def test_rare_pairs(autojump_clock, local, remote, is_atomic):

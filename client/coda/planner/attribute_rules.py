@@ -9,7 +9,8 @@ from ....fs.attributes import MODE_XATTR, Kind
 from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr
 from ..disconnected.conflicts import Kind as ConflictKind
 from .draft import Draft
-from .privacy import has_remote_work, lacks_protection
+from .permissions import Permissions
+from .privacy import conceal_superseded, has_remote_work, lacks_protection
 from .reports import entry_of, report
 from .units import Item
 
@@ -28,7 +29,10 @@ def change_attributes(draft: Draft, item: Item) -> None:
             )
             report(draft, ConflictKind.UPDATE_REMOVE, entry_of(draft, inode), detail)
         return
-    if item.sets_permissions and (cause := _exposure(draft, item)):
+    cause = item.sets_permissions and _exposure(draft, item)
+    if item.sets_permissions and not cause and _adds_readers(draft, item):
+        conceal_superseded(draft, inode)
+    if cause:
         causes = [f"the permissions were changed locally, and {cause}"]
     elif isinstance(request, SetAttributes):
         causes = _set_attributes(draft, request)
@@ -49,9 +53,19 @@ def change_attributes(draft: Draft, item: Item) -> None:
         )
 
 
+def _adds_readers(draft: Draft, item: Item) -> bool:
+    theirs = draft.permissions(draft.existing(item.subject))
+    return not isinstance(item.request, SetAttributes) or _after(theirs, item).exceeds(theirs)
+
+
+def _after(permissions: Permissions, item: Item) -> Permissions:
+    new = {one: value for one in _SET if (value := getattr(item.request, one, None)) is not None}
+    return permissions._replace(**new)
+
+
 def _exposure(draft: Draft, item: Item) -> str:
     """Why a change of permissions would expose data; empty if it would not."""
-    inode, request = item.subject, item.request
+    inode = item.subject
     ours, theirs = draft.last_permissions(inode), draft.permissions(draft.existing(inode))
     if ours.exceeds(theirs):
         if has_remote_work(draft, inode):
@@ -59,8 +73,7 @@ def _exposure(draft: Draft, item: Item) -> str:
         if lacks_protection(draft, inode, inode):
             return "its remote directory has more readers"
     if theirs != draft.base_permissions(inode):
-        new = {one: value for one in _SET if (value := getattr(request, one, None)) is not None}
-        merged = theirs._replace(**new)
+        merged = _after(theirs, item)
         if merged.exceeds(ours) and merged.exceeds(theirs):
             return "another client changed them too, which together would add readers"
     return ""

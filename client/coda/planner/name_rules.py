@@ -28,7 +28,13 @@ from ..disconnected.logged import EntryKey
 from .draft import FIRST_VERSION, Draft
 from .permissions import Permissions, may_still_write
 from .placement import Placement
-from .privacy import has_remote_work, leaves_private, may_receive, opened_ancestor
+from .privacy import (
+    conceal_superseded,
+    has_remote_work,
+    leaves_private,
+    may_receive,
+    opened_ancestor,
+)
 from .reports import CHANGED_TOO, REMOVED, TAKEN, entry_of, path_of, report
 from .units import Item
 
@@ -306,13 +312,16 @@ class NameRules:
             draft.is_at(inode, old) or any(draft.is_at(inode, one) for one in draft.entries(inode))
         )
         is_readable = draft.permissions(draft.existing(inode)).readers
+        is_leaving = leaves_private(draft, inode, old[0], new[0])
         if is_moved and draft.is_changed(inode):
             cause = "changed it under another name"
-        elif leaves_private(draft, inode, old[0], new[0]) and has_remote_work(draft, inode):
+        elif is_leaving and has_remote_work(draft, inode):
             cause = "changed it in a private directory"
         elif is_readable and opened_ancestor(draft, inode) not in (0, *self._local.upwards(old[0])):
             cause = "gave more users access to that directory"
         else:
+            if is_leaving:
+                conceal_superseded(draft, inode)
             return False
         self._not_moved(inode, old, new, cause)
         return True

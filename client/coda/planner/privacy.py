@@ -1,8 +1,10 @@
 """Detects merges that would let somebody read what its author's permissions have denied them."""
 
 from ....fs.attributes import Attributes, Kind
+from ....fs.messages.meta import SetAttributes
 from .draft import Draft
 from .facts import Ask
+from .permissions import OWNER_ONLY
 from .reports import path_of
 
 
@@ -65,6 +67,29 @@ def _leaves(draft: Draft, inode: int, above: list[int], new_above: list[int]) ->
 def has_remote_work(draft: Draft, top: int) -> bool:
     """Whether an inode, or a cached inode below it, differs from what its user has seen: because of
     another client's contents or permissions, or because of a conflict."""
+    return _has_conflict(draft, top) or any(
+        draft.is_changed(one) or _has_new_readers(draft, one) for one in _subtree(draft, top)
+    )
+
+
+def conceal_superseded(draft: Draft, top: int) -> None:
+    """Prepare a subtree for more readers. The log omits the writes and the permission changes of an
+    inode that it removes, so the servers can have a state that these readers never saw. That state
+    becomes private, until its removal and then in the trash."""
+    for inode in _subtree(draft, top):
+        now = None if draft.local.is_linked(inode) else draft.remote(inode)
+        if now is None or not (theirs := draft.permissions(now)).readers:
+            continue
+        base, last = draft.base(inode).attributes, draft.last(inode)[0]
+        if now.kind is Kind.FILE and now.links > base.links:  # it remains, under another's name
+            continue
+        is_written = now.kind is Kind.FILE and last.data_version != base.data_version
+        if is_written or theirs.exceeds(draft.last_permissions(inode)):
+            draft.set_attributes(SetAttributes(inode, mode=now.mode & OWNER_ONLY))
+
+
+def _subtree(draft: Draft, top: int) -> list[int]:
+    """An inode and the cached inodes below it, including those that the log takes out of it."""
     inodes, found = [top], {top}
     for inode in inodes:
         if draft.local.is_kind(inode, Kind.DIRECTORY):
@@ -73,9 +98,7 @@ def has_remote_work(draft: Draft, top: int) -> bool:
             below.update(one for change in changes for one in (change.target, change.displaced))
             inodes += sorted(one for one in below - found if draft.tree.inode(one))
             found |= below
-    return _has_conflict(draft, top) or any(
-        draft.is_changed(one) or _has_new_readers(draft, one) for one in inodes
-    )
+    return inodes
 
 
 def _has_new_readers(draft: Draft, inode: int) -> bool:
