@@ -68,7 +68,6 @@ class MountOptions(NamedTuple):
     directory_access_times: bool = True
     write_back: bool = True
     """Whether changes under a write lease are buffered and written back later."""
-    passthrough: bool = False
     """Whether the kernel reads the file cache directly although the mount is writable."""
     symbolic_links: bool = True
     """Whether the kernel follows symbolic links on the mount. Only root can clear it."""
@@ -254,12 +253,6 @@ OPTIONS: dict[str, _Option] = {
         _on_or_off,
         None,
         "on (default): batch changes under write leases; off: send each change at once",
-    ),
-    "passthrough": _Option(
-        "passthrough",
-        _on_or_off,
-        None,
-        "afs, coda: on gives faster reads that can miss stores to mappings (root only)",
     ),
     "metrics": _Option(
         "metrics",

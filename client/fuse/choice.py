@@ -123,7 +123,7 @@ def kernel_driver_on(
         root=target.root,
         numbering=numbering,
         open_device=open_device,
-        passthrough=target.options.passthrough or target.options.read_only or is_snapshot,
+        passthrough=target.options.read_only or is_snapshot,
         opens_directories=not skips_opens,
         is_immutable=skips_opens and is_snapshot,
     )

@@ -11,8 +11,8 @@ has no name to look up. If it is read-only, its second attempt gets the same bac
 others, but the client serves its read(2).
 
 A backed file misses the stores to a mapping of another node until they are written back, and its
-own mappings outlive its RELEASE. So only read-only mounts use passthrough by default. Without it,
-readers and writers of one version share a node, and only a later version gets another.
+own mappings outlive its RELEASE. So only read-only mounts use passthrough. Without it, readers and
+writers of one version share a node, and only a later version gets another.
 """
 
 from __future__ import annotations
@@ -103,6 +103,7 @@ class Passthrough:
 
     def refuse_other(self, header: Header) -> None:
         """Raise STALE_HANDLE if an open that writes or truncates needs another node."""
+        self.enabled = False  # the mount may have been remounted writable
         use = self._uses.get(node_of(header))
         if use is None or use.suits(None):
             return
@@ -133,6 +134,7 @@ class Passthrough:
 
     def created(self, both: tuple[Known, Opened]) -> tuple[Known, Opened]:
         """The reply to a create, which may have found an existing file."""
+        self.enabled = False
         known, opened = both
         inode = known.attributes.inode
         use = self._uses.get(self._nodes.of(inode))

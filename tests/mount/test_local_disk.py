@@ -98,7 +98,7 @@ def test_the_traveller_saves_before_each_event(sites):
     sites.check("traveller", [program(";".join(saves))])
 
 
-@pytest.mark.parametrize("mode", ["afs", "coda", full("afs-passthrough")])
+@pytest.mark.parametrize("mode", ["afs", "coda"])
 @pytest.mark.parametrize("call", ["read f 9", "write f C*1"])
 def test_an_open_file_follows_a_rewrite(sites, mode, call):
     sites.check(mode, repeated(f"p0 put a A*8; p0 open f a O_RDWR; p0 put a B*3; p0 {call}"))

@@ -146,19 +146,23 @@ def open_to_read(path):
 
 
 def test_read_only_opens_cause_no_read_requests(mount):
-    point = mount("one", "-opassthrough=on")
+    point = mount("one", "-oro")
     data = os.urandom(3_000_000)
-    (point / "file").write_bytes(data)
+    (mount("two") / "file").write_bytes(data)
     before = requests(point).get("read", 0)
     assert (point / "file").read_bytes() == data
     with open_to_read(point / "file") as file:
         assert mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)[:] == data
     assert requests(point).get("read", 0) == before
+    mount.cluster.call("mount", "-oremount,rw", mount.cluster.directory, point)
+    (point / "other").write_bytes(data)
+    assert (point / "other").read_bytes() == data
+    assert requests(point)["read"] > before
 
 
-@pytest.mark.parametrize("passthrough", ["on", "off"])
-def test_each_version_keeps_its_data_and_its_passthrough(mount, passthrough):
-    one, two = mount("one", f"-opassthrough={passthrough}"), mount("two")
+@pytest.mark.parametrize("access", ["ro", "rw"])
+def test_each_version_keeps_its_data_and_its_passthrough(mount, access):
+    one, two = mount("one", f"-o{access}"), mount("two")
     path, contents = one / "file", [b"%d" % n * (n + 1) * 1_000 for n in range(5)]
     readers = []
     for content in contents:
@@ -170,16 +174,15 @@ def test_each_version_keeps_its_data_and_its_passthrough(mount, passthrough):
             mapping = mmap.mmap(reader.fileno(), len(expected), access=mmap.ACCESS_READ)
             assert mapping[:] == expected
     assert len({os.stat(reader.fileno()).st_ino for reader in readers}) == 1
-    assert ("read" in requests(one)) == (passthrough == "off")
+    assert ("read" in requests(one)) == (access == "rw")
     with open_to_read(f"/proc/self/fd/{readers[0].fileno()}") as again:
         assert again.read() == contents[-1]
     for reader in readers:
         reader.close()
 
 
-@pytest.mark.parametrize("passthrough", ["on", "off"])
-def test_local_writes_are_seen_by_open_readers_and_published(mount, passthrough, wait_until):
-    one, two = mount("one", f"-opassthrough={passthrough}"), mount("two")
+def test_local_writes_are_seen_by_open_readers_and_published(mount, wait_until):
+    one, two = mount("one"), mount("two")
     path = one / "file"
     path.write_bytes(b"." * 10_000)
     with open_to_read(path) as reader:
@@ -199,10 +202,8 @@ def test_local_writes_are_seen_by_open_readers_and_published(mount, passthrough,
     wait_until(lambda: (two / "file").read_bytes() == b"another file")
 
 
-@pytest.mark.parametrize("passthrough", ["on", "off"])
-def test_an_open_reader_sees_the_size_of_local_writes(mount, passthrough):
-    """With passthrough, the reader and the writer have different nodes in the kernel."""
-    path = mount("one", f"-opassthrough={passthrough}") / "file"
+def test_an_open_reader_sees_the_size_of_local_writes(mount):
+    path = mount("one") / "file"
     path.write_bytes(b"old")
     with open_to_read(path) as reader:
         assert os.fstat(reader.fileno()).st_size == 3
@@ -212,10 +213,10 @@ def test_an_open_reader_sees_the_size_of_local_writes(mount, passthrough):
                 assert os.fstat(reader.fileno()).st_size == size
 
 
-@pytest.mark.parametrize("passthrough", ["on", "off"])
-def test_acquiring_a_lock_switches_to_the_newest_version(mount, passthrough):
-    one, two = mount("one", f"-opassthrough={passthrough}"), mount("two")
-    (one / "file").write_bytes(b"old and longer")
+@pytest.mark.parametrize("access", ["ro", "rw"])
+def test_acquiring_a_lock_switches_to_the_newest_version(mount, access):
+    one, two = mount("one", f"-o{access}"), mount("two")
+    (two / "file").write_bytes(b"old and longer")
     with open_to_read(one / "file") as reader:
         assert reader.read() == b"old and longer"
         (two / "file").write_bytes(b"new")

@@ -48,8 +48,7 @@ def all_sequences(events=()):
 
 
 class Sites:
-    """A site is named by the modes of its mounts, as in ``strict+strict``, or ``traveller``. The
-    suffix ``-passthrough`` turns that option on."""
+    """A site is named by the modes of its mounts, as in ``strict+strict``, or ``traveller``."""
 
     def __init__(self, top, stack):
         self._top, self._stack = top, stack
@@ -61,19 +60,13 @@ class Sites:
 
     def __getitem__(self, name):
         if name not in self._sites:
-            kind = name.removesuffix("-passthrough")
-            options = ["-opassthrough=on"] * (kind != name)
-            self._sites[name] = (
-                self._traveller(name, options)
-                if kind == "traveller"
-                else self._mounts(name, kind.split("+"), options)
-            )
+            self._sites[name] = (self._traveller if name == "traveller" else self._mounts)(name)
         return self._sites[name]
 
-    def _mounts(self, name, modes, options):
+    def _mounts(self, name):
         points = [
-            self._cluster.mount(f"{name}-{number}", "--mode", mode, *options)
-            for number, mode in enumerate(modes)
+            self._cluster.mount(f"{name}-{number}", "--mode", mode)
+            for number, mode in enumerate(name.split("+"))
         ]
         (points[0] / name).mkdir()
         return Site(
@@ -81,9 +74,9 @@ class Sites:
             is_unleased=name == "uncached+uncached",
         )
 
-    def _traveller(self, name, options):
+    def _traveller(self, name):
         traveller = Traveller(
-            str(self._cluster.directory), self._top, PurePath(name), len(self._sites), *options
+            str(self._cluster.directory), self._top, PurePath(name), len(self._sites)
         )
         self._stack.callback(traveller.stop)
         traveller.start(name)

@@ -30,12 +30,10 @@ class Traveller:
     """``directory``: the path of the new volume, relative to the root of ``source``. ``number``
     makes the names of the mounts unique within ``scratch``."""
 
-    def __init__(
-        self, source: str, scratch: Path, directory: PurePath, number: int, *options: str
-    ) -> None:
+    def __init__(self, source: str, scratch: Path, directory: PurePath, number: int) -> None:
         self._source = source
         self._directory = directory
-        self._client = Client(f"traveller-{number}", "coda", source, Layout(scratch), *options)
+        self._client = Client(f"traveller-{number}", "coda", source, Layout(scratch))
         self._observer = Client(f"servers-{number}", "uncached", source, Layout(scratch))
         self.on_mount = self._client.name, Path(self._client.mount.point, directory)
         self.on_servers = self._observer.name, Path(self._observer.mount.point, directory)
