@@ -52,7 +52,7 @@ class Sites:
 
     def __init__(self, top, stack):
         self._top, self._stack = top, stack
-        self._cluster = LiveCluster(top / "cluster").start()
+        self.cluster = LiveCluster(top / "cluster").start()
         self._sites = {}
         (top / "local").mkdir()
         user = OTHER_USER if os.geteuid() == 0 else None
@@ -65,7 +65,7 @@ class Sites:
 
     def _mounts(self, name):
         points = [
-            self._cluster.mount(f"{name}-{number}", "--mode", mode)
+            self.cluster.mount(f"{name}-{number}", "--mode", mode)
             for number, mode in enumerate(name.split("+"))
         ]
         (points[0] / name).mkdir()
@@ -76,16 +76,17 @@ class Sites:
 
     def _traveller(self, name):
         traveller = Traveller(
-            str(self._cluster.directory), self._top, PurePath(name), len(self._sites)
+            str(self.cluster.directory), self._top, PurePath(name), len(self._sites)
         )
         self._stack.callback(traveller.stop)
         traveller.start(name)
         return Site([View(*traveller.on_mount)], traveller)
 
-    def check(self, name, programs):
-        """Raise DiffersError at the first difference."""
+    def check(self, name, programs, **fields):
+        """Raise DiffersError at the first difference. ``fields`` are those of ``Site``."""
+        site = self[name]._replace(**fields)
         for start in range(0, len(programs), BATCH):
-            for found in self.comparer.compare(self[name], programs[start : start + BATCH]):
+            for found in self.comparer.compare(site, programs[start : start + BATCH]):
                 raise DiffersError(f"{'; '.join(found.program)}\n{found.describe()}")
 
 

@@ -36,16 +36,19 @@ class Place(NamedTuple):
     is_foreign: bool
     is_shared: bool
     is_unleased: bool = False
+    maps_appenders: bool = True
 
 
 class Calls:
     """One process of one program. ``bounce``: a descriptor of a local file."""
 
     def __init__(self, place: Place, bounce: int) -> None:
-        directory, self._is_oracle, self._is_foreign, self._is_shared, self._is_unleased = place
+        directory, self._is_oracle, self._is_foreign, self._is_shared, self._is_unleased = place[:5]
+        self._maps_appenders = place.maps_appenders
         self._top = Path(directory)
         self._bounce = bounce
         self._files: dict[Slot, int] = {}
+        self._is_appender: dict[Slot, bool] = {}
         self._mappings: dict[Slot, mmap.mmap] = {}
         self._mapped_files: dict[Slot, int] = {}
         self._unlocks: dict[Slot, list[Callable[[], object]]] = {}
@@ -85,10 +88,12 @@ class Calls:
                 raise LeftOutError(Omission.DIRECT)
             flags &= ~os.O_DIRECT
         self._files[slot] = os.open(path, flags, 0o666)
+        self._is_appender[slot] = bool(flags & os.O_APPEND and flags & os.O_RDWR)
 
     def dup(self, slot: Slot, new: Slot) -> None:
         self._require_free(new)
         self._files[new] = os.dup(self._file(slot))
+        self._is_appender[new] = self._is_appender[slot]
 
     def close(self, slot: Slot) -> None:
         descriptor = self._file(slot)
@@ -299,6 +304,8 @@ class Calls:
     def map(self, slot: Slot, new: Slot, flags: int, protection: int) -> str:
         self._require_free(new)
         self._refuse_directory(slot, Omission.SPACE)
+        if flags & mmap.MAP_SHARED and not self._maps_appenders and self._is_appender[slot]:
+            raise LeftOutError(Omission.MAPPED_APPENDER)
         with suppress(ValueError):
             self._mappings[new] = mmap.mmap(self._file(slot), 0, flags, protection)
             if self._is_unleased:

@@ -1,6 +1,7 @@
 """Runs programs in a local directory and on a site, and compares the results."""
 
 import errno
+import os
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -9,6 +10,7 @@ from itertools import chain, count, zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
+from .....client.fuse.notifications import linux_version
 from ...model import Step
 from ...time_source import now_s
 from ...tree_removal import remove_tree
@@ -33,12 +35,13 @@ class View(NamedTuple):
 class Site(NamedTuple):
     """Where programs are tested: one directory on one or two mounts. ``traveller``: it executes the
     events. ``is_foreign``: the site may be another file system, such as a local disk. For
-    ``is_unleased``, see ``Place``."""
+    ``is_unleased``, see ``Place``. ``linux``: the release whose features the mounts use."""
 
     views: Sequence[View]
     traveller: Traveller | None = None
     is_foreign: bool = False
     is_unleased: bool = False
+    linux: tuple[int, ...] = linux_version(os.uname().release)
 
 
 class Difference(NamedTuple):
@@ -194,6 +197,7 @@ class Comparer:
             is_foreign,
             len(site.views) > 1,
             site.is_unleased,
+            site.linux >= (6, 6),
         )
         run.places.add((process, place))
         result = self._callers[process].call(place, line)

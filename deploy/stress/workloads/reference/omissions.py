@@ -17,6 +17,7 @@ class Omission(Enum):
     TIMES_OF_STORES = "A program that stores through a mapping compares no timestamps"
     SAME_XATTR = "Setting an extended attribute to its current value counts as a change, as on tmpfs but not on ext4"  # noqa: E501
     BEYOND_THE_END = "A mapping is not accessed while it is longer than its file"
+    MAPPED_APPENDER = "Before Linux 6.6, a file that is open for appending gets no shared mapping"
     UNSYNCED_STORE = "On two mounts, msync(2) follows each store"
     OLD_SIZE = "On two mounts, fstat(2) precedes an access to a mapping that would raise SIGBUS"
     OLD_OWNER = "On two mounts, fstat(2) precedes fchmod(2) and futimens(3)"
