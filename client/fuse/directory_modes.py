@@ -126,7 +126,8 @@ class DirectoryModes:
             opens_directories=own.opens_directories,
         )
         served.modes = self
-        served.mappings.through_pages = own.mappings.through_pages
+        if own.mappings.through_pages:
+            served.use_page_cache()
         self.by_name[name] = self.by_number[number] = served
         serve(served, self._dispatcher)
         return served

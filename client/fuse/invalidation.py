@@ -30,7 +30,7 @@ and another mount may see the removal earlier. So a removal also closes the barr
 except the remover.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
 from functools import partial
 from math import inf
 from typing import Any, TypeVar
@@ -112,6 +112,8 @@ class KernelCoherence:
         self._dropping: dict[int, trio.Event] = {}
         """The files whose pages are being invalidated, each with an event for completion."""
         self.dropping = self._dropping.keys()
+        self.uncached: Container[int] = ()
+        """The files whose attributes the kernel must request at each read(2)."""
         self._changing_thread = 0
         """The thread whose namespace change is being executed, until that change first waits."""
         self.implied: ImpliedInvalidations = {}
@@ -199,6 +201,7 @@ class KernelCoherence:
         return (
             inode not in self._barriers
             and inode not in self._dropping
+            and inode not in self.uncached
             and self._inodes.get(inode, NOTHING).pages in (None, version)
         )
 

@@ -22,6 +22,7 @@
     timed_caches.py         expires what the kernel caches for a time to live
     restarts.py             pins the inodes of a call that Linux restarts after ESTALE
     mappings.py             shared mappings alongside direct I/O
+    paged_reads.py          reads on kernels that cannot combine the two
     passthrough.py          files that the kernel reads directly
     inherited_files.py      close(2) by a child that inherited the file
     nodeids.py              several node ids for one inode
@@ -144,14 +145,22 @@ class KernelDriver:
         """Adapt to the result of INIT."""
         self.negotiated = negotiated
         self.caches.can_expire = InitFlag.HAS_EXPIRE_ONLY in self.negotiated.flags
-        self.own_mode.mappings.through_pages = (
-            InitFlag.DIRECT_IO_ALLOW_MMAP not in self.negotiated.flags
-        )
+        if InitFlag.DIRECT_IO_ALLOW_MMAP not in negotiated.flags:
+            self.own_mode.use_page_cache()
         if self._passthrough is not None and InitFlag.PASSTHROUGH in self.negotiated.flags:
             self._passthrough.enabled = self.caches.reads_files = self._wants_passthrough
-        if self.own_mode.mappings.through_pages:
-            log.info("before Linux 6.6, files opened with O_RDWR go through the page cache")
         log.info("the kernel speaks FUSE 7.%d: %s", self.negotiated.minor, self.negotiated.flags)
+
+    @property
+    def limits(self) -> str:
+        """The guarantees that this kernel prevents, in one line; empty if there are none."""
+        if not self.own_mode.mappings.through_pages:
+            return ""
+        split = "other machines can see a write to an O_RDWR file in two parts, and "
+        return (
+            f"before Linux 6.6, {split * (self.mode.leases and not self.mode.sessions)}files that"
+            " are open for appending have no shared mappings (docs/reference/kernels.md)"
+        )
 
     @property
     def served_modes(self) -> list[ServedMode]:

@@ -16,8 +16,11 @@ Two rules ensure that no cached page lacks the data of a write(2):
 
 This costs nothing for files that cannot be mapped for writing, which requires O_RDWR.
 
-Linux before 6.6 cannot map a file that is open for direct I/O (ENODEV). On those kernels such files
-go through the page cache, and their pages are reported to `invalidation.py`.
+Linux before 6.6 cannot map a file that is open for direct I/O (ENODEV), so readable files use the
+page cache there (`paged_reads.py`). Appenders do not: the kernel can split a write(2) through the
+page cache (fuse_fill_write_pages), and other mounts would append in between. The direct I/O of
+those kernels ignores the page cache, so read-only files are tracked too, and a direct read first
+has the pages written back.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from msgspec.structs import replace
 
 from ...fs.codec import Buffer
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
-from ..servers.future import finally_, settled, then
+from ..servers.future import finally_, settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..takeover_record import MappingsRecord
 from ..vfs.interface import MIXED, Opened
@@ -70,11 +73,14 @@ class _Write:
 
 
 class _File:
-    """A file that is open ``openings`` times with O_RDWR. ``pages``: the ranges that the kernel may
-    have cached. ``writes``: the write(2) calls in progress."""
+    """A file that is open ``openings`` times. ``pages``: the ranges that the kernel may have
+    cached. ``writes``: the write(2) calls in progress."""
 
     def __init__(self) -> None:
         self.openings = 0
+        self.reads = self.reading = self.paged_writes = 0
+        """Before Linux 6.6: the READs of pages so far, the unanswered ones, and the write(2) calls
+        through the page cache."""
         self.pages = IntervalSet()
         self.writes: list[_Write] = []
         self._writing_back: dict[trio.Event, tuple[int, int]] = {}
@@ -85,6 +91,18 @@ class _File:
         self.pages.add(*whole_pages(start, end))
         if len(self.pages) > RANGES_MAX:
             self.pages.add(0, END_OF_FILE_MAX)
+
+    def track_read(self, found: MaybeAwaitable[Buffer]) -> MaybeAwaitable[Buffer]:
+        """Count a READ."""
+
+        def answered() -> None:
+            self.reads, self.reading = self.reads + 1, self.reading - 1
+
+        self.reading += 1
+        if hasattr(found, "__await__"):
+            return finally_(found, answered)
+        answered()
+        return found
 
     def track_write_back(self, start: int, end: int, written: Awaitable[int]) -> Awaitable[int]:
         """Track the write-back of a page until ``written`` completes."""
@@ -139,18 +157,26 @@ class Mappings:
         """The thread that opened a handle; 0 if it is unknown or has no id on this machine."""
         return self._handles.get(handle, (0, 0))[1]
 
+    def is_paged(self, handle: int) -> bool:
+        """Whether `paged_reads.py` serves the reads of a handle."""
+        return self.through_pages and handle in self._handles
+
     # --- tracking open files
 
     def opened(self, inode: int, opened: Opened, flags: int, thread: int) -> Opened:
-        """The reply to an open with O_RDWR."""
-        self._handles[opened.handle] = inode, thread
+        """The reply to an open. Under leases, the vfs tracks its own choice of the page cache."""
+        access = flags & os.O_ACCMODE
+        is_tracked = self.through_pages and (opened.direct_io or self._caches.leases is None)
+        if access != os.O_RDWR and (access or not is_tracked):
+            return opened
+        self._handles[opened.handle] = inode, thread if access else 0
         file = self.files.setdefault(inode, _File())
         file.openings += 1
         if opened.keep_cache:  # else the kernel drops all pages at the open(2)
             file.pages.add(0, END_OF_FILE_MAX)
-        # only the servers know the end of the file
-        if self.through_pages and not flags & os.O_APPEND:
-            return replace(opened, direct_io=False)
+        if self.through_pages and opened.direct_io and not (access and flags & os.O_APPEND):
+            self._caches.invalidate_inode(inode, attributes_only=True)
+            return replace(opened, direct_io=False, keep_cache=False)
         return opened
 
     def released(self, handle: int) -> None:
@@ -200,7 +226,18 @@ class Mappings:
             found = self._read_after(earlier, partial(read, handle, start, length))
         else:
             found = read(handle, start, length)
-        return then(found, partial(self._kept, inode)) if self.through_pages else found
+        return file.track_read(found) if self.through_pages else found
+
+    def write_back(self, inode: int, start: int, length: int) -> Awaitable[None] | None:
+        """Prepare a direct read, on a kernel that does not write the stores to mappings back."""
+        file, pages = self.files[inode], whole_pages(start, start + length)
+        if not file.pages.intersects(*pages):
+            return None
+        return self._write_back(inode, file, *pages)
+
+    async def _write_back(self, inode: int, file: _File, start: int, end: int) -> None:
+        await self._caches.send_from_thread([notify.invalidate_pages(inode, start, end - start)])
+        await file.wait_written_back(start, end)
 
     async def _read_after(
         self, writes: list[_Write], read: Callable[[], MaybeAwaitable[Buffer]]
@@ -211,10 +248,6 @@ class Mappings:
         finally:
             self._delayed -= 1
         return await settled(read())
-
-    def _kept(self, inode: int, found: Buffer) -> Buffer:
-        self._note_pages(inode)
-        return found
 
     def _note_pages(self, inode: int) -> None:
         """Record that the kernel caches pages of a file, although the vfs assumes direct I/O."""
@@ -233,6 +266,7 @@ class Mappings:
         if not flags & WRITE_LOCKOWNER:
             # A write(2) through the page cache locks its pages: a wait for them would deadlock.
             file.keep(start, start + len(data))
+            file.paged_writes += 1
             self._note_pages(inode)
         elif file.has_older_pages(start, start + len(data)):
             write = file.begin(start, data, waits=True)

@@ -87,6 +87,12 @@ class ServedMode:
         """The topmost directories of this mode, each with the coherence state of the mode that
         contains its name."""
 
+    def use_page_cache(self) -> None:
+        """Adapt to a kernel that cannot map a file that is open for direct I/O."""
+        self.mappings.through_pages = True
+        if self.coherence is not None:
+            self.coherence.uncached = self.mappings.files
+
     def start(self, nursery: trio.Nursery) -> None:
         """Begin to send notifications."""
         if self.coherence is not None:

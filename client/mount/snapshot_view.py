@@ -27,7 +27,7 @@ from ...fs.permissions import User
 from ...fs.snapshot_inodes import split
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
-from ..vfs.interface import FileSystem, Known, ListingState, Opened, OpenedDirectory
+from ..vfs.interface import FileSystem, Known, ListingState, Opened, OpenedDirectory, PagedRead
 from .snapshot_xattr import SNAPSHOT_XATTR
 
 log = logging.getLogger(__name__)
@@ -99,6 +99,9 @@ class SnapshotView:
             self._vfs.open, inode, flags, undo=lambda opened: self._vfs.release(opened.handle)
         )
         return then(opening, lambda opened: Opened(opened.handle, keep_cache=True, direct_io=False))
+
+    def begin_read(self, handle: int) -> MaybeAwaitable[PagedRead]:
+        return then(self._vfs.begin_read(handle), lambda read: PagedRead(_for_ever(read.known)))
 
     def read(self, handle: int, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         return self._checked(self._vfs.read, handle, offset, length)

@@ -6,6 +6,7 @@ its end. A recall waits for the reads that began under the lease (``CachedData.r
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -14,9 +15,10 @@ from ...fs.errors import TideError
 from ...fs.limits import INLINE_MAX_BYTES
 from ...fs.messages.leases import Contents, GetContents
 from ..file_io.file import File
-from ..servers.future import finally_, then
+from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .core import Core
+from .interface import PagedRead
 from .open_files import OpenFile
 
 
@@ -36,6 +38,32 @@ class CoherentReads:
         self._reader = core.reader
         self._settle = settle
         self._prefetch = core.content_prefetch
+        self._calls = Counter[tuple[int, int]]()
+        """The read(2) calls that ``begin`` has started, by inode and connection."""
+
+    def begin(self, file: File) -> MaybeAwaitable[PagedRead]:
+        """Begin a read(2) of several reads. A recall waits for its end."""
+        cached = self._attributes.get_valid(file.inode)
+        if cached is None:
+            return self._begin_when_leased(file)
+        key = file.inode, self._attributes.leases.connection
+        self._calls[key] += 1
+        file.data.read_began()
+
+        def end() -> None:
+            self._calls -= Counter([key])
+            file.data.read_ended()
+
+        return PagedRead(self._metadata.known_of(cached), end=end)
+
+    async def _begin_when_leased(self, file: File) -> PagedRead:
+        await self._leases.hold(file)
+        return await settled(self.begin(file))
+
+    def _continues(self, file: File) -> bool:
+        """Whether a read(2) in progress still has a lease, which may have been recalled."""
+        connection = self._attributes.leases.connection
+        return (file.inode, connection) in self._calls and self._has_lasted(file, connection)
 
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         """Read data of one version, which was current at some time during the call."""
@@ -144,7 +172,8 @@ class CoherentReads:
                 async with file.writes.appending:
                     with suppress(TideError):
                         await self._settle(file)
-            await self._leases.hold(file)
+            if not self._continues(file):
+                await self._leases.hold(file)
             connection = self._attributes.leases.connection
             file.data.read_began()
             try:

@@ -16,7 +16,7 @@ from ...fs.errors import TideError
 from ...fs.messages.locks import LockAnswer
 from ..file_io.file import File
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .interface import Known, NewAttributes, Opened
+from .interface import Known, NewAttributes, Opened, PagedRead
 from .open_files import OpenFile
 
 
@@ -41,6 +41,8 @@ class FileContents(Protocol):
         """Create a handle for ``file``, which is already counted as open. On failure, the file is
         closed."""
         ...
+
+    def begin_read(self, opened: OpenFile) -> MaybeAwaitable[PagedRead]: ...
 
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]: ...
 

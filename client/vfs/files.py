@@ -25,7 +25,7 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from .core import Core
 from .file_contents import FileContents
 from .file_locks import FileLocks
-from .interface import Caller, Known, Opened
+from .interface import Caller, Known, Opened, PagedRead
 
 log = logging.getLogger(__name__)
 
@@ -147,6 +147,12 @@ class FileOperations:
         return self._local_changes.change(parent, request, learn)
 
     # --- read and write
+
+    def begin_read(self, handle: int) -> MaybeAwaitable[PagedRead]:
+        opened = self._open_files.usable(handle)
+        if opened.file.locks.session is not None and self._session_locks.in_doubt():
+            return self._when_session_confirmed(lambda: self.begin_read(handle))
+        return self._contents.begin_read(opened)
 
     def read(self, handle: int, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         opened = self._open_files.usable(handle)

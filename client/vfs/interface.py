@@ -13,7 +13,7 @@ only for a lock wait. Any other request is cancelled when the signal kills the c
 request has taken INTERRUPT_TIMEOUT_MS, because applications do not expect EINTR from a file system.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Hashable, Iterable
 from typing import NamedTuple, Protocol
 
 import msgspec
@@ -91,6 +91,16 @@ class Opened(msgspec.Struct, frozen=True):
     direct_io: bool
     local: LocalFile | None = None
     backing_id: int = 0
+
+
+class PagedRead(NamedTuple):
+    """The start of a read(2) through the kernel's page cache. Cached pages are valid only if they
+    were read with equal ``contents``, unless that is None. With ``end``, the file does not change
+    on other mounts until the driver calls that function."""
+
+    known: Known
+    contents: Hashable = None
+    end: Callable[[], None] | None = None
 
 
 class OpenedDirectory(NamedTuple):
@@ -185,6 +195,7 @@ class FileSystem(Protocol):
     def tmpfile(
         self, parent: int, mode: int, flags: int, caller: Caller
     ) -> MaybeAwaitable[tuple[Known, Opened]]: ...
+    def begin_read(self, handle: int) -> MaybeAwaitable[PagedRead]: ...
     def read(self, handle: int, offset: int, length: int) -> MaybeAwaitable[Buffer]: ...
     def write(
         self,

@@ -20,12 +20,12 @@ from ..file_io.clone import Cloner
 from ..file_io.file import File
 from ..file_io.holes import Holes
 from ..file_io.synced_push import start_synced_push
-from ..servers.future import settled
+from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .attributes import CAPABILITY
 from .coherent_reads import CoherentReads
 from .core import Core
-from .interface import Opened
+from .interface import Known, Opened, PagedRead
 from .open_files import OpenFile
 
 
@@ -117,6 +117,19 @@ class PagedFiles:
         return Opened(self._open_files.handles.add(opened), keep_cache, direct)
 
     # --- read and write
+
+    def begin_read(self, opened: OpenFile) -> MaybeAwaitable[PagedRead]:
+        file = opened.file
+        if self._mode.leases:
+            return self._coherent.begin(file)
+
+        def begun(known: Known) -> PagedRead:
+            if self._mode.cache_data:
+                return PagedRead(known)
+            file.kernel_version = file.version  # the driver has the older pages dropped
+            return PagedRead(known, file.version)
+
+        return then(self.getattr(file.inode, None), begun)
 
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         file = opened.file

@@ -71,6 +71,7 @@ class Vfs:
         files = self.file_operations = FileOperations(core, contents, locks)
         self.open, self.create, self.tmpfile = files.open, files.create, files.tmpfile
         self.read, self.write, self.fsync = files.read, files.write, files.fsync
+        self.begin_read = files.begin_read
         self.flush, self.flush_unreported, self.release = (
             files.flush,
             files.flush_unreported,

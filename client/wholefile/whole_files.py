@@ -29,6 +29,7 @@ from typing import TypeVar
 import trio
 from msgspec.structs import replace
 
+from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import APPEND_LOCK_HOLD_MS, BUFFERED_FILE_MAX_BYTES, FILE_MAX_BYTES
@@ -40,7 +41,7 @@ from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.core import Core
 from ..vfs.in_progress import InProgress
-from ..vfs.interface import Known, NewAttributes, Opened
+from ..vfs.interface import Known, NewAttributes, Opened, PagedRead
 from ..vfs.open_files import OpenFile
 from ..vfs.paged_files import PagedFiles
 from .container import Container, copy_into
@@ -441,6 +442,20 @@ class WholeFiles:
         return finally_(then(change, outdate), partial(self._bypassing.ends, inode))
 
     # --- read and write
+
+    def begin_read(self, opened: OpenFile) -> MaybeAwaitable[PagedRead]:
+        if not has_copy(opened):
+            return self._pages.begin_read(opened)
+
+        def begun(attributes: Attributes) -> PagedRead:
+            container = opened.container
+            known = Known(container.as_opened(attributes), 0, 0)
+            return PagedRead(known, (container.path, container.version))
+
+        cached = self._attributes.peek(opened.file.inode)
+        if (last := opened.attributes if cached is None else cached.attributes) is not None:
+            return begun(last)  # reading a copy needs no server
+        return then(self._getattr(opened.file.inode, None), lambda known: begun(known.attributes))
 
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         if has_copy(opened):

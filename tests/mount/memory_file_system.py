@@ -15,6 +15,7 @@ from tidefs.client.vfs.interface import (
     NewAttributes,
     Opened,
     OpenedDirectory,
+    PagedRead,
 )
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.codec import Buffer
@@ -229,6 +230,9 @@ class MemoryFileSystem:
         node = self.new(Kind.FILE, mode & ~caller.umask, caller)
         node.links = 0
         return self.entry(node), self.open(node.inode, flags)
+
+    def begin_read(self, handle: int) -> PagedRead:
+        return PagedRead(self.known(self.handles[handle]))
 
     def read(self, handle: int, offset: int, length: int) -> memoryview:
         return memoryview(bytes(self.handles[handle].data))[offset : offset + length]

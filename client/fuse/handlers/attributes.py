@@ -19,6 +19,7 @@ from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Known, NewAttributes
 from ..callers import makes_no_lookup, user_of, uses_descriptor
 from ..invalidation import KernelCoherence
+from ..paged_reads import PagedReads
 from ..protocol import opcodes as o
 from ..protocol.opcodes import SetAttrValid
 from ..protocol.requests import GID, NODEID, PID, UID, Arguments, Header
@@ -47,6 +48,10 @@ class AttributeHandlers:
         self._pages = None if served.sessions else served.coherence
         self._passthrough = served.passthrough
         self._owners = served.owners
+        self._mappings = served.mappings
+        self._paged_reads = PagedReads(
+            served.vfs, served.mappings, served.coherence, served.callers
+        )
 
     # --- getattr
 
@@ -54,6 +59,8 @@ class AttributeHandlers:
         """Valid attributes let the kernel use the cached names of a directory and the cached pages
         of a file, so stale names and pages are invalidated first."""
         coherence = self._coherence
+        if arguments[0] & o.GETATTR_FH and self._mappings.is_paged(arguments[1]):
+            return self._paged_reads.begin(header[PID], header[NODEID], arguments[1])
         if self._directories is not None:
             return self._getattr_of_seen(self._directories, header, arguments)
         if coherence is None:

@@ -58,9 +58,7 @@ class FileHandlers:
             except TideError as error:
                 return after(self._vfs.release(opened.handle), _raise, error)
         self._served.openers[opened.handle] = header[NODEID], header[PID]
-        if flags & os.O_ACCMODE == os.O_RDWR:
-            return self._mappings.opened(header[NODEID], opened, flags, header[PID])
-        return opened
+        return self._mappings.opened(header[NODEID], opened, flags, header[PID])
 
     def create(self, header: Header, arguments: Arguments) -> MaybeAwaitable[tuple[Known, Opened]]:
         flags, mode, umask, more_flags, name = arguments
@@ -91,8 +89,7 @@ class FileHandlers:
             recorder.record_name(known.attributes.inode, header[NODEID], name)
         if self._coherence is not None:
             known = self._coherence.created(thread, header[NODEID], name, known, is_open=True)
-        if flags & os.O_ACCMODE == os.O_RDWR:
-            opened = self._mappings.opened(known.attributes.inode, opened, flags, thread)
+        opened = self._mappings.opened(known.attributes.inode, opened, flags, thread)
         return self._served.with_node(known) if self._served.number else known, opened
 
     def undo_create(self, both: tuple[Known, Opened]) -> None:
@@ -127,6 +124,9 @@ class FileHandlers:
                 self._pages.cached.inodes[inode].has_pages = True
             if inode in self._mappings.files:
                 return self._mappings.read_pages(inode, self._vfs.read, handle, offset, length)
+        elif self._mappings.through_pages and inode in self._mappings.files:
+            written_back = self._mappings.write_back(inode, offset, length)
+            return after(written_back, lambda _: self._vfs.read(handle, offset, length))
         return self._vfs.read(handle, offset, length)
 
     def write(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:

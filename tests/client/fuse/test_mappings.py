@@ -39,6 +39,7 @@ class Kernel(MemoryFileSystem):
         self.file.data = bytearray(b"." * 4 * PAGESIZE)
         caches = SimpleNamespace(
             send_from_thread=self.invalidate_pages,
+            invalidate_inode=lambda inode, attributes_only: None,
             leases=SimpleNamespace(note_pages=lambda *kept: self.kept.append(kept)),
         )
         self.kept = []
@@ -184,10 +185,10 @@ async def test_the_page_cache_is_used_if_direct_io_files_cannot_be_mapped(nurser
     assert not kernel.ask(Opcode.OPEN, os.O_RDWR, 0).direct_io
     assert kernel.ask(Opcode.OPEN, os.O_RDWR | os.O_APPEND, 0).direct_io
     assert kernel.ask(Opcode.OPEN, os.O_WRONLY, 0).direct_io
+    assert not kernel.ask(Opcode.OPEN, os.O_RDONLY, 0).direct_io
     kernel.read_page(0)
-    assert kernel.kept == [(kernel.file.inode, MIXED)]
     nursery.start_soon(settled, kernel.write_past(0, b"word", 0))
-    assert len(kernel.kept) == 2
+    assert kernel.kept == [(kernel.file.inode, MIXED)]
     page = kernel.read_page(0)
     kernel.may_write.set()
     assert (await page)[:4] == b"word", "it was told to forget the page meanwhile"
