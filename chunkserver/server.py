@@ -79,7 +79,7 @@ async def _run_server(config_path: str) -> None:
     stopping = trio.Event()
     try:
         async with trio.open_nursery() as nursery:
-            await nursery.start(stop_at_signal, stopping.set)
+            await nursery.start(stop_at_signal, config.cluster, stopping.set)
             addresses = await nursery.start(_run_node, config, ports, stopping)
             write_ready_file(config.ready_file, addresses)
             await stopping.wait()

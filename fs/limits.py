@@ -499,6 +499,11 @@ RELEASES_MAX = 1_024
 """The maximum number of closed files in one Release request."""
 SOFT_TIMEOUT_MS = 60_000
 """The default time after which an operation on a ``soft`` mount fails with ETIMEDOUT."""
+MOUNT_SYNC_TIMEOUT_MS = 50_000
+"""The longest time for which a stopping server, or a suspend, waits until the mounts of its machine
+have sent their buffered changes."""
+MOUNT_SYNC_SILENCE_MS = 10_000
+"""The time after which that wait ends for a mount that is stopped, or cannot reach its servers."""
 FORCED_UNMOUNT_MS = 5_000
 """The time for which a mount still sends its buffered writes after a second SIGTERM or SIGINT."""
 KERNEL_READ_AHEAD_BYTES = 1 * MIB

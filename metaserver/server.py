@@ -113,7 +113,7 @@ async def _run_server(config_path: str) -> None:
             starting.cancel()
 
         async with trio.open_nursery() as nursery:
-            await nursery.start(stop_at_signal, stop)
+            await nursery.start(stop_at_signal, config.cluster, stop)
             with starting:
                 addresses = await nursery.start(_run_node, config, ports, stores, access, stopping)
                 write_ready_file(config.ready_file, addresses)

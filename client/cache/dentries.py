@@ -10,7 +10,7 @@ No call blocks.
 """
 
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from enum import Enum
 from itertools import islice
 
@@ -87,6 +87,21 @@ class DentryCache:
         directory = self._directories.get(inode)
         names = {} if directory is None else directory.names
         return (found for found in names.values() if isinstance(found, int))
+
+    def paths(self, inodes: Iterable[int], root: int) -> Iterator[bytes]:
+        """The last known path of each inode below ``root``, for a message. This scans the cache."""
+        entries = {
+            found: (parent, name)
+            for parent, directory in self._directories.items()
+            for name, found in directory.names.items()
+            if name not in (b".", b"..")
+        }
+        for inode in inodes:
+            names, top = dict[int, bytes](), inode
+            while top != root and top in entries and top not in names:
+                names[top], top = entries[top][1], entries[top][0]
+            start = b"." if top == root else b"(inode %d)" % top
+            yield b"/".join([start, *reversed(names.values())])
 
     def put(self, inode: int, name: bytes, found: int | Absence, version: int) -> None:
         """Cache an entry that was read at ``version``, unless the directory has another version."""

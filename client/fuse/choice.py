@@ -140,7 +140,8 @@ def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> Opened:
 
     check_rights(target.options)
     invalidation = Invalidation()
-    options = set(fuse_options(target.name, target.options))
+    name = target.name if target.name.isascii() else str(target.name)  # no longer verbatim
+    options = set(fuse_options(name, target.options))
     with _capture_stderr() as captured:
         try:
             return Opened(

@@ -165,12 +165,26 @@ def _owner(options: str) -> tuple[int, int]:
     return (int(found[1]), int(found[2])) if found else (0, 0)
 
 
+class Verbatim(str):
+    """A name that the mount table must show unchanged: an absolute directory, or addresses."""
+
+
 def source_of(name: str) -> str:
-    """The source of a TideFS mount in the mount table. It is ASCII, as libfuse requires."""
+    """The source of a TideFS mount in the mount table. Unless it is verbatim, it is ASCII, as
+    libfuse requires."""
+    if isinstance(name, Verbatim):
+        return name
     return SOURCE_PREFIX + name.encode("unicode_escape").decode("ascii")
 
 
 def _read_source(text: str) -> str:
+    """The source in the one form that commands compare."""
+    if text.startswith("/"):
+        return SOURCE_PREFIX + text
+    if not re.match(rf"{SOURCE_PREFIX}\D", text):  # a host may have the name of the prefix
+        words = map(str.strip, text.split(","))
+        addresses = (one if one.startswith(("tcp:", "unix:")) else f"tcp:{one}" for one in words)
+        return SOURCE_PREFIX + ",".join(addresses)
     try:
         return text.encode("ascii").decode("unicode_escape")
     except UnicodeError:

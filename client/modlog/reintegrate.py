@@ -390,6 +390,10 @@ class Reintegrator:
         """Whether there are unsent changes."""
         return self._log.count > 0
 
+    def unsent(self) -> tuple[int, list[int]]:
+        """The number of logged changes, and their inodes."""
+        return self._log.count, self._log.touched()
+
     @property
     def log_id(self) -> int:
         """The id of the log on the servers; 0: none was begun."""

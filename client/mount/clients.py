@@ -55,6 +55,21 @@ class Clients:
         )
 
     @property
+    def is_blocked(self) -> bool:
+        """Whether servers do not answer, or have no space."""
+        return any(one.trouble or one.lacks_space for one in self.all)
+
+    @property
+    def with_unsent(self) -> list[Vfs]:
+        """The file systems with changes that would end with this process."""
+        return [one.vfs for one in self.all if one.disconnection is None and one.vfs.has_unsent]
+
+    async def write_back(self) -> None:
+        """Send the changes so far. Their writers learn of any errors, as after any write-back."""
+        for client in self.all:
+            await client.vfs.contents.write_back()
+
+    @property
     def backlog(self) -> Backlog:
         """The changes that are only on this machine, and the unresolved conflicts."""
         client = self.disconnectable

@@ -34,12 +34,14 @@ from ..wholefile.cache_dir import LockedDirectory, cache_directory
 from .access_log import AccessFile, AccessLog
 from .clients import Clients
 from .conflict_notifier import ConflictNotifier, log_other_caches
+from .loss_record import LossRecord
 from .monitor import export_metrics
 from .point import check_machine, free_point
 from .progress import Progress
 from .remembered import compare, note_end
 from .request import MountRequest
 from .serving import End, Mounting
+from .sync_socket import serve_syncs
 from .takeover.adoption import Surroundings, adopt
 from .takeover.successor import Successor, contact
 
@@ -89,6 +91,7 @@ class _Process:
             request.addresses, socket.gethostname(), os.getpid(), request.readdress, request.memory
         )
         self._counters = Counters()
+        self._losses = LossRecord(request.options.cache_directory, request.point)
         self._cache_locks: dict[str, int] = {}
         ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
         self._access_log: AccessLog | None = None
@@ -162,7 +165,10 @@ class _Process:
         self, clients: Clients, on_ready: Callable[[], None], end: End
     ) -> AsyncIterator[Mounting]:
         """Close the clients after the block."""
-        progress = Progress(clients)
+        progress = Progress(clients, self._losses, self._request.root, self._ports.clock)
+        self._nursery.start_soon(
+            serve_syncs, clients, lambda: progress.is_ending or end.requested.is_set()
+        )
         self._nursery.start_soon(progress.report_forever)
 
         def ready() -> None:
@@ -185,6 +191,7 @@ class _Process:
             self._nursery.start_soon(export_metrics, RealNetwork(), str(address), clients, *where)
 
     def _on_replaced(self) -> None:
+        self._losses.discard()
         if self._access_log is not None:
             self._access_log.write_rest()
 

@@ -55,6 +55,8 @@ class MountRequest(NamedTuple):
     """The ``-o`` options as they were given, for the status file."""
     access: int = OWNER
     """The access number that ``identity`` had when this process started."""
+    source: str = ""
+    """The source for the mount table, if it must be the text that mount(8) was given."""
 
     @property
     def offline_directory(self) -> str:

@@ -94,7 +94,11 @@ def target_of(
     """What a driver serves, and where. ``snapshot`` is its root, if the mount shows one."""
     options, vfs = request.options, clients.own.vfs
     target = MountTarget(
-        request.point, request.name, options, access_log=access_log, may_skip_opens=True
+        request.point,
+        mountinfo.Verbatim(request.source) or request.name,
+        options,
+        access_log=access_log,
+        may_skip_opens=True,
     )
     if snapshot is not None:
         return SnapshotView(vfs, snapshot, options.snapshot), target._replace(root=snapshot.inode)
@@ -178,7 +182,7 @@ class Mounting:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._unmount_on_request, driver)
                 if mount is None:
-                    nursery.start_soon(self._announce, name, mount, "")
+                    nursery.start_soon(self._announce, name, driver, mount, "")
                 else:
                     await self._start_services(name, driver, mount, nursery, ending)
                 try:
@@ -235,7 +239,7 @@ class Mounting:
             self._on_replaced()
 
         async def announce_and_accept() -> None:
-            await self._announce(name, mount, warning)
+            await self._announce(name, driver, mount, warning)
             if listener is not None and isinstance(driver, KernelDriver):
                 served = Served(
                     *(request, self._snapshot, namespace, clients, driver, inotify),
@@ -268,7 +272,7 @@ class Mounting:
             driver.unmount(detached=True)
 
     async def _announce(
-        self, name: DriverName, mount: mountinfo.Mount | None, warning: str
+        self, name: DriverName, driver: MountedDriver, mount: mountinfo.Mount | None, warning: str
     ) -> None:
         """Announce that the mount is ready, once stat(2) of its root succeeds."""
         point, options = self._request.point, self._request.options
@@ -280,6 +284,12 @@ class Mounting:
             await self._inherited.announce(warning)
         if mount is not None:
             set_read_ahead(mount.device, options.read_ahead_bytes)  # overrides the kernel's value
+        limits = driver.limits if isinstance(driver, KernelDriver) and not options.read_only else ""
+        loss = self._progress.losses.take_earlier()
+        for line in filter(None, (limits, loss)):
+            log.warning("%s", line)
+        if self._progress.status_file is not None:
+            self._progress.status_file.set_warnings(limits, loss)
         sd_notify.notify_ready(f"mounted on {point}")
         self._on_ready()
 

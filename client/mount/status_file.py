@@ -28,6 +28,7 @@ STATUS_MAX_BYTES = 4096
 """The status is padded with spaces and written in one call, so readers see it atomically."""
 
 OPTIONS_MAX_BYTES = 1_000
+LOSS_MAX_BYTES = 400
 
 SOCKET = ".sock"
 TAKEOVER_SOCKET = ".next"
@@ -66,6 +67,9 @@ class Status(msgspec.Struct, frozen=True):
     is_replaced: bool = False
     """On exit: whether a successor serves the mount."""
     internal_errors: InternalErrors | None = None
+    kernel_limits: str = ""
+    earlier_loss: str = ""
+    """The start of the report of what an earlier mount of this mount point could not send."""
 
 
 class StatusFile:
@@ -108,6 +112,12 @@ class StatusFile:
     def set_internal_errors(self, errors: InternalErrors) -> None:
         """Record the internal errors of this process."""
         self._change(internal_errors=errors)
+
+    def set_warnings(self, kernel_limits: str, loss: str) -> None:
+        """Record what the user of a new mount should know."""
+        start = loss.encode()[:LOSS_MAX_BYTES].decode(errors="ignore")
+        more = " ... (the log of the mount has the rest)" * (start != loss)
+        self._change(kernel_limits=kernel_limits, earlier_loss=start + more)
 
     def set_ending(self) -> None:
         """Record that the mount is about to be unmounted."""

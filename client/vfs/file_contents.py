@@ -112,6 +112,10 @@ class FileContents(Protocol):
         """Start background tasks."""
         ...
 
+    async def write_back(self) -> list[TideError]:
+        """Like ``close``, but the mount continues, and open files are not published."""
+        ...
+
     async def close(self) -> list[TideError]:
         """Write everything back. Returns the errors for data that could not be stored."""
         ...

@@ -451,6 +451,9 @@ class PagedFiles:
             await trio.sleep(max(left_s, 0.001) if left_s > 0 else SESSION_KEEPALIVE_MS / 1000)
 
     async def close(self) -> list[TideError]:
+        return await self.write_back()
+
+    async def write_back(self) -> list[TideError]:
         failures: list[TideError] = []
 
         async def attempt(flushing: Awaitable[None]) -> None:

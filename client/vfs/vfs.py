@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable
+from typing import NamedTuple
 
 import trio
 
@@ -39,6 +40,14 @@ from .interface import KernelCaches, Revalidating
 from .ranges import Ranges
 
 log = logging.getLogger(__name__)
+
+
+class Unsent(NamedTuple):
+    """What a mount would lose now."""
+
+    size_bytes: int
+    changes: int
+    paths: list[bytes]
 
 
 class Vfs:
@@ -97,6 +106,19 @@ class Vfs:
     def unwritten_bytes(self) -> int:
         """The number of bytes written on this mount that no server has."""
         return self.core.metadata.unwritten_bytes
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether any data or change is only in this process."""
+        return bool(self.unwritten_bytes or self.core.reintegrator.unsent()[0])
+
+    def unsent(self, root: int) -> Unsent:
+        """Describe the changes that no server has. ``root`` is the inode at the mount point."""
+        files, (changes, inodes) = self.core.files, self.core.reintegrator.unsent()
+        copies = (one for one in files.all_open() if one.is_cached_whole and one.writers)
+        inodes += (one.inode for one in (*files.modified(), *copies))
+        paths = self.core.metadata.names.paths(set(inodes), root)
+        return Unsent(self.unwritten_bytes, changes, list(paths))
 
     # --- the mount
 

@@ -812,6 +812,9 @@ class WholeFiles:
         nursery.start_soon(self.publisher.name_forever)
         self._pages.start(nursery)
 
+    async def write_back(self) -> list[TideError]:
+        return await self._pages.write_back()
+
     async def close(self) -> list[TideError]:
         for container in self._containers.all_changed():
             file = self._files.peek(container.inode)

@@ -249,6 +249,8 @@ def add_mount_findings(report: Report) -> None:
                 f"inotify on {point} has missed changes from other machines: `tidefs stats {point}`"
                 " says why"
             )
+        if status is not None and status.earlier_loss:
+            report.notes.append(status.earlier_loss)
         if status is not None and status.lacks_space:
             report.notes.append(
                 f"{point} holds written data in memory because the chunkservers are full: delete"

@@ -22,6 +22,7 @@ from ...client.mount.access_log import AccessFile
 from ...client.mount.point import check_machine, free_point, is_automounted
 from ...client.mount.process import run_mount
 from ...client.mount.request import MountRequest
+from ...client.mount.status_file import status_of
 from ...client.options import MountOptions, help_text, parse_options, split_words
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.errors import TideError
@@ -86,6 +87,7 @@ from .mount_takeover import take_over, take_over_in_background
 @click.option("--root", type=int, hidden=True)
 @click.option("--unless-told", type=click.Choice(list(MODES)), hidden=True)
 @click.option("--access-log", hidden=True)
+@click.option("--listed-as", default="", hidden=True)
 def mount(
     source_text: str,
     mount_point: str,
@@ -99,6 +101,7 @@ def mount(
     root: int | None,
     unless_told: str | None,
     access_log: str | None,
+    listed_as: str,
 ) -> None:
     """Mount the file system. Arguments are validated before anything is created or started."""
     if REMOUNT in split_words(words):
@@ -123,6 +126,7 @@ def mount(
     source = _checked(source, must_exist=bool(options.snapshot) or takeover)
     given = [f"-o{word}" for word in words]
     given += [] if snapshot is None else [f"--snapshot={snapshot}"]
+    given += [f"--listed-as={listed_as}"] * bool(listed_as and token is None)
     if takeover:
         point = find(mount_point)[0]
         options = _with_access_log(options, access_log, point)
@@ -146,7 +150,7 @@ def mount(
         if foreground:
             request = request_for(source, addresses, point, name, options, identity)
             _serve(
-                request._replace(root=chosen.root, words=words),
+                request._replace(root=chosen.root, words=words, source=listed_as),
                 options,
                 ready_descriptor,
             )
@@ -177,6 +181,9 @@ def _mount_in_background(
 def _report_mounted(name: str, point: str, options: MountOptions, *, is_limited: bool) -> None:
     only = ", read-only, as this machine has read-only access" * is_limited
     say(f"mounted {name} on {point} ({shown(options)}{only})")
+    if (mounted := mount_at(point)) and (status := status_of(mounted)):
+        for line in filter(None, (status.kernel_limits, status.earlier_loss)):
+            note(f"warning: {line}")
     if options.mode.disconnects:
         _report_offline_state(point)
     for line in notices(caches(), except_mounted=[point]):

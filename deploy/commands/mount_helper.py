@@ -98,6 +98,10 @@ def mount(
     cgroups = CGROUPS.read_text(errors="replace") if CGROUPS.exists() else ""
     with _only_if(verbose):
         arguments = [source_text, mount_point, *(f"-o{word}" for word in kept)]
+        # libmount finds its own options of a mount, such as _netdev, only under the same source
+        # (mnt_table_merge_user_fs). Without _netdev, systemd stops the network first.
+        if source.directory is None or os.path.realpath(source_text) == source_text:
+            arguments.append(f"--listed-as={source_text}")
         _mount_with_retries(arguments, retry_time_ms(words, cgroups))
 
 

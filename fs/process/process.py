@@ -23,6 +23,7 @@ from ..internal_errors import count_internal_errors
 from ..log import set_up
 from ..ports.clock import Clock
 from .identity import LOCK
+from .local_mounts import sync_mounts
 
 log = logging.getLogger(__name__)
 
@@ -82,26 +83,39 @@ def locked(directory: str, role: str) -> Iterator[int]:
 
 
 async def stop_at_signal(
-    stop: Callable[[], None], *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    cluster: str,
+    stop: Callable[[], None],
+    *,
+    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Call ``stop`` at the first SIGTERM or SIGINT; a second one ends the process immediately.
+    """Call ``stop`` after the first SIGTERM, SIGINT or SIGHUP, once the mounts of this machine have
+    sent their buffered changes: a shutdown or a logout signals them and the servers together.
 
-    SIGHUP, which systemd sends after SIGTERM at the end of a login, only ever calls ``stop``.
+    A second signal ends the process immediately, except for SIGHUP, which systemd sends after
+    SIGTERM at the end of a login.
     """
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup(1)
-        token = trio.lowlevel.current_trio_token()
+    signalled, token = trio.Event(), trio.lowlevel.current_trio_token()
 
-        def on_hangup(*_: object) -> None:
-            with suppress(trio.RunFinishedError):
-                token.run_sync_soon(stop)
-
-        signal.signal(signal.SIGHUP, on_hangup)
-    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-        task_status.started()
-        async for number in signals:
+    def begin(number: int) -> None:
+        if not signalled.is_set():
             log.info("ending: %s", signal.Signals(number).name)
-            stop()
-            return
+            signalled.set()
+
+    def on_signal(number: int, _: object) -> None:
+        for one in orders if number != signal.SIGHUP else ():
+            signal.signal(one, signal.SIG_DFL)
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(begin, number)
+
+    orders = signal.SIGTERM, signal.SIGINT
+    is_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
+    for number in orders if is_nohup else (*orders, signal.SIGHUP):
+        signal.signal(number, on_signal)
+    task_status.started()
+    await signalled.wait()
+    for pid in await sync_mounts(cluster):
+        log.warning("the mount in process %d may still have buffered changes", pid)
+    stop()
 
 
 def write_ready_file(path: str, addresses: list[str]) -> None:

@@ -1,0 +1,114 @@
+"""Mounts that use only the FUSE features of an older kernel. `tests/guest/` runs real ones."""
+
+import errno
+import mmap
+import os
+
+import pytest
+from tidefs.client.fuse.protocol.opcodes import InitFlag
+from tidefs.client.modes import MODES
+from tidefs.tests.deploy.stress.reference_sites import open_sites, random_programs
+from tidefs.tests.depth import deep
+from tidefs.tests.mount.mixed_reads import count_mixed, writer
+from tidefs.tests.mount.standing import Standing
+from tidefs.tests.mount.test_kernel_leases import (  # noqa: F401 - they run with these fixtures
+    mounts,
+    test_appends_by_several_mounts_are_read_at_once,
+    test_attribute_reads_are_linearizable,
+    test_changes_by_another_mount_are_seen_at_once,
+    test_remote_writes_to_a_new_file_are_read_at_once,
+    test_stale_data_is_not_read,
+    test_stale_listings_are_not_shown,
+)
+from tidefs.tests.mount.test_remote_mappings import (  # noqa: F401
+    test_a_clean_page_behind_dirty_ones_follows_a_write,
+    test_a_mapping_follows_a_write,
+)
+
+pytestmark = [pytest.mark.mount, pytest.mark.smoke]
+
+SINCE_6_6 = InitFlag.DIRECT_IO_ALLOW_MMAP | InitFlag.PASSTHROUGH
+MISSING = {(5, 15): SINCE_6_6 | InitFlag.HAS_EXPIRE_ONLY | InitFlag.INIT_EXT, (6, 1): SINCE_6_6}
+MASK = """import sys
+if "mount" in sys.orig_argv:
+    from tidefs.client.fuse.protocol import negotiation
+    negotiation._KNOWN &= ~{:d}
+"""
+
+
+@pytest.fixture(scope="module", params=MISSING, ids="{0[0]}.{0[1]}".format)
+def linux(request, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("mask")
+    (directory / "sitecustomize.py").write_text(MASK.format(MISSING[request.param]))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(directory), prepend=os.pathsep)
+        yield request.param
+
+
+@pytest.fixture(scope="module")
+def sites(linux, _clean_machine):
+    with open_sites() as opened:
+        yield opened
+
+
+@pytest.fixture(scope="module")
+def standing(sites):
+    return Standing(sites.cluster)
+
+
+@pytest.mark.parametrize("site", [*MODES, "strict+strict"])
+def test_random_programs(sites, linux, site):
+    sites.check(site, random_programs(deep(30)), linux=linux)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_read_only_file_is_mapped_and_follows_writes(sites, mode):
+    path = sites[mode].views[0].directory / "mapped"
+    path.write_bytes(b"old")
+    with path.open("rb", 0) as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapping:
+        assert mapping[:] == b"old"
+        with open(os.open(path, os.O_WRONLY), "wb", 0) as other:
+            other.write(b"new")
+            assert mapping[:] == file.read() == b"new"
+
+
+@pytest.mark.parametrize("access", ["rb", "r+b"])
+@pytest.mark.parametrize("mode", ["uncached", "strict"])
+def test_a_read_returns_a_write_that_preserves_the_mtime(standing, mode, access):
+    here, there = (one / "file" for one in standing.pair("--mode", mode))
+    there.touch()
+    with here.open(access, 0) as file:
+        for data in b"old" * 9_000, b"new" * 9_000, b"short", b"longer" * 9_000:
+            there.write_bytes(data)
+            os.utime(there, (5, 5))
+            assert os.pread(file.fileno(), 100_000, 0) == data
+        assert os.fstat(file.fileno()).st_mtime == 5
+
+
+@pytest.mark.parametrize("access", ["rb", "r+b"])
+@pytest.mark.parametrize("new", [b"n", b"new" * 9_000, b"longer" * 9_000], ids=len)
+def test_each_open_file_reads_its_own_version(standing, access, new):
+    here, there = (one / "file" for one in standing.pair("--mode", "afs"))
+    there.write_bytes(old := b"old" * 9_000)
+    with here.open(access, 0) as first:
+        there.write_bytes(new)
+        with here.open(access, 0) as second:
+            found = [os.pread(one.fileno(), 100_000, 0) for one in (first, second) * 2]
+    assert found == [old, new] * 2
+
+
+def test_a_read_mixes_no_two_writes(mounts):  # noqa: F811
+    here, there = (one / "file" for one in mounts)
+    with writer(there):
+        assert count_mixed(here, deep(100)) == 0
+
+
+def test_the_command_names_the_limits(sites):
+    point = sites.cluster.directory.with_name("limited")
+    point.mkdir()
+    said = sites.cluster.call("mount", sites.cluster.directory, point).stderr
+    assert said.count("\n") == 1
+    assert "open for appending have no shared mappings" in said
+    (point / "log").write_text("line")
+    with (point / "log").open("a+") as file, pytest.raises(OSError, match=f"{errno.ENODEV}"):
+        mmap.mmap(file.fileno(), 0)
