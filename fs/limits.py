@@ -307,6 +307,8 @@ and a sync (Raft paper, section 9.3)."""
 RAFT_ELECTION_MIN_MS = 250  # spans several heartbeats (Raft paper, section 9.3)
 """The default minimum time without a message from the leader after which a follower starts an
 election. The actual time is random, up to twice this value."""
+RAFT_PATIENCE_MS = 3_000
+"""The default for the most that a follower adds to the election timeout for a slow leader."""
 MEMBERS_MAX = 9
 """The maximum number of metaservers in a cluster."""
 APPEND_MAX_BYTES = 1 * MIB
@@ -640,7 +642,7 @@ assert ENTRY_PAYLOAD_MAX_BYTES + FRAME_HEADER_MAX_BYTES < FRAME_PAYLOAD_MAX_BYTE
     "an entry that one member appends to its log fits into a frame to the others"
 )
 assert RAFT_HEARTBEAT_MS * 4 <= RAFT_ELECTION_MIN_MS, "some heartbeats may be lost"
-assert RAFT_ELECTION_MIN_MS * 4 < SESSION_LEASE_MS, "sessions survive a few elections"
+assert RAFT_PATIENCE_MS + RAFT_ELECTION_MIN_MS * 4 < SESSION_LEASE_MS, "sessions survive elections"
 assert LINK_CHECK_MS * 2 < MEMBER_ALIVE_MS < LINK_TIMEOUT_MS
 assert APPEND_MAX_BYTES <= LOG_RECORD_MAX_BYTES
 assert SNAPSHOT_PIECE_BYTES <= FRAME_PAYLOAD_MAX_BYTES

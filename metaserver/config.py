@@ -14,6 +14,7 @@ from ..fs.limits import (
     MOVE_BYTES_PER_S,
     RAFT_ELECTION_MIN_MS,
     RAFT_HEARTBEAT_MS,
+    RAFT_PATIENCE_MS,
     REPLICAS_DEFAULT,
     REPLICAS_MAX,
     REPLICAS_MIN_DURING_REPAIR,
@@ -67,6 +68,9 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     """How long a follower waits without a message from the leader before it starts an election. The
     actual wait is random, up to twice this value. Must be at least four times
     ``raft_heartbeat``."""
+    election_patience: Duration = Duration(RAFT_PATIENCE_MS)
+    """The most that is added to that wait while the connection to the leader stays open. The
+    addition is one ``election_timeout``, and more after late heartbeats. ``"0s"`` disables it."""
     replicas: int = REPLICAS_DEFAULT
     """The replica count with which a new cluster is created, from 1 to 9. To change the count of an
     existing cluster, use ``tidefs cluster set``."""

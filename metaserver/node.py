@@ -129,7 +129,9 @@ class _Node:
         if access is not None and config.access:
             memory = MembersFile(access.disk, config.server)
             nursery.start_soon(self._remember_members, memory, addresses)
-        self._transport = Transport(ports, self._identity, addresses, driver.deliver, nursery)
+        self._transport = Transport(
+            ports, self._identity, addresses, driver.deliver, driver.disconnected, nursery
+        )
         self._transport.learn(driver.core.configuration)
         self._sender = SnapshotSender(
             ports,

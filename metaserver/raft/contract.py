@@ -113,6 +113,8 @@ class Timing(NamedTuple):
     """The clock rates of two members differ by at most one part in this number."""
     drift_ns: int
     """A fixed margin that is also subtracted from the leader lease."""
+    patience_ns: int = 0
+    """The most that `patience.py` adds to the wait for a leader, or for a majority."""
 
 
 class Progress(NamedTuple):
@@ -214,6 +216,10 @@ class Core(Protocol):
         TideError if it is refused: it is addressed to another member, its sender was removed, its
         records have gaps, or its term is out of range. A refused message changes nothing.
         """
+        ...
+
+    def disconnected(self, server: int) -> None:
+        """Record that the connection to a member has ended, as it does with its process."""
         ...
 
     def propose(self, bodies: Sequence[bytes], now_ns: int) -> Sequence[Record]:

@@ -139,6 +139,10 @@ class Member(Core):
         else:
             self._dispatch(sender, message)
 
+    def disconnected(self, server: int) -> None:
+        if server == self._state.leader_id:
+            self._state.timer.leader_disconnected()
+
     def _accepts_removed(self, sender: int) -> bool:
         """Whether to accept messages from a removed member. It may be the leader until its removal
         is committed, or may still be receiving the record of its removal."""

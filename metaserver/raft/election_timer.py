@@ -6,6 +6,7 @@ Raft section 5.2; withholding votes while a leader is active: thesis section 4.2
 from collections.abc import Callable
 
 from .contract import Timing
+from .patience import Patience
 
 
 class ElectionTimer:
@@ -14,6 +15,7 @@ class ElectionTimer:
     def __init__(self, timing: Timing, below: Callable[[int], int], now_ns: int) -> None:
         self._timing = timing
         self._below = below
+        self._patience = Patience(timing)
         self._heard_ns = now_ns
         """When a live leader last sent a message. Start-up counts as one: a leader lease from
         before the restart may depend on this member (thesis section 6.4.1)."""
@@ -36,11 +38,17 @@ class ElectionTimer:
     def _restart(self, now_ns: int) -> None:
         self.deadline_ns = max(now_ns + self._wait_ns, self._not_before_ns)
 
-    def leader_heard(self, now_ns: int) -> None:
+    def leader_heard(self, leader: int, now_ns: int) -> None:
         """Record that a message of a leader has arrived."""
         self._heard_ns = now_ns
         self._is_extended = False
-        self._restart(now_ns)
+        self._patience.heard(leader, now_ns)
+        self._restart(now_ns + self._patience.extra_ns)
+
+    def leader_disconnected(self) -> None:
+        """Wait only for the plain timeout, unless the leader is heard again."""
+        self._patience.end()
+        self._restart(self._heard_ns)
 
     def stop(self) -> None:
         """Stop the timer: a non-voter starts no election."""

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from .contract import Timing
 from .membership import Membership
+from .patience import Patience
 from .replication import Follower
 
 
@@ -60,6 +61,7 @@ class Heartbeats:
         self._membership = membership
         self._timing = timing
         self._rounds = Rounds()
+        self._patience = Patience(timing)
         self.due_ns = now_ns
         """When the next round is due."""
         self._lease_ns = 0
@@ -116,13 +118,18 @@ class Heartbeats:
 
         return self._membership.agreed(heard_ns)
 
+    @property
+    def _timeout_ns(self) -> int:
+        return self._timing.election_min_ns + self._patience.extra_ns
+
     def has_lost_quorum(self, now_ns: int) -> bool:
-        """Whether no majority has replied for the minimum election timeout (thesis section 6.2).
+        """Whether no majority has replied within the timeout (thesis section 6.2).
 
         A process that was paused gets this time once more, to read the replies that have arrived.
         """
         heard_ns = self._quorum_heard_ns(now_ns)
-        late_ns = now_ns - max(heard_ns, self._grace_start_ns) - self._timing.election_min_ns
+        self._patience.heard(self._server, heard_ns)
+        late_ns = now_ns - max(heard_ns, self._grace_start_ns) - self._timeout_ns
         if late_ns < 0:
             return False
         if late_ns > self._timing.heartbeat_ns and heard_ns != self._grace_heard_ns:
@@ -133,4 +140,4 @@ class Heartbeats:
     def deadline_ns(self, now_ns: int) -> int:
         """Return when the next round is due or the majority counts as lost, whichever is first."""
         quorum_ns = max(self._quorum_heard_ns(now_ns), self._grace_start_ns)
-        return min(self.due_ns, quorum_ns + self._timing.election_min_ns)
+        return min(self.due_ns, quorum_ns + self._timeout_ns)

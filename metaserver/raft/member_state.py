@@ -72,7 +72,7 @@ class MemberState:
         """Record that a message of this term's leader has arrived."""
         if self.leader_id != leader_id or self.role is not Role.FOLLOWER:
             self.become_follower(leader_id)
-        self.timer.leader_heard(self.now_ns)
+        self.timer.leader_heard(leader_id, self.now_ns)
 
     def become_leader(self) -> None:
         """Become the leader after winning an election."""

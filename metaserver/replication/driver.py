@@ -69,6 +69,7 @@ class Driver:
         self._clock = clock
         self._timeout_s = 2 * timing.election_min_ns / 1e9
         """The longest time that an election without failures takes."""
+        self._is_patient = timing.patience_ns > 0
         self._loop = ReadyLoop(core, recovered, hard_state, clock, self.group_clock)
         self._applier = self._loop.applier
         self.deliver = self._loop.deliver
@@ -85,6 +86,11 @@ class Driver:
         block.
         """
         await self._loop.run(send)
+
+    def disconnected(self, server: int) -> None:
+        """Report that the connection to a member has ended."""
+        if self._is_patient:
+            self._loop.call(lambda now_ns: self.core.disconnected(server))
 
     def close(self) -> None:
         """Release all resources, after ``run`` has ended."""

@@ -97,4 +97,5 @@ def timing_of(config: MetaserverConfig) -> Timing:
         election_min_ns=config.election_timeout * MS_NS,
         drift_parts=CLOCK_DRIFT_PARTS,
         drift_ns=CLOCK_DRIFT_MS * MS_NS,
+        patience_ns=config.election_patience * MS_NS,
     )

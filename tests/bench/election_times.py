@@ -71,7 +71,7 @@ PLAIN = (
     Mutation("heartbeats", "        if late_ns < 0:\n", "        if True:\n"),
     Mutation(
         "heartbeats",
-        "return min(self.due_ns, quorum_ns + self._timing.election_min_ns)",
+        "return min(self.due_ns, quorum_ns + self._timeout_ns)",
         "return self.due_ns",
     ),
     Mutation(

@@ -63,7 +63,14 @@ class TestMember:
         """Run the member until the block ends, then stop it as if its process were killed."""
         async with trio.open_nursery() as nursery:
             listener = await self.ports.network.listen(self.address)
-            self.group = Transport(self.ports, self.identity, self.directory, self.deliver, nursery)
+            self.group = Transport(
+                self.ports,
+                self.identity,
+                self.directory,
+                self.deliver,
+                lambda server: None,
+                nursery,
+            )
             nursery.start_soon(
                 serve,
                 self.ports,

@@ -66,9 +66,12 @@ class Transport:
         identity: Identity,
         addresses: MemberAddresses,
         deliver: Callable[[Envelope], None],
+        disconnected: Callable[[int], None],
         nursery: trio.Nursery,
     ) -> None:
-        """``deliver`` receives the messages that arrive on outgoing connections."""
+        """``deliver`` receives the messages that arrive on outgoing connections. ``disconnected``
+        is called with a member each time that its connection closes, or cannot be made."""
+        self._disconnected = disconnected
         self._ports = ports
         self._identity = identity
         self._addresses = addresses
@@ -192,6 +195,8 @@ class Transport:
                 try:
                     await self._hold(link, backoff)
                 except TideError as error:
+                    if error.code is not Code.TIMED_OUT:
+                        self._disconnected(link.server)
                     if error.code is Code.FENCED:
                         self.on_fenced(error.detail)
                     elif error.code is not Code.BUSY:
