@@ -20,7 +20,8 @@ help:
 	@echo 'make mount      set up what is missing, then mount $(DIR) on $(MNT)'
 	@echo 'make umount     unmount $(MNT)'
 	@echo 'make test       the quick tier of tests (with real mounts where there is a /dev/fuse)'
-	@echo 'make test-full  all tests'
+	@echo 'make test-full  all tests on this machine'
+	@echo 'make test-guest reboots, suspend and older kernels, in an emulated Debian (root)'
 	@echo 'make check      style, types, import rules, and the manual'
 	@echo 'make docs       build the manual as a site in build/site'
 	@echo 'make reference  regenerate the reference pages from the code'
@@ -60,6 +61,12 @@ test-full: $(READY_TO_TEST_FULL)
 	@PYTHON=$(BIN)/python deploy/system-packages prometheus build/prometheus
 	@PYTHON=$(BIN)/python deploy/system-packages postgresql build/postgresql
 	$(PYTEST)
+
+test-guest: export PATH := $(PATH):/usr/sbin
+test-guest: $(READY_TO_TEST)
+	@PYTHON=$(BIN)/python deploy/system-packages guest
+	$(BIN)/python tests/guest/disks.py
+	$(BIN)/pytest --durations 0 --junitxml build/$@.xml tests/guest
 
 check: $(READY_TO_TEST) build/import/tidefs
 	$(BIN)/ruff check .
@@ -126,4 +133,4 @@ $(READY_TO_TEST_FULL): $(READY_TO_TEST)
 	@deploy/install-into $(BIN)/python '.[test,test-full]'
 	@touch $@
 
-.PHONY: help mount mounted umount test test-full check docs reference csi-spec simulate soak campaign bench
+.PHONY: help mount mounted umount test test-full test-guest check docs reference csi-spec simulate soak campaign bench

@@ -271,7 +271,7 @@ def _unmount_as_user(point: str, lazy: bool) -> tuple[int, str]:
 
 def _users(point: str) -> str:
     """The processes that use the mount, as a part of a message."""
-    users = [str(pid) for pid in process_ids() if _uses(pid, point)]
+    users = [str(pid) for pid in process_ids() if uses(pid, point)]
     if not users:
         return ""
     more = ", ..." if len(users) > USERS_SHOWN else ""
@@ -283,7 +283,7 @@ def process_ids() -> list[int]:
     return sorted(int(name) for name in os.listdir("/proc") if name.isdigit())
 
 
-def _uses(pid: int, point: str) -> bool:
+def uses(pid: int, point: str) -> bool:
     """Whether a process has an open file, its executable, or its root or working directory below
     ``point``."""
     links = [f"/proc/{pid}/cwd", f"/proc/{pid}/root", f"/proc/{pid}/exe"]

@@ -8,7 +8,13 @@ from click.core import ParameterSource
 
 from ..exits import Exit, Failure
 from ..local_cluster.cluster_directory import os_failures
-from ..local_cluster.systemd_service import UNIT_DIRECTORY, install_service, remove_service
+from ..local_cluster.systemd_service import (
+    UNIT_DIRECTORY,
+    install_service,
+    install_sleep_service,
+    remove_service,
+    remove_sleep_service,
+)
 
 MOUNT, UMOUNT = "mount.tidefs", "umount.tidefs"
 
@@ -41,16 +47,23 @@ derives the helper name from that type."""
     " directory DIR.",
 )
 @click.option(
+    "--sleep",
+    is_flag=True,
+    help="Instead of the links, write a systemd service that lets the machine suspend while"
+    " programs use a mount.",
+)
+@click.option(
     "--unit-directory",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
-    help=f"With --systemd: the directory for the unit file (default: {UNIT_DIRECTORY}).",
+    help=f"The directory for the unit file of a service (default: {UNIT_DIRECTORY}).",
 )
-@click.option("--undo", is_flag=True, help="Remove the links; with --systemd, remove the service.")
+@click.option("--undo", is_flag=True, help="Remove the links, or the service.")
 @click.pass_context
 def install_helpers(
     context: click.Context,
     directory: Path,
     cluster: Path | None,
+    sleep: bool,
     unit_directory: Path | None,
     undo: bool,
 ) -> None:
@@ -60,15 +73,18 @@ def install_helpers(
     Afterwards `mount -t tidefs SOURCE MOUNTPOINT` works, and `umount MOUNTPOINT` waits until all
     writes have reached the servers. Files of other programs are never changed.
     """
-    if cluster is None:
+    if cluster is None and not sleep:
         if unit_directory is not None:
-            raise click.UsageError("--unit-directory needs --systemd DIR")
+            raise click.UsageError("--unit-directory needs --systemd DIR or --sleep")
         _change_links(directory, undo=undo)
         return
     if context.get_parameter_source("directory") is not ParameterSource.DEFAULT:
         raise click.UsageError("--directory is for the links; with --systemd use --unit-directory")
-    change = remove_service if undo else install_service
-    click.echo("\n".join(change(cluster, unit_directory or UNIT_DIRECTORY)))
+    units = unit_directory or UNIT_DIRECTORY
+    if cluster is not None:
+        click.echo("\n".join((remove_service if undo else install_service)(cluster, units)))
+    if sleep:
+        click.echo("\n".join((remove_sleep_service if undo else install_sleep_service)(units)))
 
 
 def _change_links(directory: Path, *, undo: bool) -> None:

@@ -1,4 +1,4 @@
-"""Installs and removes the systemd service of a cluster directory.
+"""Installs and removes the systemd services of a cluster directory and for suspend.
 
 Running systemctl(1) is left to the administrator, so that nothing starts or stops unexpectedly.
 """
@@ -12,31 +12,26 @@ from pathlib import Path
 from ..exits import Exit, Failure
 from .cluster import open_cluster, resolved
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
-from .systemd_unit import MARKER, can_execute, unit_name, unit_text
+from .systemd_unit import (
+    MARKER,
+    SLEEP_MARKER,
+    SLEEP_UNIT,
+    can_execute,
+    sleep_unit_text,
+    unit_name,
+    unit_text,
+)
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
+_MARKERS = MARKER.encode(), SLEEP_MARKER.encode()
 
 
 def install_service(directory: Path, unit_directory: Path) -> list[str]:
     """Write the unit file, and return the messages for the administrator."""
     directory = open_cluster(directory).directory
     path = unit_directory / unit_name(directory)
-    _check_ours(path)
-    if not can_execute(sys.executable):
-        raise Failure(
-            Exit.MISSING_PREREQUISITE,
-            f"systemd cannot run {sys.executable!r}: install TideFS in a path without quotes,"
-            " backslashes and control characters",
-        )
     user, group = _owner(directory)
-    try:
-        write_safely(path, unit_text(directory, sys.executable, user, group))
-    except Failure as failure:
-        raise Failure(
-            Exit.MISSING_PREREQUISITE,
-            f"{path} cannot be written ({failure.message}): run this command as root, or give"
-            " another --unit-directory",
-        ) from None
+    _write_unit(path, unit_text(directory, sys.executable, user, group))
     return [
         f"wrote {path}; the servers will run as user {user}",
         "start it now and at each boot:"
@@ -44,9 +39,42 @@ def install_service(directory: Path, unit_directory: Path) -> list[str]:
     ]
 
 
+def install_sleep_service(unit_directory: Path) -> list[str]:
+    """Like ``install_service``, for the unit that runs around a suspend."""
+    _write_unit(unit_directory / SLEEP_UNIT, sleep_unit_text(sys.executable))
+    return [f"wrote {unit_directory / SLEEP_UNIT}", f"enable it:  systemctl enable {SLEEP_UNIT}"]
+
+
+def _write_unit(path: Path, text: str) -> None:
+    _check_ours(path)
+    if not can_execute(sys.executable):
+        raise Failure(
+            Exit.MISSING_PREREQUISITE,
+            f"systemd cannot run {sys.executable!r}: install TideFS in a path without quotes,"
+            " backslashes and control characters",
+        )
+    try:
+        write_safely(path, text)
+    except Failure as failure:
+        raise Failure(
+            Exit.MISSING_PREREQUISITE,
+            f"{path} cannot be written ({failure.message}): run this command as root, or give"
+            " another --unit-directory",
+        ) from None
+
+
 def remove_service(directory: Path, unit_directory: Path) -> list[str]:
     """Remove the unit and the links that enable it, even if the cluster has been deleted."""
-    path = unit_directory / unit_name(resolved(directory))
+    return _remove_unit(unit_name(resolved(directory)), unit_directory)
+
+
+def remove_sleep_service(unit_directory: Path) -> list[str]:
+    """Undo ``install_sleep_service``."""
+    return _remove_unit(SLEEP_UNIT, unit_directory)
+
+
+def _remove_unit(name: str, unit_directory: Path) -> list[str]:
+    path = unit_directory / name
     if not _check_ours(path):
         return [f"{path} does not exist: nothing to remove"]
     with os_failures(unit_directory):
@@ -65,7 +93,7 @@ def _check_ours(path: Path) -> bool:
     with os_failures(path.parent):
         if not path.is_symlink() and not path.exists():
             return False
-        if path.is_symlink() or not path.read_bytes().startswith(MARKER.encode()):
+        if path.is_symlink() or not path.read_bytes().startswith(_MARKERS):
             raise Failure(Exit.BUSY, f"{path} was not created by TideFS: move it away")
     return True
 

@@ -1,4 +1,4 @@
-"""The systemd service that supervises a cluster directory: its name and its text. Pure."""
+"""The names and texts of the systemd services for a cluster directory and for suspend. Pure."""
 
 import hashlib
 import os
@@ -39,6 +39,33 @@ SyslogIdentifier=tidefs
 [Install]
 WantedBy=multi-user.target
 """
+
+
+SLEEP_UNIT = "tidefs-sleep.service"
+SLEEP_MARKER = MARKER.replace("--systemd", "--sleep")
+_SLEEP_TEMPLATE = """\
+{marker}
+[Unit]
+Description=Pause the users of TideFS mounts during sleep
+DefaultDependencies=no
+Before=sleep.target
+StopWhenUnneeded=yes
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart={python} -P -m tidefs.deploy.machine_sleep pause
+ExecStopPost={python} -P -m tidefs.deploy.machine_sleep resume
+TimeoutStartSec=3min
+
+[Install]
+WantedBy=sleep.target
+"""
+
+
+def sleep_unit_text(python: str) -> str:
+    """A unit that runs around each suspend or hibernation (systemd.special(7), sleep.target)."""
+    return _SLEEP_TEMPLATE.format(marker=SLEEP_MARKER, python=_quoted(python))
 
 
 def unit_name(directory: Path) -> str:
