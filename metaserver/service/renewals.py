@@ -198,6 +198,9 @@ class Renewals:
             if leader is None:
                 raise TideError(Code.UNAVAILABLE, "no metaserver leads at the moment: try again")
             await leader.call(replace(request, wait=False))
+            # The next report is compared with the local state. Two copies of one identity report
+            # the old and the new stage in turn, so that state must include this report.
+            await self._driver.confirm()
 
     def _verified(self, request: Renew, view: _View) -> ParsedCertificate:
         """Return the certificate in a request, after checking that its holder belongs to the
