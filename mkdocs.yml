@@ -79,6 +79,7 @@ nav:
       - reference/transfers.md
       - reference/locks.md
       - reference/posix.md
+      - reference/kernels.md
       - reference/exceptions.md
       - reference/inotify.md
       - reference/volumes.md

@@ -1,10 +1,11 @@
 """How long a mount stalls when the leader is killed: the distribution over many kills.
 
-    python tests/bench/failover_time.py [--kills 50]
+    python tests/bench/failover_time.py [--kills 50] [--silent]
 
 Uses three metaservers and a real mount. One thread creates and removes a file continuously, while
 another kills the leader (kill -9) and restarts it. The outage is the longest gap between two
-replies that the first thread observes after the kill.
+replies that the first thread observes after the kill. With --silent the leader is stopped first,
+so that its connections stay open, as when its machine fails.
 """
 
 import argparse
@@ -75,7 +76,7 @@ def rest(seconds: float) -> None:
     threading.Event().wait(seconds)
 
 
-def measure(directory: Path, point: Path, kills: int) -> list[float]:
+def measure(directory: Path, point: Path, kills: int, *, is_silent: bool) -> list[float]:
     """The gaps, in seconds."""
     up = [*TIDEFS, "up", str(directory), "--metaservers", "3", "--chunkservers", "1"]
     subprocess.run([*up, "--replicas", "1"], check=True, capture_output=True)
@@ -88,9 +89,11 @@ def measure(directory: Path, point: Path, kills: int) -> list[float]:
             _, pid = leader(directory)
             rest(SETTLE_S + random.random() / 10)
             killed = time.monotonic()
-            os.kill(pid, signal.SIGKILL)
-            rest(LOOK_S)
+            os.kill(pid, signal.SIGSTOP if is_silent else signal.SIGKILL)
+            rest(LOOK_S * (1 + is_silent))
             gap = prober.longest_gap(killed, time.monotonic())
+            if is_silent:
+                os.kill(pid, signal.SIGKILL)
             if prober.failure:
                 raise SystemExit(prober.failure)
             gaps.append(gap)
@@ -109,11 +112,14 @@ def main() -> int:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--kills", type=int, default=50)
+    parser.add_argument("--silent", action="store_true")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
         point = Path(name) / "mnt"
         point.mkdir()
-        gaps = sorted(measure(Path(name) / "cluster", point, options.kills))
+        gaps = sorted(
+            measure(Path(name) / "cluster", point, options.kills, is_silent=options.silent)
+        )
     ms = [gap * 1000 for gap in gaps]
     sys.stdout.write(
         f"{len(ms)} kills of the leader: unavailable for {ms[0]:.0f} ms at best,"
