@@ -6,7 +6,7 @@ A recall is answered only when everything that began under the lease has finishe
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Coroutine, Iterator
 from contextlib import contextmanager
 
 import trio
@@ -96,6 +96,14 @@ class Recalls:
         busy: list[File],
         invalidating: Awaitable[None] | None,
     ) -> None:
+        with _closing(invalidating):
+            await self._finish_work(inodes, generation, connection, busy)
+            cached_meanwhile = self._invalidate_kernel(inodes)
+            await _all_of(invalidating, cached_meanwhile, self._open_files.announced(inodes))
+
+    async def _finish_work(
+        self, inodes: list[int], generation: int, connection: int, busy: list[File]
+    ) -> None:
         """Send the lock releases, the changes and the opens. Changes whose session has
         expired are not RETURNING: they wait for a new lease, and so for this answer."""
         for inode in inodes:
@@ -115,8 +123,6 @@ class Recalls:
             await file.data.wait_reads()
             file.data.stop_fetching()
             await self._open_files.announce([file.inode])
-        cached_meanwhile = self._invalidate_kernel(inodes)
-        await _all_of(invalidating, cached_meanwhile, self._open_files.announced(inodes))
 
     async def _send_changes(self) -> None:
         """Send the write-back log. While the servers cannot accept it, as when a metaserver's disk
@@ -166,9 +172,21 @@ class Recalls:
 
 
 async def _all_of(*steps: Awaitable[None] | None) -> None:
-    for step in steps:
-        if step is not None:
-            await step
+    with _closing(*steps):
+        for step in steps:
+            if step is not None:
+                await step
+
+
+@contextmanager
+def _closing(*steps: Awaitable[None] | None) -> Iterator[None]:
+    """Discard the steps that have not begun when the mount ends."""
+    try:
+        yield
+    finally:
+        for step in steps:
+            if isinstance(step, Coroutine):
+                step.close()
 
 
 @contextmanager
