@@ -50,6 +50,19 @@ def test_names_survive_the_kernels_list(name):
     assert mountinfo._read_source(source) == mountinfo.SOURCE_PREFIX + name
 
 
+@pytest.mark.parametrize(
+    ("given", "name"),
+    [
+        ("/t\xefde\\n", "/t\xefde\\n"),
+        ("a:1, tcp:b:2,[::1]:3,unix:/c", "tcp:a:1,tcp:b:2,tcp:[::1]:3,unix:/c"),
+        ("tidefs:7000", "tcp:tidefs:7000"),
+    ],
+)
+def test_the_source_of_an_fstab_entry_is_listed_verbatim_and_read_as_any_other(given, name):
+    assert mountinfo.source_of(mountinfo.Verbatim(given)) == given
+    assert mountinfo._read_source(given) == mountinfo.SOURCE_PREFIX + name
+
+
 def test_a_link_to_a_mount_point_is_followed(tmp_path):
     (tmp_path / "link").symlink_to("/proc")
     assert mountinfo.find(str(tmp_path / "link"))[0] == "/proc"

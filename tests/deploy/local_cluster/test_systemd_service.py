@@ -91,3 +91,12 @@ def test_undo_removes_only_the_own_unit(tmp_path, units):
     install(directory, units, "--undo", code=Exit.BUSY)
     install(created(directory), units, code=Exit.BUSY)
     assert unit.read_text() == "[Service]\n"
+
+
+def test_the_sleep_service_is_installed_and_removed(units):
+    words = ["install-helpers", "--sleep", "--unit-directory", str(units)]
+    for _ in range(2):
+        assert "systemctl enable tidefs-sleep.service" in CliRunner().invoke(tidefs, words).output
+    assert "\nWantedBy=sleep.target\n" in (units / "tidefs-sleep.service").read_text()
+    assert CliRunner().invoke(tidefs, [*words, "--undo"]).exit_code == Exit.OK
+    assert not any(units.iterdir())
