@@ -92,6 +92,24 @@ def test_a_name_is_made_once(method, arrives):
     play(scene)
 
 
+@pytest.mark.parametrize("arrives", [True, False])
+@pytest.mark.parametrize("target", [DOCUMENT, BACKUP])
+def test_a_rename_between_two_names_of_a_file_removes_neither(target, arrives):
+    async def scene(stage):
+        laptop, office = await laptop_and_office(stage)
+        await laptop.link(DOCUMENT, BACKUP)
+        await names(office)
+        await names(laptop)
+        async with unanswered(
+            stage, lambda: laptop.rename(DOCUMENT, target, 0), "Rename", arrives=arrives
+        ):
+            pass
+        assert await names(laptop) == await names(office) == {*DOCUMENT, *BACKUP}
+        assert not conflicts_of(stage.cluster, "laptop")
+
+    play(scene)
+
+
 def test_later_writes_follow_a_created_file_and_spare_a_lookalike():
     async def scene(stage):
         laptop, office = await laptop_and_office(stage)

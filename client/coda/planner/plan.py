@@ -135,7 +135,8 @@ class _Planner:
         elif isinstance(item.request, Link):
             self._names.link(item)
         elif isinstance(item.request, Rename):
-            self._names.rename(item)
+            if item.change.displaced != item.subject:  # else it has no effect, but was in doubt
+                self._names.rename(item)
         else:
             self._names.remove(item)
 
