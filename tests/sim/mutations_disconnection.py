@@ -1,6 +1,6 @@
 """Mutations of the offline log and of conflict detection: see ``mutations.py``."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from tidefs.client.coda.contents.base_versions import BaseVersions
@@ -8,10 +8,10 @@ from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.file_sets import FileSets
 from tidefs.client.coda.disconnected.journal import Journal
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
-from tidefs.client.coda.disconnected.records import LoggedChange
 from tidefs.client.coda.disconnected.servers import DisconnectableServers
 from tidefs.client.coda.planner.draft import Draft
 from tidefs.client.coda.reintegration.open_files import OpenFileReview
+from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.coda.reintegration.upload import Uploads
 from tidefs.client.coda.restart import Leftovers
 from tidefs.client.modlog.log import Record, SentBatch
@@ -51,13 +51,9 @@ def _forgets_what_is_sent(take_over: Any) -> Any:
     return take_over_others
 
 
-def _backwards(find_all: Any) -> Any:
+def _backwards(units: Any) -> Any:
     """Send the newest changes first."""
-
-    def find(self: OfflineLog, after: int = 0) -> Iterator[tuple[int, LoggedChange]]:
-        return reversed(list(find_all(self, after)))
-
-    return find
+    return lambda *arguments: units(*arguments)[::-1]
 
 
 def _never(_is_so: Any) -> Any:
@@ -122,7 +118,7 @@ BROKEN_DISCONNECTION: dict[str, Mutation] = {
         patched=patching(Emulator, "take_over", _forgets_what_is_sent), options=ALONE
     ),
     "sends-its-log-backwards": Mutation(
-        patched=patching(OfflineLog, "all", _backwards), options=ALONE
+        patched=patching(Sender, "_units", _backwards), options=ALONE
     ),
     "ignores-versions": Mutation(
         patched=patching(Draft, "is_changed", _never),

@@ -10,6 +10,8 @@ from tidefs.client.locks.manager import LockManager
 from tidefs.client.vfs.append import Appender, _AppendLock
 from tidefs.client.vfs.paged_files import PagedFiles
 from tidefs.client.vfs.session_locks import SessionLocks
+from tidefs.metaserver.chunks.write_grants import Grants
+from tidefs.metaserver.sessions.failed_writers import FailedWriters
 from tidefs.metaserver.sessions.session_leases import SessionLeases
 from tidefs.metaserver.state.locks.wait_queue import Arbiter
 from tidefs.metaserver.state.operations import sessions
@@ -130,6 +132,8 @@ BROKEN_LOCKS: dict[str, Mutation] = {
         patched=all_of(
             patching(WriteOrder, "check_fence", nothing),
             patching(Pusher, "renew_grants", nothing_soon),
+            patching(FailedWriters, "_doubt", nothing_soon),
+            patching(Grants, "forget_session", nothing),
         ),
         options=LOSING,
     ),

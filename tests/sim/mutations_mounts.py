@@ -17,6 +17,7 @@ from tidefs.client.vfs.attributes import InodeAttributes
 from tidefs.client.vfs.directories import Directories
 from tidefs.client.vfs.files import FileOperations
 from tidefs.client.vfs.leases import Leases
+from tidefs.client.vfs.open_files import OpenFile
 from tidefs.client.vfs.paged_files import PagedFiles
 from tidefs.client.vfs.recalls import Recalls
 from tidefs.fs.codec import Buffer
@@ -47,8 +48,8 @@ def _reads_its_cache(_read_through: Any) -> Any:
 def _writes_later(_write_through: Any) -> Any:
     """Commit a write some seconds later, or when the file is closed."""
 
-    async def write_later(self: PagedFiles, file: File, offset: int, data: Buffer) -> int:
-        return self._write_now(file, offset, data)
+    async def write_later(self: PagedFiles, opened: OpenFile, offset: int, data: Buffer) -> int:
+        return self._write_now(opened.file, offset, data)
 
     return write_later
 

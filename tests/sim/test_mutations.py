@@ -83,7 +83,7 @@ CAUGHT_BY = {
     "believes-torn-files": (105, NOWHERE),
     "takes-lost-requests-for-done": (1, WRONG_TREE),
     "forgets-what-is-being-sent": (3, "NO_ENTRY.*should have succeeded"),
-    "sends-its-log-backwards": (1, WRONG_TREE),
+    "sends-its-log-backwards": (4, WRONG_TREE),
     "ignores-versions": (9, NOWHERE),
     "takes-all-bytes-for-equal": (1, "see different things"),
     "open-files-overwrite": (1, r"version \d+ is lost"),
