@@ -14,6 +14,7 @@ from tidefs.client.vfs.open_files import OpenFiles
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Open, SetAttributes
 from tidefs.metaserver.replication.upgrade import Upgrade
+from tidefs.metaserver.sessions.append_holders import AppendHolders
 
 from .admin import Admin
 from .mutation import Mutation, all_of, nothing_soon, patching
@@ -127,7 +128,10 @@ BROKEN_SILENCE: dict[str, Mutation] = {
         options={**MAIL, "mode": "strict", "think_max_s": 1.0},
     ),
     "truncates-without-turn": Mutation(
-        patched=patching(Appender, "set_attributes", _truncates_at_once),
+        patched=all_of(
+            patching(Appender, "set_attributes", _truncates_at_once),
+            patching(AppendHolders, "excludes", nothing),
+        ),
         options={**APPENDING, "mode": "nfs", "logs_emptied": True, "steps": 30},
     ),
 }
