@@ -165,6 +165,8 @@ class ErrorData(NamedTuple):
     """TIMED_OUT: the timeout of a soft mount has passed."""
     is_damaged: bool = False
     """REPLICA_FAILED: the write needs a damaged block of a failed replica."""
+    is_evicted: bool = False
+    """SESSION_EXPIRED: an administrator has ended the session."""
 
 
 NO_DATA = ErrorData()

@@ -165,6 +165,8 @@ class LinkKeeper:
         self._nonce = b""
         self._keepalive_ms = SESSION_KEEPALIVE_MS
         self._closed = False
+        self.evicted = 0
+        """The last session, if an administrator has ended it."""
         self._offline = False
         self._ever_linked = False
         self._final_error: TideError | None = None
@@ -329,7 +331,8 @@ class LinkKeeper:
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
                     raise
-                log.warning("%s: %s", peer.name, error)  # it may say that this client was evicted
+                log.warning("%s: %s", peer.name, error)
+                self.evicted = session.id if error.data.is_evicted else 0
                 self.expire(session)
             else:
                 return session

@@ -247,6 +247,10 @@ class MetaClient:
             raise TideError(Code.DISCONNECTED, self._links.describe_failure())
         return await link.peer.call(request)
 
+    def was_evicted(self, session: int) -> bool:
+        """Whether an administrator has ended the session that has just expired."""
+        return self._links.evicted == session
+
     def set_offline(self, offline: bool) -> None:
         """Take this client offline or online. While it is offline, no request waits for the
         servers."""

@@ -38,4 +38,6 @@ def data_from_text(code: Code, text: str) -> tuple[str, ErrorData]:
             # The name of the request follows. ListAccess, AddAccess and RemoveAccess need an owner.
             text = NEEDS_OWNER if text.endswith("Access") else NEEDS_FULL_ACCESS
         return text, ErrorData(lacks_access=text.startswith((NEEDS_FULL_ACCESS, NEEDS_OWNER)))
+    if code is Code.SESSION_EXPIRED:
+        return text, ErrorData(is_evicted=text.endswith("evicted by an administrator"))
     return text, ErrorData(crosses_volumes=code is Code.CROSS_DEVICE and text.startswith("inode "))

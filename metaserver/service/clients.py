@@ -10,7 +10,7 @@ connection.
 import logging
 from itertools import islice
 
-from ...fs.errors import Code, TideError
+from ...fs.errors import Code, ErrorData, TideError
 from ...fs.messages.base import Done
 from ...fs.messages.clients import (
     CLIENTS_LISTED_MAX,
@@ -106,7 +106,9 @@ class ClientAdministration:
         if session in self._evicted:
             if not peer.closed:
                 self._refused_on[peer] = session
-            raise TideError(Code.SESSION_EXPIRED, _sentence(session))
+            raise TideError(
+                Code.SESSION_EXPIRED, _sentence(session), data=ErrorData(is_evicted=True)
+            )
 
     def opening(self, peer: Peer) -> None:
         """End the evicted session of a client that opens a new one, and so has stopped relying on

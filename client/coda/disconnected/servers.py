@@ -101,6 +101,8 @@ class RemoteServers(MetaServers, Protocol):
         """Report each change and its outcome to ``observer``."""
         ...
 
+    def was_evicted(self, session: int) -> bool: ...
+
     def set_offline(self, cut_off: bool) -> None:
         """Set whether requests that wait for a server fail with NOT_CACHED."""
         ...
@@ -797,7 +799,8 @@ class DisconnectableServers:
         self.interrupted()
         for scope in self._publishing:
             scope.cancel()
-        if not self.emulates and self.locks is not None and self.locks.held():
+        has_locks = self.locks is not None and self.locks.held()
+        if not self.emulates and has_locks and not self._remote.was_evicted(session):
             self._enter(State.REINTEGRATING)  # which requests the locks again
         if not self.emulates and self._events is not None:
             self._events.expired(session)

@@ -43,6 +43,9 @@ class Link:
     def __getattr__(self, name):
         return getattr(self.meta, name)
 
+    def was_evicted(self, session):
+        return False
+
     def set_offline(self, cut_off):
         self.cut_off = cut_off
         self._tell()

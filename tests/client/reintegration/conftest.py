@@ -43,6 +43,9 @@ class Link(FakeMeta):
     async def probe(self, timeout_ms):
         await self.cluster.weather.delay()
 
+    def was_evicted(self, session):
+        return False
+
     def set_offline(self, is_cut_off):
         self.is_cut_off = is_cut_off
         if is_cut_off:

@@ -40,6 +40,11 @@ ERRORS = [
         data=ErrorData(failed_servers=SERVERS, is_disk_full=True),
     ),
     TideError(Code.WRONG_ROLE, NEEDS_OWNER, data=ErrorData(lacks_access=True)),
+    TideError(
+        Code.SESSION_EXPIRED,
+        "session 2 was evicted by an administrator",
+        data=ErrorData(is_evicted=True),
+    ),
     TideError(Code.CROSS_DEVICE, "inode 2 is in volume 1", data=ErrorData(crosses_volumes=True)),
     TideError(Code.FENCED, "the group was recovered: stop this server"),
 ]
