@@ -17,7 +17,7 @@ from tidefs.metaserver.replication.upgrade import Upgrade
 from tidefs.metaserver.sessions.append_holders import AppendHolders
 
 from .admin import Admin
-from .mutation import Mutation, all_of, nothing_soon, patching
+from .mutation import Mutation, all_of, nothing, nothing_soon, patching
 from .mutations_locks import APPENDING, TWO
 
 
