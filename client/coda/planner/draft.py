@@ -77,8 +77,8 @@ class Draft:
         self.to_local = numbers.to_local
         self.outcomes: list[Outcome] = []
         self.effects = Effects()
-        self.change = self.time_ns = 0
-        """The number and the time of the change that is being planned."""
+        self.unit = self.change = self.time_ns = 0
+        """The unit, the number and the time of the change that is being planned."""
         self._numbers = numbers
         self._steps: list[Step] = []
         self._rebased: dict[int, None] = {}
@@ -87,14 +87,14 @@ class Draft:
         self._renamed: set[EntryKey] = set()
         """The remote entries that steps have changed."""
 
-    def finish(self, unit: int) -> None:
-        """Complete the outcome of a change."""
+    def finish(self) -> None:
+        """Complete an outcome. Its effects are recorded together with its last step."""
         for inode in self._rebased:
             now, base = self.remote(inode), self.base(inode)
             parent, name = self.entry(inode) or (base.parent, base.name)
             is_same = now is not None and self.permissions(now) == self.base_permissions(inode)
             self.effects.bases.append((replace(base, parent=parent, name=name), is_same))
-        self.outcomes.append(Outcome(unit, self._steps, self.effects))
+        self.outcomes.append(Outcome(self.unit, self._steps, self.effects))
         self._steps, self.effects, self._rebased = [], Effects(), {}
 
     # --- the local state before the changes that are not planned yet

@@ -89,7 +89,7 @@ def plan_open_set(
         planner.contents.compare_set(files)
     except TideError:  # the next logged change of the set is refused and listed
         return Plan([], [], before)
-    planner.draft.finish(0)
+    planner.draft.finish()
     return planner.result()
 
 
@@ -110,6 +110,7 @@ class _Planner:
 
     def add(self, at: int, unit: Unit) -> None:
         draft, refused = self.draft, self._refusals.spread(unit)
+        draft.unit = at
         for item in sorted(unit, key=draft.local.position):
             if item.number in draft.progress.done:
                 continue
@@ -121,9 +122,9 @@ class _Planner:
                 if item.number not in draft.progress.done and not self._refusals.withholds(item):
                     self._apply(item)
             draft.consume([item])
-            draft.finish(at)
+            draft.finish()
         if not refused and self.contents.complete_sets():
-            draft.finish(at)
+            draft.finish()
 
     def _apply(self, item: Item) -> None:
         if item.sets_attributes:

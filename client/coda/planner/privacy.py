@@ -86,6 +86,7 @@ def conceal_superseded(draft: Draft, top: int) -> None:
         is_written = now.kind is Kind.FILE and last.data_version != base.data_version
         if is_written or theirs.exceeds(draft.last_permissions(inode)):
             draft.set_attributes(SetAttributes(inode, mode=now.mode & OWNER_ONLY))
+            draft.finish()  # after a restart, this must not look like another client's change
 
 
 def _subtree(draft: Draft, top: int) -> list[int]:
