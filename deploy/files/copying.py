@@ -1,10 +1,13 @@
 """Copies files and trees between stores, for ``tidefs cp``."""
 
+import io
 import os
+import select
 import stat
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
+from typing import BinaryIO
 
 from ...client.api.file_system import FileSystem
 from ...fs.limits import API_REQUEST_MAX_BYTES
@@ -14,14 +17,26 @@ from .stores import STANDARD_INPUT, Place, Status, replacing
 
 PERMISSIONS = 0o777
 NEW_FILE_PERMISSIONS = 0o666
+SIGNAL_CHECK_MS = 200
 
 
 def pieces_of(command: FileCommand, source: Place) -> Iterator[bytes]:
     """Read a file, and count the progress."""
     with command.about(source), source.store.open(source.path, "rb", 0) as file:
-        while piece := file.read(API_REQUEST_MAX_BYTES):
+        while piece := _read(file):
             yield piece
             command.progress.advance(len(piece))
+
+
+def _read(file: BinaryIO) -> bytes:
+    """Python runs a signal handler only between two calls. A signal that arrives just before a
+    blocking read(2), or in another thread, would therefore wait for the next input."""
+    if isinstance(file, io.FileIO):
+        poll = select.poll()
+        poll.register(file, select.POLLIN)
+        while not poll.poll(SIGNAL_CHECK_MS):
+            pass
+    return file.read(API_REQUEST_MAX_BYTES)
 
 
 class Copier:
