@@ -15,6 +15,7 @@ import trio.testing
 from tidefs.client.coda.reintegration import sender
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.process.process import tune_memory
 from tidefs.metaserver.state.operations import reintegrate
 from tidefs.tests.client.conftest import FakeCluster
 from tidefs.tests.planner_check.histories import PATHS, TREE, play, random_history, short_histories
@@ -247,4 +248,5 @@ async def main(kind, *numbers):
 
 
 if __name__ == "__main__":
+    tune_memory()
     sys.exit(trio.run(main, *sys.argv[1:], clock=trio.testing.MockClock(autojump_threshold=0)))
