@@ -127,6 +127,7 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
         ("write d/c; mv d/c n; mkdir e/n 755; rm n", ""),
         ("write d/c; ln d/c n; rm d/c; rm n", ""),
         ("write d/c; chmod d 755; mv a d/c", ""),
+        ("mv d/c b; mv b d/c", ""),
         ("mv d/c a; chmod a 700; rm a; write a", ""),
     ],
 )

@@ -149,7 +149,8 @@ class Refusals:
         source, *targets = entries_of(item.request)
         later = self._local.next_at(source, item.number)
         is_in_effect = any(self._draft.is_at(item.subject, one) for one in targets)
-        return is_in_effect or (later is not None and later.number in refused)
+        is_save = later is not None and later.subject != item.subject and later.number in refused
+        return is_in_effect or is_save
 
     def _list_removed_above(self, directory: int) -> None:
         """List the directories that would have been recreated for a refused inode."""
