@@ -56,7 +56,7 @@ class TlsStream:
         """The number of bytes that are encrypted but not accepted by the network yet. The caller
         will offer them again."""
         self._has_more = False
-        self._has_begun = False
+        self._has_begun = self._has_ended = False
 
     @property
     def remote(self) -> str:
@@ -106,6 +106,7 @@ class TlsStream:
                 raise self._failed(error) from None
             count += int(got)
             has_ended = not got
+        self._has_ended |= has_ended
         self._has_more = has_ended or count == len(buffer)
         self._answer()
         return 0 if has_ended and not count else count or None
@@ -119,6 +120,8 @@ class TlsStream:
             await self._inner.wait_readable(lambda: read() and not self._has_more)
 
     def send_nowait(self, buffers: Sequence[Buffer]) -> int:
+        if self._has_ended:  # whether OpenSSL refuses the write depends on the build of Python
+            raise TideError(Code.DISCONNECTED, f"{self.remote} has closed the connection")
         if not self._flush():
             return 0
         accepted, self._encrypted_unsent = self._encrypted_unsent, 0
