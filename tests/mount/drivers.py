@@ -4,11 +4,9 @@ import contextlib
 import ctypes
 import os
 import subprocess
-import sys
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any, TypeVar
-from unittest.mock import patch
 
 import pytest
 import trio
@@ -73,10 +71,7 @@ class Mount:
 
     async def run(self, work: Callable[[Path], T]) -> T:
         """Run ``work`` on the mount in a worker thread, because this thread answers the kernel."""
-        # Early Python 3.11, such as Debian 12's, holds the GIL during vfork(2) (gh-104372), so a
-        # child that starts in the mount would wait for ever.
-        with patch.object(subprocess, "_USE_VFORK", sys.version_info >= (3, 11, 5), create=True):
-            return await trio.to_thread.run_sync(work, self.path)
+        return await trio.to_thread.run_sync(work, self.path)
 
 
 @contextlib.asynccontextmanager
