@@ -199,7 +199,7 @@ async def test_only_a_fatal_signal_aborts_an_unanswered_request(
 
         def child(path: Path) -> "subprocess.Popen[bytes]":
             return subprocess.Popen(
-                started_in(path, sys.executable, "-c", script), stderr=subprocess.DEVNULL
+                [sys.executable, "-c", script], cwd=path, stderr=subprocess.DEVNULL
             )
 
         process = await mount.run(child)
@@ -342,16 +342,10 @@ async def test_direct_io(mount: Mount) -> None:
 # --- modes, times, ACLs
 
 
-def started_in(path: Path, *command: str) -> list[str]:
-    """In place of ``cwd``: Debian 12's Python holds the GIL during vfork(2), so this process could
-    not answer the child's request."""
-    return ["env", "-C", str(path), *command]
-
-
 async def test_modes_arrive_with_the_umask_to_apply(mount: Mount) -> None:
     def work(path: Path) -> None:
         script = "umask 027; mkdir a; mknod b p; echo x > c"
-        subprocess.run(started_in(path, "sh", "-c", script), check=True)
+        subprocess.run(["sh", "-c", script], cwd=path, check=True)
         modes = {name: stat.S_IMODE((path / name).stat().st_mode) for name in "abc"}
         assert modes == {"a": 0o750, "b": 0o640, "c": 0o640}
 
@@ -397,7 +391,7 @@ def as_somebody(path: Path, script: str) -> None:
     """Run a script in a directory as an ordinary user, who may be unable to read the
     interpreter."""
     script = f"import os; os.setgroups([]); os.setgid(567); os.setuid(1234); {script}"
-    subprocess.run(started_in(path, sys.executable, "-c", script), check=True)
+    subprocess.run([sys.executable, "-c", script], cwd=path, check=True)
 
 
 def access_list(*entries: tuple[int, int, int]) -> bytes:
