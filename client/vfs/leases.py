@@ -8,6 +8,8 @@ using its leases when its session lease ends, and the metaserver waits for that.
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import trio
@@ -47,6 +49,8 @@ class Leases:
         self._reintegrator = reintegrator
         self._file_cache = file_cache
         self._exist = exist
+        self.awaited = Counter[int]()
+        """By inode, the calls that wait for a lease."""
         self._tried_scoped_on = 0
         """The last connection on which a request for a write lease was repeated to get its
         scope."""
@@ -60,14 +64,28 @@ class Leases:
             else:
                 await self._request_content(file)
 
-        await request_until(lambda: self._attributes.get_valid(file.inode) is not None, ask)
+        await self._acquire(
+            file.inode, lambda: self._attributes.get_valid(file.inode) is not None, ask
+        )
+
+    async def _acquire(
+        self, inode: int, is_leased: Callable[[], bool], ask: Callable[[], Awaitable[None]]
+    ) -> None:
+        self.awaited[inode] += 1
+        try:
+            await request_until(is_leased, ask)
+        finally:
+            self.awaited[inode] -= 1
+            if not self.awaited[inode]:
+                del self.awaited[inode]
 
     async def acquire_write_lease(self, file: File) -> None:
         """Acquire a write lease on the file, so that no other client may read or change it. Does
         nothing in modes without leases. No other task runs between the grant and the return."""
         if not self._exist:
             return
-        await request_until(
+        await self._acquire(
+            file.inode,
             lambda: self._attributes.has_write_lease(file.inode),
             lambda: self.request_write_lease(file.inode),
         )

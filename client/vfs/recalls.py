@@ -59,6 +59,18 @@ class Recalls:
     def recalled(self, inodes: list[int], generation: int) -> Awaitable[None] | None:
         """End the leases of these inodes. The returned awaitable completes when everything that
         began under them has finished; None means that it already has."""
+        if generation and not self._leases.awaited.keys().isdisjoint(inodes):
+            return self._end_after_use(inodes, generation, self._table.connection)
+        return self._end(inodes, generation)
+
+    async def _end_after_use(self, inodes: list[int], generation: int, connection: int) -> None:
+        """Let the calls run that a grant has just woken. A slow client reads each grant together
+        with its recall, and would otherwise never use a lease."""
+        await trio.lowlevel.checkpoint()
+        if connection == self._table.connection:
+            await _all_of(self._end(inodes, generation))
+
+    def _end(self, inodes: list[int], generation: int) -> Awaitable[None] | None:
         busy = []
         has_unsent = BUDGETS in inodes and self._reintegrator.give_up_budgets()
         for inode in inodes:

@@ -40,7 +40,7 @@ from ...fs.rpc.peer import Incoming, Mutation, Peer
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot, is_in_trash
 from ..chunks.layouts import Layouts
 from ..chunks.replica_check import check_replicas
-from ..sessions.coherence import Answered
+from ..sessions.coherence import Answered, DelayedAnswer
 from ..state.entries import EndSession, StartSession
 from ..state.quota_reads import list_quotas, scope_of
 from ..state.read_requests import READS, Answer, content, opened
@@ -233,7 +233,8 @@ class Service:
             and type(request) is not Claim
             and not _describes_trash(request, number, message)
         ):
-            message = self._recalls.leased(incoming.peer, message)
+            has_waited = type(answer) is DelayedAnswer
+            message = self._recalls.leased(incoming.peer, message, has_waited=has_waited)
         incoming.reply(message, (payload,) if payload else ())
 
     async def _reply_later(self, incoming: Incoming, answer: Awaitable[Answer]) -> None:

@@ -82,10 +82,10 @@ class Arbiter:
             return Obstacle.REQUESTS
         return None
 
-    def lease(self, session: int, inodes: Collection[int]) -> bool:
+    def lease(self, session: int, inodes: Collection[int], has_waited: bool = False) -> bool:
         """Grant shared leases on all of these inodes, if that needs no waiting."""
         return not self._may_be_held_by_missing(session, inodes) and self._leases.lease(
-            session, inodes
+            session, inodes, has_waited
         )
 
     def recall(

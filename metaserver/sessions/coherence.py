@@ -62,6 +62,12 @@ _OF_ALL = (*_OF_SCOPES, CreateSnapshot)
 _OF_VOLUMES = (*_OF_ALL, CreateVolume, MountVolume)
 
 
+class DelayedAnswer(Answer):
+    """The answer to a read that has waited for the writes of another session."""
+
+    __slots__ = ()
+
+
 class _ObstructedError(Exception):
     """Another session may have unsent changes of one of these inodes."""
 
@@ -363,7 +369,7 @@ class Coherence:
             except _ObstructedError as error:
                 inodes = error.inodes
             else:
-                return found if isinstance(found, Answer) else await found
+                return DelayedAnswer(*found) if isinstance(found, Answer) else await found
             finally:
                 self._arbiter.reading.remove(session, marked)
                 self._one_finished()

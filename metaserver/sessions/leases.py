@@ -72,22 +72,23 @@ class Leases:
 
     # --- granting ----------------------------------------------------------------------------
 
-    def lease(self, session: int, inodes: Collection[int]) -> bool:
+    def lease(self, session: int, inodes: Collection[int], has_waited: bool = False) -> bool:
         """Grant shared leases on all of these inodes, or on none. Return False if another session
         changes one of them, or holds or awaits a write lease on it. Existing leases are unchanged.
         The caller checks ``lacks_space``."""
-        if not self.may_lease(session, inodes):
+        if not self.may_lease(session, inodes, has_waited):
             return False
         for inode in inodes:
             self._hold(session, inode)
         return True
 
-    def may_lease(self, session: int, inodes: Collection[int]) -> bool:
+    def may_lease(self, session: int, inodes: Collection[int], has_waited: bool = False) -> bool:
         """Whether shared leases can be granted on all of these inodes now. The holder of a write
-        lease has unsent changes until it has answered the recall."""
+        lease has unsent changes until it has answered the recall. A read that ``has_waited`` for
+        that answer precedes the next write lease, or a busy writer would starve it."""
         return not (
             self.changing.any_by_others(session, inodes)
-            or self.awaiting_write_lease.any_by_others(session, inodes)
+            or (not has_waited and self.awaiting_write_lease.any_by_others(session, inodes))
             or self.is_exclusive_elsewhere(session, inodes)
         )
 

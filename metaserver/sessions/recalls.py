@@ -108,7 +108,7 @@ class Recalls:
 
     # --- granting ----------------------------------------------------------------------------
 
-    def leased(self, peer: Peer, reply: Message) -> Message:
+    def leased(self, peer: Peer, reply: Message, *, has_waited: bool = False) -> Message:
         """Return ``reply``, marked as leased if possible. Send it immediately, so that it precedes
         any later Recall."""
         session = self._connections.session_on(peer)
@@ -119,7 +119,7 @@ class Recalls:
         inodes = reply_set(reply)
         if not inodes:
             return reply
-        if self.make_space(len(inodes)) and self._arbiter.lease(session, inodes):
+        if self.make_space(len(inodes)) and self._arbiter.lease(session, inodes, has_waited):
             return msgspec.structs.replace(reply, leased=self.grant_for(peer))
         return reply
 
