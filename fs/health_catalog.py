@@ -256,6 +256,13 @@ GROUPS = (
                 "Run `tidefs backup create`",
             ),
             Check(
+                "BACKUP_UNPINNED",
+                WARNING,
+                "The last metadata backup does not pin its chunks: the pin could not be created,"
+                " has expired, or was given up for lack of space",
+                "Run `tidefs backup create`, or accept the risk with `tidefs backup release`",
+            ),
+            Check(
                 "RECOVERY_HOLD",
                 WARNING,
                 "Garbage collection is suspended, because a recovery or a restore has not been"

@@ -129,6 +129,8 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     """How long deleted files stay in the trash, in volumes without a retention of their own. 0
     disables the trash, and more than 60 days counts as 60 days. Once the cluster has run with a
     value other than 0, it ignores changes of this key: use ``tidefs volume set --trash``."""
+    backup_pin: Duration = Duration(14 * 86_400_000)
+    """How long the newest metadata backup keeps its chunks unchanged. 0 disables these pins."""
     backup_max_age: Duration | None = None
     """The age of the last metadata backup above which the health check ``BACKUP_OLD`` warns. If the
     key is set, the check also warns when no backup exists; 0 disables the check. Without the key,

@@ -80,6 +80,7 @@ def report_of(source: str, status: Status) -> Report:
         sessions=status.sessions,
         total_bytes=sum(server.total_bytes for server in up),
         free_bytes=sum(server.free_bytes for server in up),
+        backup_bytes=status.backup_bytes,
         snapshot_bytes=status.snapshot_bytes,
         trash_bytes=status.trash_bytes,
         in_maintenance=tuple(server_name(ServerId(server)) for server in status.in_maintenance),

@@ -111,6 +111,7 @@ class Status:
     trash_bytes: int = 0
     alerts: tuple[Alert, ...] = ()
     in_maintenance: tuple[str, ...] = ()
+    backup_bytes: int = 0
 
 
 @dataclass(frozen=True)

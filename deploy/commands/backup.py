@@ -45,6 +45,19 @@ def create(source: str, file: Path) -> None:
     click.echo(f"{file}: saved {backups.create(Target(source), file).describe()}")
 
 
+@backup.command(short_help="Free the chunks that only the last metadata backup holds")
+@_source
+def release(source: str) -> None:
+    """End the pin by which the last metadata backup keeps its chunks unchanged.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    A restore of that backup can then lose files over 16 KiB that have changed since the backup.
+    """
+    target = Target(source)
+    click.echo(f"{target.name}: no backup pins chunks; {backups.release(target)} become free")
+
+
 @backup.command(short_help="Check that a backup is intact")
 @_file
 def verify(file: Path) -> None:
@@ -85,8 +98,7 @@ def restore(
     DIR is the cluster directory on a machine whose metaserver data is lost, or a new directory.
     Give either DIR or --config.
 
-    The metadata, and files of up to 16 KiB, return to their state in the backup. A larger file that
-    was modified since then can have its old size and its newest data (see
+    All files return to their state in the backup, if the backup still pinned its chunks (see
     docs/guides/restore-backup.md). The command fails if it reaches a running metaserver of the
     cluster. If the command is interrupted, run it again.
     """

@@ -113,7 +113,10 @@ def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
             f"space    {space}{each if report.replicas > 1 else ''}",
             f"files    {count(report.inodes, 'inode')}, {format_size(report.stored_bytes)} stored",
             f"held     {format_size(report.snapshot_bytes)} in snapshots,"
-            f" {format_size(report.trash_bytes)} in the trash",
+            f" {format_size(report.trash_bytes)} in the trash"
+            + (
+                f", {format_size(pinned)} for the backup" if (pinned := report.backup_bytes) else ""
+            ),
             f"chunks   {count(report.chunks, 'chunk')}"
             + (f", {replication}" if report.chunks else ""),
             f"users    {count(report.sessions, 'session')}",

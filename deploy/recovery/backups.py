@@ -12,7 +12,8 @@ from typing import NamedTuple
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.recovery import ReadBackup, RecordBackup
+from ...fs.messages.meta import GetStatus
+from ...fs.messages.recovery import ReadBackup, RecordBackup, ReleaseBackup
 from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import Device, RealDisk, RealFile
 from ...fs.ports.randomness import RealRandomness
@@ -33,13 +34,16 @@ from ..local_cluster.cluster_directory import os_failures
 ATTEMPTS = 5
 RETRY_S = 1
 PIECE_TIMEOUT_MS = 20_000
+PIN_TIMEOUT_MS = 60_000
 PROGRESS_EVERY_S = 5
-_SUMMARY_KEYS = frozenset({keys.TOTALS, keys.GROUP, keys.AUTHORITY, keys.ROTATION})
+_SUMMARY_KEYS = frozenset(
+    {keys.TOTALS, keys.GROUP, keys.AUTHORITY, keys.ROTATION, keys.BACKUP_PINS}
+)
 
 
 class Backup(NamedTuple):
-    """A verified backup. ``tables`` has only the totals, the group, the authority and the progress
-    of its replacement."""
+    """A verified backup. ``tables`` has only the totals, the group, the pins, the authority and
+    the progress of its replacement."""
 
     path: Path
     header: BackupHeader
@@ -106,12 +110,17 @@ def create(target: Target, path: Path) -> Backup:
 
     async def work(client: RpcClient) -> Backup:
         observer = target.observer(client)
-        await _write_with_retries(observer, file)
+        run = await _write_with_retries(observer, file)
         backup = await verify(partial)
         disk = RealDisk(str(path.parent))
         disk.rename(partial.name, path.name)
         await disk.sync_directory("")
-        await _record(observer)
+        await _record(observer, run)
+        if all(pin.run != run for pin in backup.tables.pins.live):
+            echo(
+                "this backup does not pin its chunks, so a restore may lose files that change"
+                " later: see docs/guides/back-up.md"
+            )
         return backup._replace(path=path)
 
     try:
@@ -129,6 +138,22 @@ def create(target: Target, path: Path) -> Backup:
         partial.unlink(missing_ok=True)
 
 
+def release(target: Target) -> str:
+    """End all pins, and return the size of the data that they held."""
+
+    async def work(client: RpcClient) -> str:
+        leader = LeaderClient(target.observer(client))
+        held_bytes = (await leader.call(GetStatus())).backup_bytes
+        try:
+            await leader.call(ReleaseBackup())
+        except TideError as error:
+            if error.code not in (Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED):  # it has no pins
+                raise
+        return format_size(held_bytes)
+
+    return run_with_client(target.connection_settings, work)
+
+
 def _check_replaceable(path: Path) -> None:
     """Failure unless the path is new, empty or a backup: a mistyped name must not destroy a
     file."""
@@ -144,7 +169,8 @@ def _check_replaceable(path: Path) -> None:
     raise Failure(Exit.USAGE, f"{path} exists and is not a backup: give the name of a new file")
 
 
-async def _write_with_retries(observer: GroupObserver, file: RealFile) -> None:
+async def _write_with_retries(observer: GroupObserver, file: RealFile) -> int:
+    """Write a backup, and return the number that identifies it."""
     for attempts_left in reversed(range(ATTEMPTS)):
         leader = (await observer.wait_leader()).leader
         assert leader is not None
@@ -158,28 +184,31 @@ async def _write_with_retries(observer: GroupObserver, file: RealFile) -> None:
                 raise
             echo(f"starting again: {failure_of(error).message}")
         await trio.sleep(RETRY_S)
-    return None
+    raise AssertionError("the last attempt raises its error")
 
 
 async def _write(
     client: RpcClient, addresses: list[str], header: BackupHeader, file: RealFile
-) -> None:
+) -> int:
     file.truncate(0)
     writer, run = BackupWriter(file, header), RealRandomness().below(1 << 63)
     number, records, reported_s = 0, 0, trio.current_time()
-    while pairs := (
-        await client.call(addresses, ReadBackup(run, number), timeout_ms=PIECE_TIMEOUT_MS)
-    ).pairs:
+    while True:
+        request = ReadBackup(run, number, PIN_TIMEOUT_MS)
+        timeout_ms = PIECE_TIMEOUT_MS + (0 if number else PIN_TIMEOUT_MS)
+        if not (pairs := (await client.call(addresses, request, timeout_ms=timeout_ms)).pairs):
+            break
         writer.add(pairs)
         number, records = number + 1, records + len(pairs)
         if trio.current_time() - reported_s >= PROGRESS_EVERY_S:
             reported_s = trio.current_time()
             echo(f"saving the metadata: {count(records, 'record')}, {format_size(writer.length)}")
     await writer.finish()
+    return run
 
 
-async def _record(observer: GroupObserver) -> None:
+async def _record(observer: GroupObserver, run: int) -> None:
     try:
-        await LeaderClient(observer).call(RecordBackup())
+        await LeaderClient(observer).call(RecordBackup(run))
     except TideError as error:
         echo(f"the backup is complete, but the cluster has not recorded its time: {error}")

@@ -43,7 +43,7 @@ ADMINISTRATIVE_REQUESTS = frozenset(
         *(own_snapshots.CreateOwnSnapshot, own_snapshots.RemoveOwnSnapshot),
         own_snapshots.SetOwnSchedule,
         *(access.AddAccess, access.RemoveAccess, access.Enrol, access.Identify),
-        *(recovery.RecordBackup, recovery.AcceptRecovery),
+        *(recovery.RecordBackup, recovery.ReleaseBackup, recovery.AcceptRecovery),
         *(authority.ReplaceAuthority, authority.Readmit),
         *(raft.ChangeMembers, raft.TransferLeadership, check.RepairState),
         *(chunkservers.DrainChunkservers, chunkservers.ForgetChunkservers),

@@ -99,6 +99,7 @@ OWNER_ONLY_REQUESTS = frozenset(
     {
         *(access.ListAccess, access.AddAccess, access.RemoveAccess),
         *(recovery.ReadBackup, recovery.RecordBackup, recovery.AcceptRecovery, recovery.GetLogEnd),
+        recovery.ReleaseBackup,
         *(authority.GetReplacement, authority.ReplaceAuthority, authority.Readmit),
     }
 )

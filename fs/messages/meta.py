@@ -214,6 +214,8 @@ class Status(Message):
     """The findings of the health checks. Each is also a sentence in ``problems`` or ``notes``."""
     in_maintenance: list[int] = msgspec.field(default_factory=list)
     """The ids of the servers in maintenance."""
+    backup_bytes: Since2[int] = 0
+    """Data that only the pins of metadata backups hold."""
 
 
 # --- reads -----------------------------------------------------------------------------------

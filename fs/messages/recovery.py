@@ -1,6 +1,6 @@
 """Backups of the metadata, and recovery from the loss of a majority (method numbers 0x0c4.)."""
 
-from .base import Done, Message, Request, method
+from .base import Done, Message, Request, Since2, method
 
 RECOVERY_HOLD = "RECOVERY_HOLD"
 """The name of the health check that lasts until ``AcceptRecovery``."""
@@ -19,15 +19,26 @@ class ReadBackup(Request[BackupPiece]):
 
     ``run`` is a random number that identifies the backup. BUSY: the member serves another backup.
     STALE_SEQUENCE: the member has abandoned this backup, or expects another piece; begin again.
+
+    The leader first pins the chunks. It continues without a pin after ``pin_timeout_ms``.
     """
 
     run: int
     piece: int
+    pin_timeout_ms: Since2[int] = 15_000
 
 
 @method(0x0C41)
 class RecordBackup(Request[Done]):
-    """A backup is complete and on stable storage: the leader records the time."""
+    """A backup is complete and on stable storage: the leader records the time, and ends the pins
+    of earlier backups. ``run`` 0: the backup that began last."""
+
+    run: Since2[int] = 0
+
+
+@method(0x0C45)
+class ReleaseBackup(Request[Done]):
+    """End the pins of all backups."""
 
 
 @method(0x0C42)

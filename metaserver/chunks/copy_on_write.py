@@ -1,4 +1,4 @@
-"""Copy-on-write of chunks that belong to a snapshot (GFS section 3.4).
+"""Copy-on-write of chunks that belong to a snapshot or a backup (GFS section 3.4).
 
 Before a client may write such a chunk, each server with a replica clones it locally under a new
 handle, and the clone replaces the chunk in the file. The chunkservers' write floor prevents writes
@@ -6,6 +6,7 @@ to the original through old layouts.
 """
 
 import logging
+from contextlib import suppress
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkVersion
@@ -63,7 +64,23 @@ class ChunkCloner:
         chunk = self._state.chunk(handle)
         if chunk is None:
             raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is deleted")
-        version, sources = await self._fence(handle, chunk)
+        if sources := self._unchanged_since_backup(handle, chunk):
+            with suppress(TideError):
+                return await self._replace(handle, chunk, chunk.version, sources)
+        return await self._replace(handle, chunk, *await self._fence(handle, chunk))
+
+    def _unchanged_since_backup(self, handle: int, chunk: ChunkRecord) -> list[int]:
+        """The replicas of a chunk that needs no fence but the write floor of a backup. After a
+        restore, fsck would report a new version as a possible change."""
+        pins = self._state.tables.pins
+        is_frozen = pins.covers(handle) and chunk.version <= pins.floor
+        if not is_frozen or self._grants.is_unsettled(handle, chunk):
+            return []
+        return [one.server for one in self._servers.intact(handle, chunk.version)]
+
+    async def _replace(
+        self, handle: int, chunk: ChunkRecord, version: int, sources: list[int]
+    ) -> Grant:
         copy, copy_version = self._handles.take(), self._versions.next()
         self._reservations.reserve(LEADER, chunk.inode, chunk.index, copy, chunk.volume)
         try:
@@ -78,7 +95,7 @@ class ChunkCloner:
         for server in cloned:
             self._servers.holds(server, copy, Replica(copy_version, clean=True))
         self._servers.changed.add(copy)
-        log.info("%s is in a snapshot: its file now uses %s", name_of(handle), name_of(copy))
+        log.info("%s is shared: its file now uses %s", name_of(handle), name_of(copy))
         rotation = copy % len(cloned)
         return self._grants.record(
             copy, Grant(copy_version, tuple(cloned[rotation:] + cloned[:rotation]))
@@ -124,6 +141,6 @@ class ChunkCloner:
             raise no_space[0]
         raise TideError(
             Code.UNAVAILABLE,
-            f"{name_of(request.source_handle)} is in a snapshot and cannot be copied: "
+            f"{name_of(request.source_handle)} is in a snapshot or backup, and cannot be copied: "
             + ("; ".join(map(str, errors)) or "its replicas differ"),
         )

@@ -10,8 +10,8 @@ older version is on all of them, or on none.
 """
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 import trio
@@ -23,9 +23,10 @@ from ...fs.messages.chunk import SetVersion
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.ports.randomness import Randomness
 from ..replication.driver import Driver
-from ..state.entries import AddWriter, CutTail, GrantChunk
+from ..state.entries import AddWriter, CutTail, EndPins, GrantChunk
 from ..state.machine import State
 from ..state.records import ChunkRecord
+from ..state.tables.backup_pins import FOR_SPACE
 from ..state.tables.chunk_writers import FAULT
 from ..state.tables.chunks import NO_CUT
 from .connections import ChunkserverConnections
@@ -91,6 +92,8 @@ class Grants:
         """Grants at or below this version are invalid."""
         self._paused: trio.Event | None = None
         self._pauses = 0
+        self._granting: dict[int, trio.Event] = {}
+        """The locks of the chunks whose grants are in progress."""
         self.copy_on_write: Callable[[int], Awaitable[Grant]]
         """Clones a chunk that belongs to a snapshot: see `copy_on_write.py`."""
 
@@ -205,13 +208,15 @@ class Grants:
         """Whether grants to clients are suspended."""
         return self._paused is not None
 
-    @contextmanager
-    def paused(self) -> Iterator[ChunkVersion]:
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[ChunkVersion]:
         """Suspend new grants and end the existing ones. Yields a version above all existing grants.
         Pauses may overlap."""
         resumed = self._paused = trio.Event() if self._paused is None else self._paused
         self._pauses += 1
         try:
+            for unlocked in list(self._granting.values()):  # they may truncate or replace chunks
+                await unlocked.wait()
             yield self._versions.next()
         finally:
             self._floor = self._versions.next()
@@ -241,23 +246,53 @@ class Grants:
         Raises UNAVAILABLE while too few replicas are reachable, LAYOUT_CHANGED if the chunk is
         deleted, and NO_SPACE if too few servers have space for it.
         """
-        while self._paused is not None:
-            await self._paused.wait()
-        async with self.exclusively(handle):
-            if self._state.is_in_snapshot(handle):
-                return await self.copy_on_write(handle)
-            grant = self._valid(handle)
-            writer = session if self._state.writers.lacks(handle, session) else 0
+        while True:
+            while self._paused is not None:
+                await self._paused.wait()
+            async with self.exclusively(handle):
+                if not self.is_paused:
+                    self._granting[handle] = self._locked[handle]
+                    try:
+                        return await self._obtain_locked(handle, session)
+                    finally:
+                        del self._granting[handle]
+
+    async def _obtain_locked(self, handle: int, session: int) -> Grant:
+        if self._state.is_in_snapshot(handle):
+            return await self.copy_on_write(handle)
+        if self._state.tables.chunks.is_in_backup(handle) and (
+            copy := await self._copy_for_backup(handle)
+        ):
+            return copy
+        grant = self._valid(handle)
+        writer = session if self._state.writers.lacks(handle, session) else 0
+        if grant is not None:
+            if writer and self._state.chunk(handle) is not None:
+                await self._driver.perform(AddWriter(writer, [handle]))
+            return grant
+        for _ in range(ATTEMPTS):
+            grant = await self._attempt_grant(handle, writer)
             if grant is not None:
-                if writer and self._state.chunk(handle) is not None:
-                    await self._driver.perform(AddWriter(writer, [handle]))
+                self._remember(handle, grant)
                 return grant
-            for _ in range(ATTEMPTS):
-                grant = await self._attempt_grant(handle, writer)
-                if grant is not None:
-                    self._remember(handle, grant)
-                    return grant
         raise TideError(Code.UNAVAILABLE, f"{name_of(handle)} keeps being truncated: try again")
+
+    async def _copy_for_backup(self, handle: int) -> Grant | None:
+        """Copy a chunk that a backup pins. None: write it in place, because its data is lost, or
+        because the pins were given up for lack of space."""
+        chunk = self._state.chunk(handle)
+        assert chunk is not None
+        if self._is_damaged(handle) or (
+            self.is_lost(handle) and not await self._is_found(chunk, handle)
+        ):
+            return None
+        try:
+            return await self.copy_on_write(handle)
+        except TideError as error:
+            if error.code is not Code.NO_SPACE:
+                raise
+        await self._driver.perform(EndPins(self._state.totals.applied_index, FOR_SPACE))
+        return None
 
     # --- chunks that do not exist yet --------------------------------------------------------
 
@@ -518,11 +553,11 @@ class Grants:
         """Whether the write floor of a snapshot may have stopped a write between two replicas. A
         writer with leases has finished its writes before the snapshot."""
         state = self._state
-        if version > state.tables.history.floor:
+        if version > state.write_floor:
             return False
         writers = map(state.session, state.writers.of(handle))
-        return any(one is None or not one.leases for one in writers) and state.is_in_snapshot(
-            handle
+        return any(one is None or not one.leases for one in writers) and (
+            state.is_in_snapshot(handle) or state.tables.chunks.is_in_backup(handle)
         )
 
     def _is_unclean(self, handle: int, version_min: int) -> bool:

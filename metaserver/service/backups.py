@@ -1,24 +1,30 @@
 """Answers the requests of `tidefs backup` and `tidefs cluster recover` on one member."""
 
+import logging
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import KIB
 from ...fs.messages.base import Done
-from ...fs.messages.recovery import BackupPiece, LogEnd, ReadBackup, RecordBackup
+from ...fs.messages.recovery import BackupPiece, LogEnd, ReadBackup, RecordBackup, ReleaseBackup
 from ...fs.rpc.peer import Incoming, Peer
 from ..replication.driver import Driver, perform_with_retry
-from ..state.entries import EndHold, NoteBackup
+from ..state.entries import EndHold, EndPins, NoteBackup
 from ..state.keys import TOTALS
 from ..state.tables.catalog import applied_index_in
+from .term import Term
 
 PIECE_PAIRS = 1_000
 PIECE_BYTES = 256 * KIB
 """A piece ends after this many records or bytes, which is about a millisecond of work."""
 ABANDONED_S = 30
+PIN_TIMEOUT_MAX_MS = 120_000
+
+log = logging.getLogger(__name__)
 
 
 class _Backup:
@@ -70,13 +76,15 @@ class Backups:
         finally:
             self._end()
 
-    async def read(self, incoming: Incoming) -> None:
-        """Answer a ``ReadBackup``."""
+    async def read(self, incoming: Incoming, term: Term | None) -> None:
+        """Answer a ``ReadBackup``. ``term``: the term that this member leads."""
         request = incoming.request
         assert isinstance(request, ReadBackup)
         if request.piece == 0:
             await self._driver.confirm()
-            self._begin(request.run, incoming.peer)
+            self._check_free(incoming.peer)
+            if term is None or not await self._begin_pinned(request, incoming.peer, term):
+                self._begin(request.run, incoming.peer)
         backup = self._backup
         if backup is None or (backup.peer, backup.run, backup.next_piece) != (
             incoming.peer,
@@ -89,10 +97,28 @@ class Backups:
             self._end()
         incoming.reply(piece)
 
-    def _begin(self, run: int, peer: Peer) -> None:
+    async def _begin_pinned(self, request: ReadBackup, peer: Peer, term: Term) -> bool:
+        """Return False if no pin can be created: a cluster in trouble needs its backup most."""
+        if not term.leader.config.backup_pin:
+            return False
+        timeout_s = min(max(request.pin_timeout_ms, 0), PIN_TIMEOUT_MAX_MS) / 1000
+        begin = partial(self._begin, request.run, peer)
+        try:
+            await term.during(term.leader.snapshots.pin(request.run, timeout_s, begin))
+        except TideError as error:
+            if error.code is Code.NOT_LEADER:
+                raise
+            log.warning("the backup cannot pin its chunks: %s", error)
+            return False
+        return True
+
+    def _check_free(self, peer: Peer) -> None:
         other = self._backup
         if other is not None and other.peer is not peer and not other.peer.closed:
             raise TideError(Code.BUSY, "another backup is in progress: try again when it is done")
+
+    def _begin(self, run: int, peer: Peer) -> None:
+        self._check_free(peer)
         self._end()
         self._driver.commit()
         with self._driver.store.pairs([TOTALS]) as pairs:
@@ -110,8 +136,13 @@ class Backups:
             backup.close()
 
     async def change(self, incoming: Incoming) -> None:
-        """Answer a ``RecordBackup`` or an ``AcceptRecovery``, as the leader."""
-        entry = NoteBackup() if isinstance(incoming.request, RecordBackup) else EndHold()
+        """Answer a ``RecordBackup``, ``ReleaseBackup`` or ``AcceptRecovery``, as the leader."""
+        request, totals = incoming.request, self._driver.state.totals
+        entry: NoteBackup | EndPins | EndHold = EndHold()
+        if isinstance(request, RecordBackup):
+            entry = NoteBackup(request.run)
+        elif isinstance(request, ReleaseBackup):
+            entry = EndPins(totals.applied_index, 0)
         self._driver.state.precheck(entry)  # members of earlier releases do not know the entry
         await perform_with_retry(self._driver, entry)
         incoming.reply(Done())

@@ -35,7 +35,7 @@ async def _space_when_known(leader: Leader, request: GetSpace) -> Answer:
 
 
 def space(leader: Leader, request: GetSpace) -> Space:
-    """The free space. The trash counts as free space, because it is purged on demand."""
+    """The free space. It includes what the trash and the pins of backups give up on demand."""
     tables, trash = leader.state.tables, leader.state.tables.trash
     number = live_inode_for(leader.state, request.inode)
     volume = tables.volumes.without_trash(leader.state.volume_of(number))
@@ -43,7 +43,7 @@ def space(leader: Leader, request: GetSpace) -> Space:
     servers = leader.chunks.servers.all()
     total_bytes = sum(server.total_bytes for server in servers) // replica_count
     free_bytes = sum(server.free_bytes for server in servers if server.connected) // replica_count
-    free_bytes = min(total_bytes, free_bytes + trash.stored_bytes())
+    free_bytes = min(total_bytes, free_bytes + trash.stored_bytes() + tables.pins.held_bytes)
     free_inodes, by_quota = -1, False
     if volume.bytes_max and not request.without_quotas:
         total_bytes = volume.bytes_max
@@ -84,6 +84,7 @@ def status(leader: Leader, view: MemberView, *, limited: bool) -> Status:
         notes=notes + [one.sentence() for one in found if one.severity == NOTICE],
         snapshot_bytes=leader.state.tables.history.space.of(TOTAL),
         trash_bytes=trash.stored_bytes(),
+        backup_bytes=leader.state.tables.pins.held_bytes,
         alerts=found,
         in_maintenance=sorted(leader.windows.remaining_ms()),
     )

@@ -121,6 +121,7 @@ class Leader:
             self.chunks,
             -(-config.trash // 1000),  # rounded up: 0 would disable the trash
             self.sessions.orphans.wake,
+            config.backup_pin,
         )
         self.budgets = BudgetRecalls(
             state, driver, clock, self.sessions.session_leases, self.connections, self.coherence

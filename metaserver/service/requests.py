@@ -578,7 +578,7 @@ class Service:
             )
         self._chunks.register(caller.peer, request)
         leader = self._leader
-        keys, floor = leader.capabilities.keys, self._state.tables.history.floor
+        keys, floor = leader.capabilities.keys, self._state.write_floor
         heartbeat_ms, retired = leader.config.heartbeat, leader.capabilities.retired
         return Answer(chunk_messages.Registered(heartbeat_ms, leader.term, keys, floor, retired))
 

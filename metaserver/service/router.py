@@ -39,6 +39,7 @@ from ...fs.messages.recovery import (
     GetLogEnd,
     ReadBackup,
     RecordBackup,
+    ReleaseBackup,
 )
 from ...fs.ports.clock import Clock
 from ...fs.rpc.peer import Incoming, Peer
@@ -100,7 +101,8 @@ class Router:
             Greet: self._greet,
             FenceMember: self.fencing.answer,
             GetLogEnd: self.backups.answer_log_end,
-            ReadBackup: self.backups.read,
+            ReadBackup: lambda incoming: self.backups.read(incoming, self._term),
+            ReleaseBackup: self._change_recovery_records,
             RecordBackup: self._change_recovery_records,
             AcceptRecovery: self._change_recovery_records,
             GetClusterVersion: transport.answer_version,

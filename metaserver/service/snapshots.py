@@ -1,4 +1,4 @@
-"""Creates snapshots, each consistent across all files.
+"""Creates snapshots and the pins of backups, each consistent across all files.
 
 Clients may have unsent changes under write leases, so all write leases end first, and none is
 granted meanwhile. Then the chunkservers are told to refuse writes at the versions that clients
@@ -8,6 +8,10 @@ beforehand (`metaserver/chunks/pending_truncations.py`).
 """
 
 from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 
 import trio
 from msgspec.structs import replace
@@ -21,8 +25,9 @@ from ..chunks.capabilities import Capabilities
 from ..chunks.chunk_manager import ChunkManager
 from ..replication.driver import Driver
 from ..replication.pause_aware_clock import PauseAwareClock
-from ..sessions.coherence import Coherence, PendingChange
+from ..sessions.coherence import Coherence
 from ..sessions.counted_marks import NO_SESSION
+from ..state.entries import PinChunks
 from ..state.machine import State
 
 
@@ -52,31 +57,47 @@ class SnapshotCreator:
         volume = self._state.volume_of(request.directory).root
         await self._chunks.wait_settled()
         await self._chunks.truncations.apply(volume)  # apply most before clients are blocked
+        async with self._frozen(request, volume) as floor:
+            created = await self._driver.perform(replace(request, floor=floor))
+        assert isinstance(created, Snapshot)
+        return created
+
+    async def pin(self, run: int, timeout_s: float, then: Callable[[], None]) -> None:
+        """Pin all chunks for a backup, and call ``then`` before any can be written again. The
+        backup contains the pending truncations, so they need not be applied."""
+        with trio.move_on_after(timeout_s) as timeout:
+            await self._driver.until(lambda: not self._state.tables.chunks.has_detached())
+            self._state.precheck(PinChunks(run))
+            async with self._frozen(PinChunks(run), None) as floor:
+                timeout.deadline = math.inf  # the entry must not be applied after the pause
+                await trio.lowlevel.checkpoint_if_cancelled()
+                await self._driver.perform(PinChunks(run, self._chunks.handles.take(), floor))
+                return then()
+        raise TideError(Code.TIMED_OUT, "a mount or a chunkserver has not answered")
+
+    @asynccontextmanager
+    async def _frozen(
+        self, request: CreateSnapshot | PinChunks, volume: int | None
+    ) -> AsyncIterator[int]:
+        """Stop all writes, and yield the write floor. The caller must propose its entry at once."""
         async with self._coherence.block_write_leases():
             pending = self._coherence.begin(NO_SESSION, request)
             try:
                 while True:
                     await self._coherence.wait_free(pending)
                     await trio.sleep(self._unreachable_for_s())
-                    await self._chunks.truncations.apply(volume)
-                    created = await self._try_create(request, pending)
-                    if created is not None:
-                        return created
+                    if volume is not None:
+                        await self._chunks.truncations.apply(volume)
+                    async with self._chunks.grants.paused() as floor:
+                        await self._capabilities.end_writes()
+                        await self._set_floor(floor)
+                        # A chunkserver may have gone down, or a session got a write lease.
+                        if not self._unreachable_for_s() and self._coherence.is_free(pending):
+                            self._coherence.proposed(pending)
+                            yield floor
+                            return
             finally:
                 self._coherence.end(pending)
-
-    async def _try_create(self, request: CreateSnapshot, pending: PendingChange) -> Snapshot | None:
-        """Attempt the snapshot. Return None if it must be retried, because a session has acquired a
-        write lease meanwhile or a chunkserver is down."""
-        with self._chunks.grants.paused() as floor:
-            await self._capabilities.end_writes()
-            await self._set_floor(floor)
-            if self._unreachable_for_s() or not self._coherence.is_free(pending):
-                return None
-            self._coherence.proposed(pending)  # no other task runs between this and ``perform``
-            created = await self._driver.perform(replace(request, floor=floor))
-        assert isinstance(created, Snapshot)
-        return created
 
     def _unreachable_for_s(self) -> float:
         """How long a chunkserver that is disconnected from the leader may still accept writes."""

@@ -2,6 +2,8 @@
 
 Retention is measured in cluster time, which a wrong wall clock does not affect. Cluster time
 advances only with log entries, so an idle leader proposes one periodically.
+
+The pins of backups expire in the same way. When space is needed, they are given up first.
 """
 
 from __future__ import annotations
@@ -20,10 +22,11 @@ from ...fs.ports.clock import Clock
 from ..chunks.chunk_manager import ChunkManager
 from ..chunks.write_grants import candidate_of
 from ..replication.driver import Driver
-from ..state.entries import EmptyBin, Noop, PurgeHour
+from ..state.entries import EmptyBin, EndPins, Noop, PurgeHour
 from ..state.hour_names import HOUR_NS
 from ..state.machine import State
 from ..state.operations.trash import RETENTION_MAX_S
+from ..state.tables.backup_pins import EXPIRED, FOR_SPACE
 from ..state.tables.trash import DEFAULT
 from ..state.tables.trash_bins import BINS_MAX
 from ..state.versions import SNAPSHOTS
@@ -63,9 +66,11 @@ class TrashPurger:
         chunks: ChunkManager,
         retention_s: int,
         purged: Callable[[], None],
+        pin_ms: int,
     ) -> None:
         """``retention_s``: the retention for a cluster that has none set. ``purged`` is called when
-        an hour is ready to be swept."""
+        an hour is ready to be swept. ``pin_ms``: the lifetime of a pin."""
+        self._pin_ns = pin_ms * 10**6
         self._state = state
         self._driver = driver
         self._clock = clock
@@ -79,15 +84,29 @@ class TrashPurger:
     @property
     def frees_space(self) -> bool:
         """Whether full chunkservers are about to have more space."""
-        return self._is_purging() or self._state.tables.trash.stored_bytes() > 0
+        return self._is_purging() or self._has_data()
+
+    def _has_data(self) -> bool:
+        return self._state.tables.trash.stored_bytes() + self._state.tables.pins.held_bytes > 0
+
+    async def _end_pins(self) -> None:
+        live = self._state.tables.pins.live
+        if live and self._has_data() and self._is_disk_full() and not self._is_purging():
+            await self._driver.perform(EndPins(live[-1].index, FOR_SPACE))
+            self._purged_s = trio.current_time()
+        elif live and self._state.totals.time_ns - live[0].created_ns >= self._pin_ns:
+            await self._driver.perform(EndPins(live[0].index, EXPIRED))
+        if self._state.tables.pins.has_ended:
+            self._purged()
 
     async def run(self) -> None:
         """Purge the hours that are due, until cancelled."""
         while True:
             try:
                 await self._set_default()
+                await self._end_pins()
                 oldest = self._oldest()
-                if oldest and self._is_idle():
+                if (oldest or self._has_data()) and self._is_idle():
                     await self._driver.perform(Noop())
                 for one, reason in self._due(oldest):
                     volumes = self._state.tables.volumes
@@ -162,7 +181,7 @@ class TrashPurger:
 
     def _is_purging(self) -> bool:
         """Whether a purge has yet to take effect. Until it has, the need for another is unknown."""
-        if self._state.tables.trash.has_removed:
+        if self._state.tables.trash.has_removed or self._state.tables.pins.has_ended:
             self._purged_s = trio.current_time()
         return trio.current_time() - self._purged_s < SETTLES_S
 

@@ -28,6 +28,7 @@ from ...fs.messages.meta import Change, ReadDirectory, Rename, Unlink
 from ...fs.messages.quotas import SetQuota
 from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
 from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume
+from ..state.entries import PinChunks
 from ..state.machine import State
 from ..state.read_requests import Answer
 from .append_holders import AppendHolders
@@ -58,7 +59,7 @@ Answering: TypeAlias = Callable[[], Answered]
 _OF_SCOPES = (SetVolume, SetQuota, RemoveVolume)
 """The changes that alter a scope: the facts about a volume in the reply that grants a write
 lease."""
-_OF_ALL = (*_OF_SCOPES, CreateSnapshot)
+_OF_ALL = (*_OF_SCOPES, CreateSnapshot, PinChunks)
 _OF_VOLUMES = (*_OF_ALL, CreateVolume, MountVolume)
 
 

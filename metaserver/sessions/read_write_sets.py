@@ -265,6 +265,7 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     snapshots.SetTrash: _nothing,
     access.AddAccess: _nothing,
     access.RemoveAccess: _nothing,
+    entries.PinChunks: _nothing,
     entries.CorrectRecords: _corrected,
     entries.Reconnect: _reconnected,
     entries.DropWriter: _doubted,

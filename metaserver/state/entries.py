@@ -404,7 +404,28 @@ class ReleaseBudgets(Request[Done]):
 
 @method(0x0360)
 class NoteBackup(Request[Done]):
-    """Record the time of this entry as the time of the last backup."""
+    """Record the time of this entry as the time of the last backup, and end the pins before that of
+    ``run``; 0: before the newest."""
+
+    run: Since2[int] = 0
+
+
+@method(0x0362)
+class PinChunks(Change[Done]):
+    """Pin the chunks below ``handle_end`` for the backup ``run``. No grant above the version
+    ``floor`` is in use."""
+
+    run: int
+    handle_end: int = 0
+    floor: int = 0
+
+
+@method(0x0363)
+class EndPins(Request[Done]):
+    """End the pins up to the one that the entry ``index`` has created."""
+
+    index: int
+    warning: int
 
 
 @method(0x0361)
@@ -464,6 +485,8 @@ INTERNAL_METHODS = frozenset(
         CorrectUsage,
         RaiseNumbers,
         NoteBackup,
+        PinChunks,
+        EndPins,
         EndHold,
         DrainServers,
         ForgetServers,

@@ -122,9 +122,10 @@ class History:
         """Whether ``sweep`` has work to do."""
         return bool(self.list.removed) or self.versions.is_indexing
 
-    def sweep(self, most: int) -> list[int]:
+    def sweep(self, most: int) -> list[tuple[int, int]]:
         """Process up to ``most`` versions: index those from before the migration, and pass on or
-        delete those of removed snapshots. Return the chunks that have left their last snapshot."""
+        delete those of removed snapshots. Return the chunks that have left their last snapshot,
+        with their lengths."""
         is_migrated = self._totals.migrated_index > 0
         left = min(most, VERSIONS_AT_ONCE) if is_migrated else most
         if self.list.removed and (volume := self._ending_volume()):
@@ -134,7 +135,7 @@ class History:
             for version in self.versions.index_older(left):
                 self.space.charge(version)
             return []
-        unpinned: list[int] = []
+        unpinned: list[tuple[int, int]] = []
         while left > 0 and self.list.removed:
             epoch = self.list.removed[0]
             found = list(islice(self.versions.of_epoch(epoch), left))
@@ -147,14 +148,16 @@ class History:
                 left -= is_migrated
         return unpinned
 
-    def _pass_on(self, version: Version) -> list[int]:
+    def _pass_on(self, version: Version) -> list[tuple[int, int]]:
         key, epoch, value = version
+        handle = unpack(value) if key[0] == _MAP and value is not None else 0
+        length = handle and self.space.length_of(handle)
         holder = self._holder(key, epoch)
         self._drop(version)
         if holder and self.versions.first(key, holder, epoch) is None:
             self._store(Version(key, holder, value))
-        elif key[0] == _MAP and value is not None:
-            return self._unpin(unpack(value))
+        elif handle:
+            return [(one, length) for one in self._unpin(handle)]
         return []
 
     # --- records

@@ -67,6 +67,8 @@ From cluster version 4 on:
 | 0xc8 session                    | (machine, index of its end): ``tables/sessions.py`` |
 | 0xc9 term                       | (name, last index): see ``tables/terms.py``         |
 | 0xca handle                     | nothing: rewritten in a lost history                |
+| 0xd0                            | the pins of backups: see ``tables/backup_pins.py``  |
+| 0xd1 index of a pin, handle     | the length of a chunk that only this pin holds      |
 
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes plus 19 other bytes; LMDB allows 511.
@@ -152,6 +154,9 @@ WRITTEN = b"\xbd"
 RETAINED = b"\xc8"
 TERM = b"\xc9"
 REWRITTEN = b"\xca"
+
+BACKUP_PINS = b"\xd0"
+BACKUP_CHUNK = b"\xd1"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

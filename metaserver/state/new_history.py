@@ -81,6 +81,10 @@ def begin_new_history(state: State, founding: Founding, progress: Callable[[], N
     tables, totals = state.tables, state.totals
     _apply(state, RaiseVersion(NEWEST))
     _end_sessions(state, progress)
+    tables.pins.end(tables.pins.live, 0)  # the lost history may have deleted their chunks
+    while tables.pins.has_ended:
+        tables.chunks.sweep_pins(RECORDS_AT_ONCE)
+        progress()
     by_clock = clock_term(founding.now_ns)
     term = _above(by_clock, max(founding.known_term, totals.applied_term), TERM_GAP)
     index = _above(by_clock << INDEX_BITS, totals.applied_index, NUMBER_GAP)

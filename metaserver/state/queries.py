@@ -182,7 +182,12 @@ class Queries:
         """Whether detached chunks, or records of removed snapshots or purged trash, await
         deletion."""
         tables = self.tables
-        return tables.chunks.has_detached() or tables.history.has_work or tables.trash.has_removed
+        return (
+            tables.chunks.has_detached()
+            or tables.history.has_work
+            or tables.trash.has_removed
+            or tables.pins.has_ended
+        )
 
     def has_no_name(self, inode: int) -> bool:
         """Whether an inode lost its last name. It may be in the trash."""
@@ -254,6 +259,11 @@ class Queries:
     def is_in_snapshot(self, handle: int) -> bool:
         """Whether a chunk of a file must be copied before it is written."""
         return self.tables.chunks.is_in_snapshot(handle)
+
+    @property
+    def write_floor(self) -> int:
+        """Chunks are not written at this version or an older one."""
+        return max(self.tables.history.floor, self.tables.pins.floor)
 
     def pending_truncation_of(self, handle: int) -> int:
         """The pending truncation of a chunk; NO_CUT (-1): none. A chunk that only snapshots contain

@@ -79,3 +79,5 @@ NAMED_TERMS = 4
 """A leader can give its term a random name (``tables/terms.py``)."""
 TRANSACTIONS = 4
 """A batch with guards applies all of its changes or none, and a log can be durable."""
+BACKUP_PINS = 4
+"""A metadata backup pins its chunks (``tables/backup_pins.py``)."""

@@ -7,17 +7,32 @@ from ....fs.messages.health import ERROR, WARNING, Alert, from_sentence
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.process.quantities import format_size
 from ...chunks.placement import SPACE_PARTS
+from ...state.tables.backup_pins import EXPIRED, FOR_SPACE, NOT_PINNED
 from ..leader import Leader
 from ..server_list import server_title
 
 LOW_SPACE_PERCENT = 10
 _ADD_SPACE = "delete files or snapshots, or add disks or chunkservers"
+_UNPINNED = {
+    NOT_PINNED: "is missing (see the leader's log)",
+    EXPIRED: "has expired",
+    FOR_SPACE: "was given up for lack of space",
+}
 
 
 def check(leader: Leader) -> Iterator[Alert]:
     """The findings about free space."""
     yield from _chunk_space(leader)
     yield from _metadata_space(leader)
+    if leader.config.backup_pin and (warning := leader.state.tables.pins.warning):
+        cause = (
+            f"the pin of the last metadata backup {_UNPINNED[warning]}, so a restore may lose the"
+            " files that have changed since"
+        )
+        remedy = (
+            "run `tidefs backup create SOURCE FILE`, or accept that: `tidefs backup release SOURCE`"
+        )
+        yield Alert("BACKUP_UNPINNED", WARNING, cause, remedy)
 
 
 def _chunk_space(leader: Leader) -> Iterator[Alert]:

@@ -28,6 +28,7 @@ def reap(tables: Tables, request: Reap, payload: Buffer) -> Perform:
                 left -= count
         dropped += tables.chunks.sweep(left)
         dropped += tables.chunks.sweep_snapshots(left)
+        dropped += tables.chunks.sweep_pins(left)
         tables.trash.sweep(left, context)
         context.effects.extend(ChunksDropped.each(dropped))
         return Done()

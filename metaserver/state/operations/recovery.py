@@ -1,4 +1,4 @@
-"""Operations for backup and recovery: NoteBackup and EndHold."""
+"""Operations for backup and recovery."""
 
 from msgspec.structs import replace
 
@@ -6,10 +6,14 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
 from ..effects import Context
-from ..entries import EndHold, NoteBackup
+from ..entries import EndHold, EndPins, NoteBackup, PinChunks
+from ..tables.backup_pins import NOT_PINNED, Pin
 from ..tables.catalog import Tables
-from ..versions import RECOVERY
+from ..versions import BACKUP_PINS, RECOVERY
 from .registry import Perform, operation
+
+PINS_MAX = 8
+"""A command that fails late may have stored its backup, so its pin stays, up to this number."""
 
 
 @operation(NoteBackup)
@@ -19,9 +23,51 @@ def note_backup(tables: Tables, request: NoteBackup, payload: Buffer) -> Perform
 
     def perform(context: Context) -> Message:
         tables.recoveries.put_last_backup(context.wall_ns)
+        live = tables.pins.live
+        if own := [at for at, pin in enumerate(live) if request.run in (0, pin.run)]:
+            tables.pins.end(live[: own[-1]], 0)
+        elif tables.totals.version >= BACKUP_PINS:
+            tables.pins.end([], NOT_PINNED)  # earlier pins still protect most of its chunks
         return Done()
 
     return perform
+
+
+@operation(PinChunks)
+def pin_chunks(tables: Tables, request: PinChunks, payload: Buffer) -> Perform:
+    """Apply ``PinChunks``."""
+    _check_pins(tables)
+    if tables.chunks.has_detached():  # garbage collection may have deleted their replicas
+        raise TideError(Code.BUSY, "a large file is being deleted")
+
+    def perform(context: Context) -> Message:
+        pins = tables.pins
+        if len(pins.live) >= PINS_MAX:
+            pins.end(pins.live[1:2], pins.warning)
+        pin = Pin(context.log_index, request.run, tables.totals.time_ns, request.handle_end)
+        pins.add(pin, request.floor)
+        return Done()
+
+    return perform
+
+
+@operation(EndPins)
+def end_pins(tables: Tables, request: EndPins, payload: Buffer) -> Perform:
+    """Apply ``EndPins``."""
+    _check_pins(tables)
+
+    def perform(context: Context) -> Message:
+        ended = [pin for pin in tables.pins.live if pin.index <= request.index]
+        if ended or not request.warning:
+            tables.pins.end(ended, request.warning)
+        return Done()
+
+    return perform
+
+
+def _check_pins(tables: Tables) -> None:
+    if tables.totals.version < BACKUP_PINS:
+        raise TideError(Code.NOT_SUPPORTED, "pins need cluster version 4: upgrade all metaservers")
 
 
 @operation(EndHold)

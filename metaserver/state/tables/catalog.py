@@ -12,6 +12,7 @@ from ..records import Totals
 from ..versions import BACK_REFERENCES, NEWEST
 from .accesses import Accesses
 from .back_references import BackReferences
+from .backup_pins import BackupPins
 from .chunk_writers import ChunkWriters
 from .chunks import Chunks
 from .dentries import Names
@@ -54,7 +55,8 @@ class Tables:
         self.xattrs = Xattrs(history)
         self.inline = InlineData(history, self.inodes)
         self.writers = ChunkWriters(kv, self.totals)
-        self.chunks = Chunks(history, self.inodes, self.totals, self.writers)
+        self.pins = BackupPins(kv)
+        self.chunks = Chunks(history, self.inodes, self.totals, self.writers, self.pins)
         tree = TrashTree(kv, self.totals, self.inodes, self.back_references, self.xattrs)
         bins = Bins(kv, self.inodes, self.names, self.xattrs)
         self.trash = Trash(kv, self.totals, self.volumes, self.inodes, tree, bins)

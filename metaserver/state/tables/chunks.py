@@ -27,9 +27,10 @@ from .. import keys
 from ..history import History
 from ..records import ChunkRecord, FileChunk, Totals
 from ..versions import BACK_REFERENCES, BOUNDED_DELETION
+from .backup_pins import BackupPins
 from .chunk_map import END, ChunkMap
 from .chunk_writers import FAULT, ChunkWriters
-from .inode import Inode
+from .inode import Inode, decoded
 from .inodes import Inodes
 
 NO_CUT = -1
@@ -40,7 +41,10 @@ INDEX_END = END
 class Chunks:
     """All chunks, by handle and by index in their file."""
 
-    def __init__(self, kv: History, inodes: Inodes, totals: Totals, writers: ChunkWriters) -> None:
+    def __init__(
+        self, kv: History, inodes: Inodes, totals: Totals, writers: ChunkWriters, pins: BackupPins
+    ) -> None:
+        self._pins = pins
         self._writers = writers
         self._kv = kv
         self._inodes = inodes
@@ -49,14 +53,14 @@ class Chunks:
         """The chunk maps of all files. Read only."""
 
     def record(self, handle: int) -> ChunkRecord | None:
-        """The chunk with this handle, which a file or a snapshot has, or None."""
+        """The chunk with this handle, which a file, a snapshot or a backup has, or None."""
         if not 0 < handle < self._totals.next_handle:
             return None
         chunk = self._stored(handle)
         return None if chunk is None or self._is_detached(handle, chunk) else chunk
 
     def is_in_file(self, handle: int, chunk: ChunkRecord) -> bool:
-        """Whether its file has the chunk; otherwise only snapshots do."""
+        """Whether its file has the chunk; otherwise only snapshots and backups do."""
         return self.handle_at(chunk.inode, chunk.index) == handle
 
     def is_in_snapshot(self, handle: int) -> bool:
@@ -68,15 +72,20 @@ class Chunks:
         key = self.map.key_of(chunk.inode, chunk.index)
         return self._kv.is_pinned(handle) or self._kv.is_shared(key)
 
+    def is_in_backup(self, handle: int) -> bool:
+        """Like ``is_in_snapshot``, for the pin of a backup."""
+        chunk = self.record(handle) if self._pins.covers(handle) else None
+        return chunk is not None and self.is_in_file(handle, chunk)
+
     def is_held(self, handle: int, chunk: ChunkRecord) -> bool:
-        """Whether a snapshot has a chunk that is in no file. A detached chunk is pinned only when
-        ``sweep`` reaches it, and must not look like garbage until then."""
-        if self._kv.is_pinned(handle):
+        """Whether a snapshot or a backup has a chunk that is in no file. A detached chunk is pinned
+        only when ``sweep`` reaches it, and must not look like garbage until then."""
+        if self._kv.is_pinned(handle) or self._pins.holds(handle):
             return True
         if self._totals.version < BACK_REFERENCES:
             return False
         key = self.map.detached_key(chunk.inode, chunk.index, handle)
-        return key is not None and self._kv.is_shared(key)
+        return key is not None and (self._kv.is_shared(key) or self._pins.covers(handle))
 
     def copied_on_write(self, handle: int, copy: int, version: int, length: int) -> list[int]:
         """Replace a chunk that a file shares with snapshots by a copy of ``length`` bytes. Return
@@ -227,9 +236,12 @@ class Chunks:
     def sweep_snapshots(self, most: int) -> list[int]:
         """Delete up to ``most`` records that only removed snapshots needed, and return the handles
         of the chunks among them."""
-        return self._unused(
-            handle for handle in self._kv.sweep(most) if not self._is_mapped(handle)
-        )
+        released = (one for one in self._kv.sweep(most) if not self._is_mapped(one[0]))
+        return self._delete([one for one, length in released if not self._pins.hold(one, length)])
+
+    def sweep_pins(self, most: int) -> list[int]:
+        """Like ``sweep_snapshots``, for the ended pins of backups."""
+        return self._delete(self._pins.sweep(most))
 
     def _is_mapped(self, handle: int) -> bool:
         """Whether a chunk is in a file, or is detached and not yet deleted by ``sweep``."""
@@ -241,9 +253,20 @@ class Chunks:
         )
 
     def _unused(self, handles: Iterable[int]) -> list[int]:
-        """Delete the records of chunks that have left their files, unless a snapshot contains them.
-        Return the deleted handles."""
-        unused = [handle for handle in handles if not self._kv.is_pinned(handle)]
+        """Delete the records of chunks that have left their files, unless a snapshot or a backup
+        contains them. Return the deleted handles."""
+        released = [handle for handle in handles if not self._kv.is_pinned(handle)]
+        return self._delete([handle for handle in released if not self._hold_for_backup(handle)])
+
+    def _hold_for_backup(self, handle: int) -> bool:
+        """The length follows from the stored inode, which the caller has yet to change."""
+        if not self._pins.covers(handle) or (chunk := self._stored(handle)) is None:
+            return False
+        packed = self._kv.get(keys.numbered(keys.INODE, chunk.inode))
+        rest = 0 if packed is None else decoded(packed).size - chunk.index * CHUNK_BYTES
+        return self._pins.hold(handle, rest if 0 < rest < CHUNK_BYTES else CHUNK_BYTES)
+
+    def _delete(self, unused: list[int]) -> list[int]:
         for handle in unused:
             self._kv.delete(keys.numbered(keys.CHUNK, handle))
             self._writers.take_all(handle)

@@ -27,7 +27,7 @@ class Leading:
         driver = SimpleNamespace(perform=self._perform, space=None)
         clock = SimpleNamespace(wall_ns=lambda: cluster.now + self.ahead_ns)
         chunks = SimpleNamespace(servers=SimpleNamespace(up=lambda: self.servers))
-        self.keeper = TrashPurger(cluster.state, driver, clock, chunks, DAY_S, self._sweep)
+        self.keeper = TrashPurger(cluster.state, driver, clock, chunks, DAY_S, self._sweep, 0)
         nursery.start_soon(self.keeper.run)
 
     async def _perform(self, request):
@@ -118,6 +118,6 @@ async def test_a_configured_retention_above_the_limit_is_shortened(
     driver = SimpleNamespace(perform=perform, space=None)
     clock = SimpleNamespace(wall_ns=lambda: cluster.now)
     chunks = SimpleNamespace(servers=SimpleNamespace(up=list))
-    nursery.start_soon(TrashPurger(cluster.state, driver, clock, chunks, 90 * DAY_S, list).run)
+    nursery.start_soon(TrashPurger(cluster.state, driver, clock, chunks, 90 * DAY_S, list, 0).run)
     await trio.sleep(2 * TICK_S)
     assert cluster.state.tables.trash.retention_s(0) == 60 * DAY_S
