@@ -21,6 +21,7 @@ from ..fs.process.config import load
 from ..fs.process.process import (
     locked,
     raise_file_limit,
+    refill_ballast,
     set_up_diagnostics,
     stop_at_signal,
     tune_memory,
@@ -82,7 +83,7 @@ async def _run_server(config_path: str) -> None:
             await nursery.start(stop_at_signal, config.cluster, stopping.set)
             addresses = await nursery.start(_run_node, config, ports, stopping)
             write_ready_file(config.ready_file, addresses)
-            await stopping.wait()
+            await refill_ballast(stopping)
     except* TideError as group:
         raise first_error(group) from None
 

@@ -19,6 +19,7 @@ from ..fs.process.config import load
 from ..fs.process.process import (
     locked,
     raise_file_limit,
+    refill_ballast,
     set_up_diagnostics,
     start_flight_recorder,
     stop_at_signal,
@@ -117,6 +118,7 @@ async def _run_server(config_path: str) -> None:
             with starting:
                 addresses = await nursery.start(_run_node, config, ports, stores, access, stopping)
                 write_ready_file(config.ready_file, addresses)
+                await refill_ballast(stopping)
 
 
 async def _run_node(

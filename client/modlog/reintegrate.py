@@ -371,6 +371,7 @@ class Reintegrator:
             self.enabled
             and self._begun_in == self._meta.session
             and self._batches.last_error is None
+            and not self._sender.is_disk_full
             and self._is_exclusive
             and not self.parked
             and self._log.count < WRITE_BACK_LOG_MAX_CHANGES
@@ -446,7 +447,8 @@ class Reintegrator:
                 if self._needs_servers:
                     self._more.set()
             except TideError as error:
-                log.warning("%d changes cannot be sent yet: %s", self._log.count, error)
+                if self._log.count:
+                    log.warning("%d changes cannot be sent yet: %s", self._log.count, error)
                 await trio.sleep(WRITE_BACK_MS / 1000)
                 self._more.set()
 
@@ -502,8 +504,13 @@ class Reintegrator:
 
     @property
     def _needs_log(self) -> bool:
-        """Whether the numbers for new inodes are used up, or there is a new session."""
-        return not self._sender.next_inode or self._begun_in != self._meta.session
+        """Whether the numbers for new inodes are used up, there is a new session, or the
+        metaserver's disk was full."""
+        return (
+            self._sender.is_disk_full
+            or not self._sender.next_inode
+            or self._begun_in != self._meta.session
+        )
 
     @property
     def _needs_servers(self) -> bool:
@@ -542,6 +549,9 @@ class Reintegrator:
         if reply is None:
             return
         refused = {one.at for one in reply.refused}
+        if reply.is_disk_full:
+            self._sender.is_disk_full = True
+            self._more.set()
         self._log.done(batch)
         self._in_place.done()
         self._sent = 0

@@ -35,6 +35,8 @@ class BatchSender:
         """The number of the next batch."""
         self.next_inode = 0
         """The next unused inode number; 0: there is none until the next ``begin``."""
+        self.is_disk_full = False
+        """Whether the leader has reported a full disk since the log began."""
         self._first_inode = self._end_inode = 0
         self._meta = meta
 
@@ -54,7 +56,7 @@ class BatchSender:
         return shift
 
     def _use(self, begun: LogBegun) -> None:
-        self.log, self.batch = begun.log, 1
+        self.log, self.batch, self.is_disk_full = begun.log, 1, False
         self.next_inode = self._first_inode = begun.first
         self._end_inode = begun.first + begun.count
 

@@ -32,6 +32,7 @@ from pathlib import Path
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.ports import ballast
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.replace_file import replace_file, temporary_path
 from ..exits import Exit, Failure
@@ -97,7 +98,7 @@ def find_cluster(directory: Path) -> bool:
 def _foreign_entries(directory: Path) -> list[str]:
     """Return the entries of the directory, except the leftovers of an interrupted cluster
     creation."""
-    ours = {LOCK_FILE, temporary_path(CLUSTER_FILE)}
+    ours = {ballast.BALLAST, LOCK_FILE, temporary_path(CLUSTER_FILE)}
     found = sorted(set(os.listdir(directory)) - ours)
     return [name for name in found if not NEW_DIRECTORY.fullmatch(name)]
 
@@ -165,6 +166,7 @@ def locked(
         except BlockingIOError:
             echo(f"waiting for another tidefs command on {directory} ...")
             fcntl.flock(lock, fcntl.LOCK_EX)
+        ballast.shrink_if_full(str(directory))
         yield
     finally:
         os.close(lock)

@@ -17,6 +17,7 @@ from typing import NamedTuple
 from ...client.mount.sd_notify import extend_start
 from ...fs import linux
 from ...fs.limits import START_TIMEOUT_MS
+from ...fs.ports import ballast
 from ...fs.ports.clock import RealClock
 from ...fs.process.start_progress import StartProgress
 from ..exits import Exit, Failure
@@ -75,6 +76,7 @@ def spawn(
 def spawn_server(role: str, name: str, directory: Path) -> Spawned:
     """Start a server with the ``config.toml`` in its directory, and write its process id there."""
     ready, log, config = directory / "ready", directory / "log", directory / "config.toml"
+    ballast.refill(str(directory.parent))
     with os_failures(directory):
         ready.unlink(missing_ok=True)
         log_start_bytes = log.stat().st_size if log.exists() else 0

@@ -148,10 +148,12 @@ class Refused(Message):
 
 class Reintegrated(Message):
     """The result of a batch: all changes were applied except ``refused``. ``versions``: (inode,
-    ``change``, ``data_version``) of all changed inodes."""
+    ``change``, ``data_version``) of all changed inodes. ``is_disk_full``: the client must buffer no
+    more changes until it can begin a new log."""
 
     refused: list[Refused]
     versions: list[tuple[int, int, int]]
+    is_disk_full: Since2[bool] = False
 
 
 @method(0x0150)

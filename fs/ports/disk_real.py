@@ -21,6 +21,7 @@ from .. import linux
 from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import KIB, MIB
+from . import ballast
 from .disk import DiskSpace
 
 T = TypeVar("T")
@@ -124,12 +125,19 @@ class LatencyTracker:
 
 
 class Device:
-    """The state that all files of a disk share: the device's speed, and a read buffer."""
+    """The state that all files of a disk share: the device's speed, a read buffer, and the
+    directory whose ballast they may use."""
 
-    def __init__(self) -> None:
+    def __init__(self, root: str = "") -> None:
+        self._root = root
         self.syncs = LatencyTracker()
         self.reads = LatencyTracker(is_fast=True)  # non-blocking reads alone would never measure it
         self.scratch = memoryview(bytearray(SCRATCH_BYTES))
+
+    def makes_space(self, error: OSError, length: int = 0) -> bool:
+        """Shrink the ballast if a small change has found the disk full. True: repeat the change."""
+        is_due = _CODES.get(error.errno or 0) is Code.NO_SPACE and length <= ballast.STEP_BYTES
+        return is_due and bool(self._root) and ballast.shrink(self._root)
 
 
 class RealFile:
@@ -218,7 +226,9 @@ class RealFile:
                 offset += count
                 buffers = () if count == sum(map(len, buffers)) else _skip_bytes(buffers, count)
         except OSError as error:
-            self._fail(error, "writing")
+            if not self._device.makes_space(error, sum(map(len, buffers))):
+                self._fail(error, "writing")
+            self.write(offset, buffers)
 
     async def sync(self) -> None:
         if self._device.syncs.inline(self._unsynced_bytes):
@@ -325,7 +335,7 @@ class RealDisk:
     def __init__(self, root: str, *, file_mode: int = 0o600) -> None:
         self._root = os.path.abspath(root)
         self._file_mode = file_mode
-        self._device = Device()
+        self._device = Device(self._root)
 
     def open(self, path: str, *, create: bool = False) -> RealFile:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
@@ -333,6 +343,8 @@ class RealDisk:
         try:
             return RealFile(os.open(full, flags, self._file_mode), full, self._device)
         except OSError as error:
+            if self._device.makes_space(error):
+                return self.open(path, create=create)
             raise translate(error, "opening", full) from None
 
     def exists(self, path: str) -> bool:
@@ -352,7 +364,9 @@ class RealDisk:
         except FileExistsError:
             raise TideError(Code.NOT_A_DIRECTORY, f"creating the directory {full}") from None
         except OSError as error:
-            raise translate(error, "creating the directory", full) from None
+            if not self._device.makes_space(error):
+                raise translate(error, "creating the directory", full) from None
+            self.make_directory(path)
 
     def rename(self, path: str, new_path: str) -> None:
         full, new_full = self._full(path), self._full(new_path)
@@ -389,10 +403,9 @@ class RealDisk:
 
     def space(self) -> DiskSpace:
         try:
-            found = os.statvfs(self._root)
+            return ballast.space_of(self._root)
         except OSError as error:
             raise translate(error, "reading the free space of", self._root) from None
-        return DiskSpace(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
 
     def boot_id(self) -> str:
         with contextlib.suppress(OSError), open(BOOT_ID, encoding="ascii") as file:

@@ -11,6 +11,7 @@ from typing import Any
 
 from ..errors import Code, TideError
 from ..ids import ServerId, server_name
+from ..ports.ballast import BALLAST
 from ..ports.disk import Disk
 from ..ports.replace_file import replace_file, temporary_path
 from ..rpc.handshake import Identity
@@ -19,7 +20,7 @@ IDENTITY = "identity"
 LOCK = "lock"
 FORMAT = 1
 
-_HARMLESS = frozenset({LOCK, temporary_path(IDENTITY), "lost+found"})
+_HARMLESS = frozenset({BALLAST, LOCK, temporary_path(IDENTITY), "lost+found"})
 
 
 async def read_identity(disk: Disk, identity: Identity, directory: str) -> dict[str, Any] | None:

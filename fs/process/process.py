@@ -21,11 +21,16 @@ from ..errors import Code, TideError
 from ..flight_recorder import DIRECTORY_VARIABLE, RING_BYTES, RING_SUFFIX, recorder
 from ..internal_errors import count_internal_errors
 from ..log import set_up
+from ..ports import ballast
 from ..ports.clock import Clock
 from .identity import LOCK
 from .local_mounts import sync_mounts
 
 log = logging.getLogger(__name__)
+
+REFILL_BALLAST_S = 60
+_data_directories: set[str] = set()
+"""The directories that this process has locked."""
 
 # mallopt(3)
 M_TRIM_THRESHOLD = -1
@@ -77,9 +82,29 @@ def locked(directory: str, role: str) -> Iterator[int]:
             raise TideError(
                 Code.BUSY, f"{directory} is in use by another {role}: stop that one first"
             ) from None
-        yield descriptor
+        ballast.shrink_if_full(directory)
+        _data_directories.add(directory)
+        try:
+            yield descriptor
+        finally:
+            _data_directories.discard(directory)
     finally:
         os.close(descriptor)
+
+
+async def refill_ballast(stopping: trio.Event) -> None:
+    """Keep the ballast of each data directory complete, until the server stops."""
+
+    async def repeat() -> None:
+        while True:
+            for directory in sorted(_data_directories):
+                await trio.to_thread.run_sync(ballast.refill, directory, abandon_on_cancel=True)
+            await trio.sleep(REFILL_BALLAST_S)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(repeat)
+        await stopping.wait()
+        nursery.cancel_scope.cancel()
 
 
 async def stop_at_signal(

@@ -196,7 +196,7 @@ class Checkpointer:
             return
         self._shorten_log(await self._checkpoints.drop_spare() + 1)
         space = self._checkpoints.space()
-        # Work that frees space may use the first half of the reserve: see ``free_space.py``.
+        # Half of the reserve remains for deletions: see ``free_space.py``.
         missing_bytes = needed_bytes + space.reserve_bytes // 2 - space.free_bytes
         if missing_bytes > 0:
             raise TideError(

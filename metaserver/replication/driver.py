@@ -170,7 +170,7 @@ class Driver:
         to that member with the same origin yields the reply.
         """
         if self.space is not None:
-            self.space.check(request)
+            self.space.check(request, len(payload))
         self._loop.propose(Proposal(request, payload, origin, done))
 
     async def perform(self, request: Request[Any]) -> Message:

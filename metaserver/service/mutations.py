@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from msgspec.structs import replace
+
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import BUSY_DELAY_MS, ENTRY_PAYLOAD_MAX_BYTES, SESSION_SLOTS
@@ -251,6 +253,9 @@ class Mutations:
                     self._remember(mutation, outcome)
             else:
                 self._applied(mutation.session, request, outcome)
+            guard = self._driver.space
+            if isinstance(outcome, Reintegrated) and guard and guard.space().spare_bytes < 0:
+                outcome = replace(outcome, is_disk_full=True)
             in_flight.answer(outcome)
 
         if isinstance(request, Reintegrate):

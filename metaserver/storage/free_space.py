@@ -1,12 +1,15 @@
 """Guards the free space for the metadata: a change is refused whole, before the disk is full.
 
-A reserve remains for changes that free space (deletions) and for checkpoints.
+A reserve remains for checkpoints, and for the changes that reading and deleting need. These are
+never refused here: if another program has taken the reserve, they use the space that the log has
+allocated, and then the ballast (`fs/ports/ballast.py`).
 """
 
+from ...fs.codec import pack
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ...fs.messages.access import RemoveAccess
-from ...fs.messages.base import Message
+from ...fs.messages.base import Message, to_wire
 from ...fs.messages.locks import Unlock, Withdraw
 from ...fs.messages.meta import RemoveDirectory, RemoveXattr, SetAttributes, Unlink
 from ...fs.messages.modlog import Reintegrate
@@ -15,10 +18,15 @@ from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk, DiskSpace
 from ..state.entries import (
     AddWriter,
+    AdmitServer,
+    CopyOnWrite,
+    CutTail,
     DoubtChunks,
     DropWriter,
     EmptyBin,
+    EndPins,
     EndSession,
+    GrantChunk,
     NameTerm,
     Noop,
     PurgeHour,
@@ -31,34 +39,17 @@ from ..state.entries import (
 
 POLL_INTERVAL_NS = 100 * 10**6
 
-_FREES_SPACE = (
-    Unlink,
-    RemoveDirectory,
-    RemoveXattr,
-    Unlock,
-    Withdraw,
-    # The client has already acknowledged these changes to applications. It stops acknowledging
-    # further changes when it learns of the full disk.
-    Reintegrate,
-    Reap,
-    ReleaseBudgets,
-    EmptyBin,
-    AddWriter,  # for buffered data, and for re-replication after a power loss
-    PurgeHour,
-    TrimFeed,
-    RemoveSnapshot,
-    RemoveAccess,
-    # A client that wants to delete needs a session first, and a leader must be able to begin its
-    # term.
-    NameTerm,
-    StartSession,
-    Noop,
-    ReserveHandles,
-)
+BUFFERED_BYTES = MIB
+"""How much of the clients' buffered changes is accepted without the reserve."""
 
-_ENDS_SESSION = (DoubtChunks, DropWriter, EndSession)
-"""Never refused here: readers wait for the leases of a dead client. These requests are few, as no
-session starts meanwhile, and mostly fit into the space that the log has allocated."""
+_ESSENTIAL = (
+    *(Unlink, RemoveDirectory, RemoveXattr, Unlock, Withdraw, RemoveSnapshot, RemoveAccess),
+    *(Reap, ReleaseBudgets, EmptyBin, EndPins, PurgeHour, TrimFeed),
+    # A leader begins its term, and clients come and go.
+    *(NameTerm, Noop, ReserveHandles, AdmitServer, StartSession, EndSession),
+    # Readers wait until the chunks of failed writers and of truncations are settled.
+    *(AddWriter, DropWriter, DoubtChunks, CutTail, GrantChunk, CopyOnWrite),
+)
 
 
 class SpaceGuard:
@@ -71,6 +62,7 @@ class SpaceGuard:
         self._directory = directory
         self._polled_ns = -POLL_INTERVAL_NS
         self._space = DiskSpace(0, 0)
+        self._buffered_bytes = 0
 
     def space(self) -> DiskSpace:
         """The free space, at most ``POLL_INTERVAL_NS`` old."""
@@ -80,14 +72,24 @@ class SpaceGuard:
             self._space = self._disk.space()
         return self._space
 
-    def check(self, request: Message) -> None:
+    def check(self, request: Message, payload_bytes: int = 0) -> None:
         """Raise NO_SPACE, naming the directory and the shortfall, if ``request`` must wait."""
         space = self.space()
-        if space.spare_bytes >= 0 or isinstance(request, _ENDS_SESSION):
+        if space.spare_bytes >= 0:
+            self._buffered_bytes = 0
             return
-        needed_bytes = space.reserve_bytes // 2 if frees_space(request) else space.reserve_bytes
-        if space.free_bytes < needed_bytes:
-            raise TideError(Code.NO_SPACE, self.full_message(needed_bytes - space.free_bytes))
+        if _is_essential(request):
+            return
+        if isinstance(request, Reintegrate):
+            # The client has acknowledged these changes, and its later calls wait for them. It stops
+            # buffering when it learns of the full disk.
+            if space.free_bytes >= space.reserve_bytes // 2:
+                return
+            length = len(pack(to_wire(request))) + payload_bytes
+            if self._buffered_bytes + length <= BUFFERED_BYTES:
+                self._buffered_bytes += length
+                return
+        raise TideError(Code.NO_SPACE, self.full_message(-space.spare_bytes))
 
     @property
     def nearly_full(self) -> str:
@@ -108,8 +110,9 @@ class SpaceGuard:
         )
 
 
-def frees_space(request: Message) -> bool:
-    """Whether a change frees space, so that it may use the first half of the reserve."""
+def _is_essential(request: Message) -> bool:
     if isinstance(request, SetAttributes):
         return request.size is not None
-    return isinstance(request, _FREES_SPACE)
+    if isinstance(request, Reintegrate):
+        return all(_is_essential(one.request) for one in request.changes)
+    return isinstance(request, _ESSENTIAL)

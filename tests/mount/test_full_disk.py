@@ -1,11 +1,15 @@
 """A full disk under a whole cluster: changes get ENOSPC, reads continue, and the cluster
 recovers."""
 
+import contextlib
 import errno
+import itertools
 import os
+import shutil
 import subprocess
 
 import pytest
+import tidefs
 
 pytestmark = pytest.mark.mount
 
@@ -69,3 +73,39 @@ def write_when_there_is_space(path, content):
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("restart", ["none", "reboot"])
+def test_a_disk_that_another_program_keeps_full_is_no_outage(
+    small_disk, stage, tidefs_command, wait_until, monkeypatch, restart
+):
+    def take_the_rest():
+        with (small_disk / "other").open("ab", 0) as file, pytest.raises(OSError, match="No space"):
+            file.writelines(itertools.repeat(bytes(MIB)))
+
+    point, cluster, content = stage / "mnt", small_disk / "tide", os.urandom(30 * MIB)
+    point.mkdir()
+    for variable in ("HOME", "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME"):
+        monkeypatch.setenv(variable, str(small_disk))
+    tidefs_command("mount", cluster, point)
+    (point / "big").write_bytes(content)
+    subprocess.run(["sync", point / "big"], check=True)
+    take_the_rest()
+    with contextlib.suppress(OSError):
+        (point / "buffered").write_bytes(b"x")
+    if restart == "reboot":
+        tidefs_command("umount", point)
+        for path in ("meta-1/data/working/opened", "chunk-1/data/boot"):
+            (cluster / path).unlink()
+        take_the_rest()
+        tidefs_command("mount", cluster, point)
+    take_the_rest()
+    with tidefs.connect(cluster) as fs:
+        assert fs.read_bytes("big") == content
+    assert "big" in os.listdir(point)
+    take_the_rest()
+    (point / "big").unlink()
+    wait_until(lambda: shutil.disk_usage(small_disk).free > 20 * MIB)
+    write_when_there_is_space(point / "again", b"again")
+    tidefs_command("umount", point)

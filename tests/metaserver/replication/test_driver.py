@@ -226,11 +226,9 @@ async def test_changes_are_refused_before_the_disk_is_full(nursery, autojump_clo
     assert "MiB" in caught.value.detail
     assert state.lookup(1, b"kept"), "reads go on"
     await driver.perform(Unlink(1, b"file"))
-    await driver.perform(RemoveDirectory(1, b"kept"))
     disk.reserved_bytes = 1000 * MIB - 5 * MIB
     await trio.sleep(0.2)  # the guard checks only periodically
-    with pytest.raises(TideError):
-        await driver.perform(Unlink(1, b"other"))
+    await driver.perform(RemoveDirectory(1, b"kept"))
     disk.reserved_bytes = 0
     await trio.sleep(0.2)
     await driver.perform(mkdir("again"))

@@ -1,0 +1,35 @@
+"""A mount reads and deletes while the disk of the only metaserver is full."""
+
+import pytest
+import trio
+from tidefs.fs.errors import TideError
+from tidefs.fs.limits import GIB, KIB
+from tidefs.tests.sim.stage import play
+from tidefs.tests.sim.test_failed_writers import OLD, PATH, read_on_new_mount, synced_file
+from tidefs.tests.sim.test_full_replicas import fill
+
+
+async def create_files(user, names, pause_s=0):
+    for name in names:
+        file = await user.create((b"%d" % name,), 0o644)
+        await file.write(0, bytes(KIB))
+        await file.close()
+        await trio.sleep(pause_s)
+
+
+def test_a_mount_stops_buffering_before_its_log_blocks_other_calls():
+    async def scene(stage):
+        user, _ = await synced_file(stage, "strict")
+        await create_files(user, range(10))
+        fill(stage.leader())
+        stage.leader().disk.capacity_bytes += 256 * KIB  # a step of the ballast
+        with pytest.raises(TideError, match="is full"):
+            await create_files(user, range(10, 100), 0.2)
+        assert len(await user.entries(())) > 11
+        assert await read_on_new_mount(stage) == OLD
+        await user.unlink(PATH)
+        stage.leader().disk.capacity_bytes += GIB
+        await trio.sleep(5)
+        await create_files(user, range(100, 110))
+
+    play(scene)
