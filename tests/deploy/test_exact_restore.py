@@ -39,7 +39,7 @@ def test_later_changes_do_not_reach_the_restored_files(make_cluster, stage):
     then = tree(point)
     for _ in range(1_000):
         change(chance, point / str(chance.randrange(150)))
-    call("trash", "empty", point, "--yes")
+    call("trash", "empty", point)
     assert "for the backup" in call("status", cluster.directory, check=False).stdout
     call("umount", point)
     call("fsck", cluster.directory)  # it waits for the garbage collection
