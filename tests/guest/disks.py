@@ -86,16 +86,20 @@ def make_disk(tree, name, size):
     new.rename(DISKS / name)
 
 
+def mirrors():
+    lines = call(
+        *("apt-get", "indextargets", "--format", "deb $(REPO_URI) $(RELEASE) main"),
+        *("Identifier: Packages", "Origin: Debian", "Component: main"),
+    ).splitlines()
+    return [line for line in lines if SUITE in line]
+
+
 def build_system(work):
     for name, text in FILES.items():
         path = work / "files" / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
         path.chmod(0o755 if text.startswith("#!") else 0o644)
-    mirrors = call(
-        *("apt-get", "indextargets", "--format", "deb $(REPO_URI) $(RELEASE) main"),
-        *("Identifier: Packages", "Origin: Debian", "Component: main"),
-    ).splitlines()
     root = work / "root"
     call(
         *("unshare", "-m", "mmdebstrap", "--variant=apt", "--dpkgopt=force-unsafe-io"),
@@ -103,7 +107,7 @@ def build_system(work):
         *(f"--dpkgopt=path-exclude={pattern}" for pattern in UNUSED),
         f"--essential-hook=sync-in {work / 'files'} /",
         f'--customize-hook=chroot "$1" sh -ec "{SET_UP}"',
-        *(SUITE, root, *(line for line in mirrors if SUITE in line)),
+        *(SUITE, root, *mirrors()),
     )
     for version in KERNELS:
         for kind in ("vmlinuz", "initrd.img"):

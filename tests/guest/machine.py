@@ -31,7 +31,7 @@ class Guest:
         base = "-F", "raw", "-b", DISKS / "system"
         call("qemu-img", "create", "-f", "qcow2", *base, directory / "system")
 
-    def boot(self):
+    def boot(self, *devices):
         options = [*OPTIONS.split(), *(f"systemd.mask={unit}" for unit in MASKED.split())]
         (agent, serial), (monitor, qmp) = socket.socketpair(), socket.socketpair()
         command = [
@@ -45,6 +45,7 @@ class Guest:
             *("-chardev", "file,id=console,append=on,path=console", "-serial", "chardev:console"),
             *("-chardev", f"socket,id=agent,fd={serial.fileno()}", "-serial", "chardev:agent"),
             *("-chardev", f"socket,id=qmp,fd={qmp.fileno()}", "-mon", "qmp,mode=control"),
+            *devices,
         ]
         with agent, serial, monitor, qmp:
             self._serial = agent.fileno()
