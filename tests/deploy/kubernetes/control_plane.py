@@ -35,6 +35,7 @@ class ControlPlane:
         self.net = net
         self.address = net.address(MACHINE)
         self.certificate = directory / "certificates/apiserver.crt"
+        self.kubeconfig = directory / "kubeconfig"
         self.token = secrets.token_hex()
         self._directory = directory
         self._thread = thread
@@ -67,7 +68,7 @@ class ControlPlane:
 
     def run(self, *command, stdin=None, check=True):
         """Run helm or kubectl."""
-        home = {"HOME": str(self._directory), "KUBECONFIG": str(self._directory / "kubeconfig")}
+        home = {"HOME": str(self._directory), "KUBECONFIG": str(self.kubeconfig)}
         done = subprocess.run(
             self.net.inside(MACHINE, *command),
             env={"PATH": os.environ["PATH"], **home},
@@ -88,11 +89,11 @@ class ControlPlane:
 
 
 @contextmanager
-def control_plane(directory):
-    """Run the servers, which must be in PATH."""
+def control_plane(directory, net=None):
+    """Run the servers, which must be in PATH, by default in a new network."""
     directory.mkdir()
     with ExitStack() as stack:
-        net = stack.enter_context(Net([MACHINE]))
+        net = net or stack.enter_context(Net([MACHINE]))
         thread = ThreadPoolExecutor(1, initializer=_enter, initargs=[net.path(MACHINE)])
         plane = ControlPlane(net, directory, stack.enter_context(thread))
         log = stack.enter_context((directory / "log").open("w"))
@@ -119,6 +120,7 @@ def _commands(plane, directory):
         f"--token-auth-file={directory}/tokens",
         "--authorization-mode=RBAC",
         "--allow-privileged",
+        "--kubelet-preferred-address-types=InternalIP",
         "--service-cluster-ip-range=10.78.0.0/24",
         "--service-account-issuer=https://kubernetes.default.svc",
         f"--service-account-key-file={directory}/accounts.pub",
@@ -143,5 +145,5 @@ def _write_credentials(plane, directory):
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
         "current-context": "test",
     }
-    (directory / "kubeconfig").write_text(json.dumps(kubeconfig))
-    (directory / "kubeconfig").chmod(0o600)
+    plane.kubeconfig.write_text(json.dumps(kubeconfig))
+    plane.kubeconfig.chmod(0o600)
