@@ -8,6 +8,14 @@ from .replicated_limits import WRITE_AGE_MAX_MS
 MODE_XATTR = b"user.tidefs.mode"
 """The extended attribute that sets the consistency mode of a directory tree. It is transmitted in
 ``Attributes``, and not stored with the other extended attributes."""
+OWN_MODE_XATTR = b"system.tidefs.mode"
+"""Virtual: the mode that was set for the directory itself, or an empty value."""
+BACKUP_XATTR = b"trusted.tidefs.backup"
+"""Of the root: the time of the last complete file backup, in decimal nanoseconds."""
+RESTORE_XATTR = b"trusted.tidefs.restore"
+"""Of a volume's root: the progress of an unfinished restore from a file backup."""
+UNLISTED_XATTRS = frozenset({BACKUP_XATTR, RESTORE_XATTR})
+"""Stored but not listed, so that copies and snapshot restores ignore them."""
 SECTOR_BYTES = 512
 """The unit of st_blocks (stat(2))."""
 

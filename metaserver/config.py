@@ -133,6 +133,9 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     """The age of the last metadata backup above which the health check ``BACKUP_OLD`` warns. If the
     key is set, the check also warns when no backup exists; 0 disables the check. Without the key,
     the age is 7 days, and the check starts with the first backup."""
+    file_backup_max_age: Duration | None = None
+    """Like ``backup_max_age``, for the last complete ``tidefs backup run`` and the health check
+    ``FILE_BACKUP_OLD``."""
     replicas_min: int = REPLICAS_MIN_DURING_REPAIR
     """The number of replicas that a write must reach, at least 1. While fewer replicas are
     available, writes wait. A volume with a lower replica count needs only as many replicas as its

@@ -47,6 +47,10 @@ class DirectoryModes:
         self._local_changes = local_changes
         self._kernel = kernel
 
+    async def own(self, inode: int) -> bytes:
+        """The mode that was set for the directory itself; empty: none."""
+        return (await settled(self._attributes.getattr(inode, None))).attributes.caching.encode()
+
     def set(self, inode: int, value: bytes, flags: int, uid: int) -> Awaitable[None]:
         """Set the mode of a directory on behalf of the user ``uid``."""
         mode_named(value.decode("ascii", "replace"))

@@ -7,6 +7,8 @@ are neither stored nor listed, and each value is a ``Relayed``.
     user.tidefs.volumes            the roots of all volumes
     system.tidefs.snapshots.TOKEN  set: submit a change; get: send it, and return the reply
 
+``user.tidefs.omitted`` is plain text: a warning about the volumes below the directory.
+
 The kernel requires read permission on the directory to get a ``user.`` attribute. It checks nothing
 for ``system.``, so an owner needs no write permission; the leader compares caller and owner.
 
@@ -28,6 +30,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.base import Message, Request
 from ...fs.messages.own_snapshots import (
     LIST_XATTR,
+    OMITTED_XATTR,
     REQUEST_XATTR,
     VOLUMES_XATTR,
     ListOwnSnapshots,
@@ -38,6 +41,7 @@ from ...fs.messages.own_snapshots import (
 from ...fs.messages.volumes import ListVolumes, Volumes
 from ..servers.interface import MetaServers
 from .local_servers import LocalServers
+from .nested_volumes import omission
 
 TIMEOUT_S = 30
 REQUEST_MAX_BYTES = 1_024
@@ -70,7 +74,7 @@ class SnapshotXattrs:
     @staticmethod
     def has(name: bytes) -> bool:
         """Whether the name is one of these attributes."""
-        return name.startswith(_PREFIXES) or name == VOLUMES_XATTR
+        return name.startswith(_PREFIXES) or name in (VOLUMES_XATTR, OMITTED_XATTR)
 
     def submit(self, inode: int, name: bytes, value: bytes, uid: int) -> None:
         """Store a change by the user ``uid``. ``value`` has its method and fields."""
@@ -84,6 +88,8 @@ class SnapshotXattrs:
 
     def get(self, inode: int, name: bytes) -> Awaitable[bytes]:
         """The value of an attribute."""
+        if name == OMITTED_XATTR:
+            return omission(self._meta, inode)
         if name == VOLUMES_XATTR:
             return self._relay(ListVolumes())
         if name.startswith(REQUEST_XATTR):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ...fs import acl
-from ...fs.attributes import MODE_XATTR
+from ...fs.attributes import MODE_XATTR, OWN_MODE_XATTR, UNLISTED_XATTRS
 from ...fs.errors import Code, TideError
 from ...fs.limits import XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES
 from ...fs.messages.feed import FEED_XATTR
@@ -51,6 +51,8 @@ class ExtendedAttributes:
             return relayed(self._feed, inode, name, user)
         if name in self._mount_xattrs.values:
             return self._mount_xattrs.values[name](inode)
+        if name == OWN_MODE_XATTR:
+            return self._directory_modes.own(inode)
         if self._snapshots.has(name):
             return self._snapshots.get(inode, name)
         cached = self._attributes.get_valid(inode)
@@ -146,7 +148,9 @@ class ExtendedAttributes:
 
 
 def _names(cached: Cached) -> list[bytes]:
-    return sorted(name for name, value in cached.xattrs.items() if value is not None)
+    return sorted(
+        {name for name, value in cached.xattrs.items() if value is not None} - UNLISTED_XATTRS
+    )
 
 
 def _no_attribute(inode: int, name: bytes) -> TideError:

@@ -17,6 +17,7 @@ SNAPSHOTS_PER_VOLUME_MAX = 1_000
 
 REQUEST_XATTR = b"system.tidefs.snapshots."
 LIST_XATTR = b"user.tidefs.snapshots."
+OMITTED_XATTR = b"user.tidefs.omitted"
 VOLUMES_XATTR = b"user.tidefs.volumes"
 """A mount relays requests through these attributes: see `client/vfs/snapshot_xattrs.py`."""
 

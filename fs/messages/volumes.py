@@ -4,7 +4,7 @@ A volume is a part of the tree with its own quota, replica count and consistency
 never leave it. It is identified by the inode number of its root.
 """
 
-from .base import Done, Message, Request, method
+from .base import Done, Message, Request, Since2, method
 from .meta import Change
 
 ROOT_VOLUME = "root"
@@ -43,6 +43,8 @@ class Volume(Message):
     stored_bytes: int
     inodes: int
     removed: bool
+    trash_s: Since2[int | None] = None
+    """In ``Volumes`` only: the trash retention, if the volume has its own."""
 
 
 class Volumes(Message):

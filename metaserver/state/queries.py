@@ -291,7 +291,10 @@ class Queries:
     def volumes(self) -> list[Volume]:
         """All volumes, the root volume first."""
         found = map(self.tables.volumes.without_trash, self.tables.volumes.all())
-        return [described(one, self.mounted_in(one.root)) for one in found]
+        return [
+            described(one, self.mounted_in(one.root), self.tables.trash.of(one.root).retention_s)
+            for one in found
+        ]
 
     def check_space(self, inode: int) -> None:
         """Raise OVER_QUOTA if a quota that applies to a file is certainly exhausted."""

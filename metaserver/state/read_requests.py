@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from ...fs.attributes import UNLISTED_XATTRS
 from ...fs.codec import Buffer
 from ...fs.messages import access, locks, meta, names, snapshot_usage, snapshots, tree_size, volumes
 from ...fs.messages.base import Message, Request
@@ -65,7 +66,8 @@ def _read_directory(state: State, request: meta.ReadDirectory) -> Answer:
 
 
 def _list_xattrs(state: State, request: meta.ListXattrs) -> Answer:
-    return Answer(meta.Names(state.xattr_names(request.inode)))
+    stored = state.xattr_names(request.inode)
+    return Answer(meta.Names([name for name in stored if name not in UNLISTED_XATTRS]))
 
 
 def _get_xattr(state: State, request: meta.GetXattr) -> Answer:

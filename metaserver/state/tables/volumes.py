@@ -26,7 +26,7 @@ from ..kv import KeyValue
 from ..records import Totals, VolumeRecord
 
 
-def described(volume: VolumeRecord, parent: int) -> Volume:
+def described(volume: VolumeRecord, parent: int, trash_s: int | None = None) -> Volume:
     """A volume as clients see it, mounted in the directory ``parent`` (0: not mounted)."""
     return Volume(
         volume.root,
@@ -40,6 +40,7 @@ def described(volume: VolumeRecord, parent: int) -> Volume:
         volume.stored_bytes,
         volume.inodes,
         volume.removed,
+        trash_s,
     )
 
 
