@@ -1,4 +1,4 @@
-"""Installs and removes the systemd services of a cluster directory and for suspend.
+"""Installs and removes the systemd units for a cluster directory, suspend and backups.
 
 Running systemctl(1) is left to the administrator, so that nothing starts or stops unexpectedly.
 """
@@ -13,9 +13,15 @@ from ..exits import Exit, Failure
 from .cluster import open_cluster, resolved
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
 from .systemd_unit import (
+    BACKUP_ENVIRONMENT,
+    BACKUP_MARKER,
+    BACKUP_SERVICE,
+    BACKUP_TIMER,
+    BACKUP_TIMER_TEXT,
     MARKER,
     SLEEP_MARKER,
     SLEEP_UNIT,
+    backup_unit_text,
     can_execute,
     sleep_unit_text,
     unit_name,
@@ -23,7 +29,7 @@ from .systemd_unit import (
 )
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
-_MARKERS = MARKER.encode(), SLEEP_MARKER.encode()
+_MARKERS = MARKER.encode(), SLEEP_MARKER.encode(), BACKUP_MARKER.encode()
 
 
 def install_service(directory: Path, unit_directory: Path) -> list[str]:
@@ -43,6 +49,26 @@ def install_sleep_service(unit_directory: Path) -> list[str]:
     """Like ``install_service``, for the unit that runs around a suspend."""
     _write_unit(unit_directory / SLEEP_UNIT, sleep_unit_text(sys.executable))
     return [f"wrote {unit_directory / SLEEP_UNIT}", f"enable it:  systemctl enable {SLEEP_UNIT}"]
+
+
+def install_backup_timer(
+    directory: Path | None, source: str, command: list[str], unit_directory: Path
+) -> list[str]:
+    """Like ``install_service``, for a daily file backup."""
+    service, timer = unit_directory / BACKUP_SERVICE, unit_directory / BACKUP_TIMER
+    _check_ours(timer)
+    _write_unit(service, backup_unit_text(sys.executable, directory, source, command))
+    _write_unit(timer, BACKUP_TIMER_TEXT)
+    return [
+        f"wrote {service} and {timer}",
+        f"put the variables of the backup program into {BACKUP_ENVIRONMENT}, with mode 600",
+        f"start the timer:  systemctl daemon-reload && systemctl enable --now {BACKUP_TIMER}",
+    ]
+
+
+def remove_backup_timer(unit_directory: Path) -> list[str]:
+    """Undo ``install_backup_timer``."""
+    return _remove_unit(BACKUP_TIMER, unit_directory) + _remove_unit(BACKUP_SERVICE, unit_directory)
 
 
 def _write_unit(path: Path, text: str) -> None:

@@ -1,4 +1,4 @@
-"""The names and texts of the systemd services for a cluster directory and for suspend. Pure."""
+"""The names and texts of the systemd units for a cluster directory, suspend and backups. Pure."""
 
 import hashlib
 import os
@@ -63,6 +63,51 @@ WantedBy=sleep.target
 """
 
 
+BACKUP_SERVICE, BACKUP_TIMER = "backup-tidefs.service", "backup-tidefs.timer"
+BACKUP_MARKER = MARKER.replace("--systemd", "--backup")
+BACKUP_ENVIRONMENT = "/etc/tidefs/backup.env"
+BACKUP_TIMER_TEXT = f"""\
+{BACKUP_MARKER}
+[Unit]
+Description=Daily file backup of TideFS
+
+[Timer]
+OnCalendar=daily
+RandomizedDelaySec=1h
+Persistent=true
+
+[Install]
+WantedBy=timers.target
+"""
+
+
+def backup_unit_text(python: str, directory: Path | None, source: str, command: list[str]) -> str:
+    """The service that runs `tidefs backup run`, after the servers in ``directory``, if any."""
+    return f"""\
+{BACKUP_MARKER}
+[Unit]
+Description=File backup of TideFS
+Wants=network-online.target
+After=network-online.target {unit_name(directory) if directory else ""}
+
+[Service]
+Type=oneshot
+# Also sets HOME, where backup programs have their caches.
+User=root
+EnvironmentFile=-{BACKUP_ENVIRONMENT}
+ExecStart={_command_line(python, "backup", "run", source, "--", *command)}
+# The command stops the backup program and the mount itself.
+KillMode=mixed
+SyslogIdentifier=tidefs-backup
+"""
+
+
+def _command_line(python: str, *arguments: str) -> str:
+    # systemd expands variables in the arguments, but not in the program (systemd.service(5)).
+    words = (word.replace("$", "$$") for word in ("-P", "-m", "tidefs.deploy", *arguments))
+    return " ".join(map(_quoted, (python, *words)))
+
+
 def sleep_unit_text(python: str) -> str:
     """A unit that runs around each suspend or hibernation (systemd.special(7), sleep.target)."""
     return _SLEEP_TEMPLATE.format(marker=SLEEP_MARKER, python=_quoted(python))
@@ -82,9 +127,6 @@ def unit_name(directory: Path) -> str:
 
 def unit_text(directory: Path, python: str, user: str, group: str) -> str:
     """The unit that runs `tidefs up --foreground` with the interpreter ``python``."""
-    arguments = ["-P", "-m", "tidefs.deploy", "up", "--foreground", "--no-create", str(directory)]
-    # systemd expands variables in the arguments, but not in the program (systemd.service(5)).
-    words = [_quoted(python), *(_quoted(word.replace("$", "$$")) for word in arguments)]
     # Only command lines take C-style escapes. An ancestor stands in for a path that needs them.
     mounted = next(one for one in (directory, *directory.parents) if _is_plain(str(one)))
     return _TEMPLATE.format(
@@ -93,7 +135,7 @@ def unit_text(directory: Path, python: str, user: str, group: str) -> str:
         mounted=_quoted(str(mounted)),
         user=user,
         group=group,
-        command=" ".join(words),
+        command=_command_line(python, "up", "--foreground", "--no-create", str(directory)),
     )
 
 
