@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from ...fs import linux
+from ...fs.attributes import OWN_MODE_XATTR
 from ...fs.permissions import User
 from ...fs.snapshot_inodes import NAME, TRASH_NAME
 from . import snapshots
@@ -63,6 +64,14 @@ class MountFiles:
 
     def getxattr(self, path: Path, name: bytes) -> bytes:
         return os.getxattr(path, name, follow_symlinks=False)
+
+    def own_mode(self, directory: Path) -> bytes:
+        try:
+            return self.getxattr(directory, OWN_MODE_XATTR)
+        except OSError as error:
+            if error.errno != errno.ENODATA:  # a mount of release 0.3
+                raise
+            return b""
 
     def allows(self, path: Path, wanted: int) -> bool:
         return os.access(path, wanted)

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ...client.fuse.st_ino import inode_of
+from ...fs.attributes import MODE_XATTR
 from ...fs.errors import Code
 from ...fs.permissions import SEARCH, WRITE
 from ...fs.snapshot_inodes import split
@@ -54,9 +55,12 @@ class SnapshotRestore:
         target: Path,
         volumes: Collection[int],
         on_progress: Callable[[int, int], None],
+        top_mode: bytes = b"",
     ) -> None:
         """``volumes``: the roots of all other volumes. ``on_progress`` is called with the numbers
-        of names and bytes restored so far."""
+        of names and bytes restored so far. ``top_mode``: the consistency mode of ``target``, if not
+        that of ``source``."""
+        self._top_mode = top_mode
         self.files = files
         self.source = source
         self.target = target
@@ -92,6 +96,7 @@ class SnapshotRestore:
             for name in one.others:
                 self._remove(self.target / one.path / name)
         for one in reversed(directories):  # restoring entries has changed the directory times
+            self._restore_mode(one.path)
             copy_attributes(self.files, self.source / one.path, self.target / one.path, one.then)
 
     def directory_of(self, differences: list[Difference]) -> Path:
@@ -149,12 +154,27 @@ class SnapshotRestore:
         live, in_snapshot = self.target / one.path, self.source / one.path
         if _seen(now) != _seen(then) or self._xattrs(live) != self._xattrs(in_snapshot):
             return False
+        if one.is_directory:
+            return files.own_mode(live) == self._wanted_mode(one.path)
         if stat.S_ISLNK(then.st_mode):
             return files.readlink(live) == files.readlink(in_snapshot)
         return not stat.S_ISREG(then.st_mode) or files.has_same_data(live, in_snapshot)
 
     def _xattrs(self, path: Path) -> dict[bytes, bytes]:
         return {name: self.files.getxattr(path, name) for name in self.files.listxattr(path)}
+
+    def _wanted_mode(self, path: Path) -> bytes:
+        return (path == _WHOLE and self._top_mode) or self.files.own_mode(self.source / path)
+
+    def _restore_mode(self, path: Path) -> None:
+        """Follows the files, because link(2) fails between directories in different modes."""
+        target, mode = self.target / path, self._wanted_mode(path)
+        if mode == self.files.own_mode(target):
+            return
+        if mode:
+            self.files.setxattr(target, MODE_XATTR, mode)
+        else:
+            self.files.removexattr(target, MODE_XATTR)
 
     def _restore_directory(self, one: Difference) -> None:
         target = self.target / one.path

@@ -356,3 +356,22 @@ def test_snapshots_during_an_untar(make_cluster, snapshot, tmp_path):
         for path in (directory / ".snapshots" / str(number)).rglob("*/*"):
             # tar writes in pieces
             assert (path.name.encode() * 2_000).startswith(path.read_bytes())
+
+
+def test_a_restore_brings_back_the_modes_of_directories(make_cluster, snapshot):
+    top = make_cluster().mount() / "work"
+    modes = {"removed": b"nfs", "unset": b"afs", "changed": b"uncached", "set": b""}
+    for name, mode in modes.items():
+        (top / name).mkdir(parents=True)
+        (top / name / "file").write_text(name)
+        if mode:
+            os.setxattr(top / name, "user.tidefs.mode", mode)
+    snapshot("create", top, "first")
+    seen = look(top)
+    shutil.rmtree(top / "removed")
+    os.removexattr(top / "unset", "user.tidefs.mode")
+    for name in ("changed", "set"):
+        os.setxattr(top / name, "user.tidefs.mode", b"nfs")
+    snapshot("restore", top, "first")
+    assert {name: os.getxattr(top / name, "system.tidefs.mode") for name in modes} == modes
+    assert look(top) == seen

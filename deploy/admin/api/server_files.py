@@ -134,6 +134,10 @@ class ServerFiles:
         found = await self._with_xattr(path, name, READ)
         return (await self._call(meta.GetXattr(found.inode, name))).value
 
+    @_blocking
+    async def own_mode(self, directory: Path) -> bytes:
+        return (await self._paths.known(directory)).caching.encode()
+
     def allows(self, path: Path, wanted: int) -> bool:
         return self._checks is None or self._allows(path, wanted)
 

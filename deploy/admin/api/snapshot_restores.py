@@ -69,13 +69,14 @@ class SnapshotRestores:
     async def copy(self, source: Source, to: Path, *, replace: bool) -> results.SnapshotCopy:
         """Make the directory ``to`` equal to a snapshot."""
         root = await self._attach(source)
-        if (await _directory(self._paths, to)).size and not replace:
+        top = await _directory(self._paths, to)
+        if top.size and not replace:
             raise Failure(
                 Exit.FAILURE,
                 f"the target {to} is not empty: pass replace=True to make it equal to the snapshot",
                 code=Code.NOT_EMPTY,
             )
-        work = await self._work(root, to)
+        work = await self._work(root, to, top.caching.encode())
         await in_thread(lambda: steps.restore(work, steps.checked_differences(work), None))
         return results.SnapshotCopy(work.restored, work.copied_bytes)
 
@@ -96,13 +97,13 @@ class SnapshotRestores:
         await self._paths.add_top(root, found.attributes.inode)
         return root
 
-    async def _work(self, source: Path, target: Path) -> SnapshotRestore:
+    async def _work(self, source: Path, target: Path, top_mode: bytes = b"") -> SnapshotRestore:
         volumes = {self._top, *await self._volume_roots()}
         await _directory(self._paths, target.parent)
         with suppress(FileNotFoundError), os_errors(str(target)):
             if (await self._paths.known(source)).kind is Kind.DIRECTORY:
                 volumes.discard((await self._paths.known(target)).inode)
-        return SnapshotRestore(self._files, source, target, volumes, self._report)
+        return SnapshotRestore(self._files, source, target, volumes, self._report, top_mode)
 
     async def _volume_roots(self) -> set[int]:
         return {one.root for one in (await self._leader.call(ListVolumes())).volumes}

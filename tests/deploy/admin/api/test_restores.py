@@ -325,3 +325,13 @@ def check_permissions_of_ann(cluster, top):
         "deleted": "old",
     }
     assert (look(top / "bob"), look(top / "open")) == before
+
+
+def test_a_copy_has_the_modes_of_directories_and_retains_that_of_its_volume(cluster, volume):
+    top, target = volume(), volume(mode="uncached")
+    (top / "sub").mkdir()
+    os.setxattr(top / "sub", "user.tidefs.mode", b"nfs")
+    cluster.create_snapshot("/", "one", volume=top.name)
+    cluster.copy_snapshot("/", "one", volume=top.name, to_volume=target.name)
+    assert os.getxattr(target / "sub", "user.tidefs.mode") == b"nfs"
+    assert cluster.get_volume(target.name).mode == "uncached"
