@@ -330,7 +330,6 @@ _TOGETHER = {"soft", "timeout"}
 """These options set the same field, and can be combined; ``timeout`` takes precedence."""
 
 _NOT_WITH_SNAPSHOT = {
-    "volume": "PATH starts at the root of the file system, and so selects the volume",
     "mode": "a snapshot never changes, so it has no consistency mode",
     "inotify": "a snapshot never changes",
     "cache_dir": "a snapshot is cached in memory only",

@@ -15,6 +15,7 @@ from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
 from ...fs.limits import FORCED_UNMOUNT_MS
 from ...fs.ports import Ports
+from ...fs.snapshot_inodes import split
 from ..fuse import helper_process, mountinfo
 from ..fuse.attach import detach
 from ..fuse.callers import pid_namespace
@@ -25,6 +26,7 @@ from ..notify.service import Inotify
 from ..options import DriverName, MountOptions
 from ..takeover_record import InotifyRecord
 from ..vfs.interface import FileSystem, KernelCaches
+from ..vfs.nested_volumes import omission
 from . import sd_notify
 from .clients import Clients
 from .control import Control
@@ -142,8 +144,13 @@ class Mounting:
 
     async def serve(self) -> None:
         """Try each driver in turn. Raises NOT_SUPPORTED, with all reasons, if none works."""
-        if text := self._request.options.snapshot:
-            self._snapshot = await find_snapshot(self._clients.own.meta, self._request.root, text)
+        meta, options = self._clients.own.meta, self._request.options
+        if options.snapshot:
+            self._snapshot = await find_snapshot(
+                meta, self._request.root, options.snapshot, from_top=bool(options.volume)
+            )
+            if warning := await omission(meta, split(self._snapshot.inode)[1]):
+                log.warning("%s", warning.decode())
         for name in candidates(self._request.options):
             try:
                 await self._serve_with(name)

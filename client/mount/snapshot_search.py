@@ -18,8 +18,11 @@ _NOT_FOUND = frozenset(
 )
 
 
-async def find_snapshot(meta: MetaServers, top: int, text: str) -> Attributes:
+async def find_snapshot(
+    meta: MetaServers, top: int, text: str, *, from_top: bool = False
+) -> Attributes:
     """The root of the snapshot. ``top`` is the highest directory that this machine may use.
+    ``from_top``: PATH starts there, and not at the root of the file system.
 
     Raises a TideError that says what is missing, or that the text names several snapshots.
     """
@@ -27,7 +30,9 @@ async def find_snapshot(meta: MetaServers, top: int, text: str) -> Attributes:
     errors: list[TideError] = []
     for wanted in snapshot_names(text):
         try:
-            found[wanted] = await _root(meta, await _directory(meta, top, wanted.path), wanted)
+            found[wanted] = await _root(
+                meta, await _directory(meta, top, wanted.path, from_top), wanted
+            )
         except TideError as error:
             if error.code not in _NOT_FOUND:
                 raise
@@ -43,11 +48,11 @@ async def find_snapshot(meta: MetaServers, top: int, text: str) -> Attributes:
     return next(iter(found.values()))
 
 
-async def _directory(meta: MetaServers, top: int, path: str) -> int:
+async def _directory(meta: MetaServers, top: int, path: str, from_top: bool) -> int:
     """The inode of a live directory."""
     names = [name for name in path.split("/") if name not in ("", ".")]
     inode = top
-    for index in range(await _depth(meta, top, names), len(names)):
+    for index in range(0 if from_top else await _depth(meta, top, names), len(names)):
         walked = "/" + "/".join(names[: index + 1])
         try:
             found = (await meta.call(Lookup(inode, os.fsencode(names[index])))).attributes
@@ -56,7 +61,8 @@ async def _directory(meta: MetaServers, top: int, path: str) -> int:
                 raise error.copy(f"this machine may not look up {walked}") from None
             if error.code not in _NOT_FOUND:
                 raise
-            hint = "PATH starts at the root of the file system, not at a mount point"
+            start = "volume" if from_top else "file system"
+            hint = f"PATH starts at the root of the {start}, not at a mount point"
             raise TideError(Code.NO_ENTRY, f"there is no directory {walked} ({hint})") from None
         if is_in_snapshot(found.inode):
             raise TideError(Code.NO_ENTRY, f"{walked} has no snapshots: name a live directory")

@@ -19,10 +19,11 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from ...fs.attributes import Attributes
+from ...fs.attributes import MODE_XATTR, Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import DirectoryEntry, Space
+from ...fs.messages.own_snapshots import OMITTED_XATTR
 from ...fs.permissions import User
 from ...fs.snapshot_inodes import split
 from ..servers.future import settled, then
@@ -87,10 +88,22 @@ class SnapshotView:
     ) -> MaybeAwaitable[bytes]:
         if name == SNAPSHOT_XATTR:
             return os.fsencode(self._name)
+        if name == OMITTED_XATTR:
+            return self._vfs.getxattr(split(inode)[1], name)
+        if name == MODE_XATTR:
+            return then(self._own_mode(inode), lambda own: own or self._vfs.getxattr(inode, name))
         return self._checked(self._vfs.getxattr, inode, name)
 
     def listxattr(self, inode: int) -> MaybeAwaitable[list[bytes]]:
-        return self._checked(self._vfs.listxattr, inode)
+        """Includes the mode of a directory that has its own, so that backup programs save it."""
+
+        def with_mode(names: list[bytes]) -> MaybeAwaitable[list[bytes]]:
+            return then(self._own_mode(inode), lambda own: [*names, MODE_XATTR] if own else names)
+
+        return then(self._checked(self._vfs.listxattr, inode), with_mode)
+
+    def _own_mode(self, inode: int) -> MaybeAwaitable[bytes]:
+        return then(self.getattr(inode, None), lambda known: known.attributes.caching.encode())
 
     def open(
         self, inode: int, flags: int, *, kill_privileges: bool = False

@@ -3,8 +3,12 @@
 import errno
 import json
 import os
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
+from ...fs.messages.own_snapshots import OMITTED_XATTR
+from ..console import on_one_line
 from ..exits import Exit, Failure
 
 STATS = "user.tidefs.stats"
@@ -19,6 +23,13 @@ def read_json(path: str, name: str) -> dict[str, Any]:
         raise Failure(Exit.FAILURE, _reason(path, error)) from None
     found: dict[str, Any] = json.loads(value)
     return found
+
+
+def warn_of_omitted_volumes(directory: str, say: Callable[[str], None]) -> None:
+    """Name the volumes that snapshots of a directory omit, if its mount can tell."""
+    with suppress(OSError):
+        if warning := os.getxattr(directory, OMITTED_XATTR):
+            say(f"warning: {on_one_line(os.fsdecode(warning))}")
 
 
 def _reason(path: str, error: OSError) -> str:

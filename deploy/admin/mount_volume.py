@@ -42,7 +42,9 @@ def choose_volume(
     ``own``: the root of the only volume that this machine may use; 0: it may use all. ``identity``:
     see ``ConnectionSettings``.
     """
-    if options.snapshot or (options.is_mode_asked and not options.volume):
+    if options.snapshot:  # it ignores the mode of the volume
+        options = options._replace(is_mode_asked=True)
+    if options.is_mode_asked and not options.volume:
         return VolumeRoot(own or ROOT, options.mode)
     earlier = _earlier(options, point)
 

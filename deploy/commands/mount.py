@@ -29,6 +29,7 @@ from ...fs.errors import TideError
 from ...fs.process.process import set_up_diagnostics
 from ..admin.connection_format import describe_backlog, unresolved
 from ..admin.joining import join, split_token
+from ..admin.mount_attributes import warn_of_omitted_volumes
 from ..admin.mount_client import connection_of
 from ..admin.mount_volume import VolumeRoot, choose_volume
 from ..admin.remount import REMOUNT, remount
@@ -67,7 +68,7 @@ from .mount_takeover import take_over, take_over_in_background
     "--snapshot",
     metavar="PATH@NAME",
     help="Mount the snapshot NAME of the directory PATH, read-only, with the inode numbers of the"
-    " live files. PATH starts at the root of the file system.",
+    " live files. PATH starts at the root of the file system, or of the --volume.",
 )
 @click.option(
     "-o",
@@ -184,6 +185,8 @@ def _report_mounted(name: str, point: str, options: MountOptions, *, is_limited:
     if (mounted := mount_at(point)) and (status := status_of(mounted)):
         for line in filter(None, (status.kernel_limits, status.earlier_loss)):
             note(f"warning: {line}")
+    if options.snapshot:
+        warn_of_omitted_volumes(point, note)
     if options.mode.disconnects:
         _report_offline_state(point)
     for line in notices(caches(), except_mounted=[point]):

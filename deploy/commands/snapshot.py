@@ -10,6 +10,7 @@ import click
 from ...fs.process.quantities import format_size
 from ...fs.replicated_limits import SCHEDULED_MAX
 from ..admin import restore_steps, snapshots
+from ..admin.mount_attributes import warn_of_omitted_volumes
 from ..admin.mount_call import check_connected
 from ..admin.mount_files import MOUNT
 from ..admin.results import Schedule, Snapshot
@@ -46,6 +47,7 @@ def create(path: Path, name: str | None) -> None:
     """
     subject, name = snapshots.directory_at(path), name or new_name()
     snapshots.create(subject, name)
+    warn_of_omitted_volumes(str(path), echo)
     click.echo(f"see {subject.within(name)}")
 
 
@@ -163,6 +165,8 @@ def keep(path: Path, hourly: int | None, daily: int | None) -> None:
         hourly = daily = 0
     done = snapshots.keep(snapshots.directory_at(path), hourly, daily)
     click.echo(f"{path}: {_schedule(done.schedule)}")
+    if hourly or daily:
+        warn_of_omitted_volumes(str(path), echo)
     if done.deleted:
         click.echo(f"this deletes {count(done.deleted, 'older scheduled snapshot')}")
     if done.pending:
@@ -189,6 +193,7 @@ def restore(path: Path, name: str) -> None:
     check_connected(path)
     snapshots.check_owner(subject)
     source, volumes = subject.snapshot(name), snapshots.other_volumes(subject)
+    warn_of_omitted_volumes(str(path), echo)
     work = SnapshotRestore(MOUNT, source, path.resolve(), volumes, Progress(echo, "restored"))
     found = restore_steps.checked_differences(work)
     if not found:

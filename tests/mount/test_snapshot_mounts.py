@@ -260,3 +260,17 @@ def test_a_limited_machine_mounts_snapshots_in_its_volume(embedded, wait_until):
     assert (laptop.point / "large").read_bytes() == LARGE
     embedded.call("access", "remove", embedded.directory, "laptop")
     wait_until(lambda: errno_of((laptop.point / "large").read_bytes))
+
+
+def test_commands_name_the_volumes_that_a_snapshot_omits(cluster, work, stage):
+    for name, path in {"inner": "/work/sub/v", "deep": "/work/sub/v/v", "beside": "/v"}.items():
+        cluster.call("volume", "create", cluster.directory, name, "--at", path)
+    (stage / "backup").mkdir()
+    for words in (
+        ("snapshot", "create", work, "now"),
+        ("snapshot", "restore", work, "now"),
+        ("snapshot", "keep", work, "--daily", 1),
+        ("mount", cluster.directory, stage / "backup", "--snapshot", "/work@now"),
+    ):
+        assert "omit the volumes below it: inner, deep." in cluster.call(*words).stderr
+    assert cluster.call("snapshot", "create", work / "sub/v/v").stderr == ""
