@@ -33,7 +33,10 @@ COMMANDS = {
         ".commands.maintenance",
         "Take servers down for a limited time without re-replication",
     ),
-    "backup": (".commands.backup", "Save the metadata of a cluster to a file, or restore it"),
+    "backup": (
+        ".commands.backup",
+        "Back up the files or the metadata of a cluster, or restore them",
+    ),
     "access": (".commands.access", "Secure a cluster with mutual TLS; grant and revoke access"),
     "invite": (".commands.invite", "Invite another machine to run servers of a cluster"),
     "join": (

@@ -256,6 +256,14 @@ GROUPS = (
                 "Run `tidefs backup create`",
             ),
             Check(
+                "FILE_BACKUP_OLD",
+                WARNING,
+                "The last complete file backup is older than the configuration key"
+                " `file_backup_max_age` allows (by default 7 days), or the key is set and no file"
+                " backup exists",
+                "Run `tidefs backup run`, or read the log of the service that runs it",
+            ),
+            Check(
                 "RECOVERY_HOLD",
                 WARNING,
                 "Garbage collection is suspended, because a recovery or a restore has not been"

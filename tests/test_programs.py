@@ -11,6 +11,7 @@ from tidefs.tests.tidy.packages import ROOT
 
 OF_DEBIAN = {
     **{name: name for name in ("chromium", "fio", "git", "restic", "stress-ng", "vim")},
+    "borg": "borgbackup",
     "emacs": "emacs-nox",
     "inotifywait": "inotify-tools",
     "ip": "iproute2",
@@ -23,6 +24,7 @@ REMEDIES = {
     **{
         name: f"install Debian's {one}, as `make test-full` does" for name, one in OF_DEBIAN.items()
     },
+    "rclone": "install rclone 1.65 or later, for example from conda-forge",
     **dict.fromkeys(("prometheus", "promtool"), "install Prometheus, or use `make test-full`"),
     **dict.fromkeys(
         control_plane.PROGRAMS,

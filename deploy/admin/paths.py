@@ -5,7 +5,7 @@ time. If the metaservers have no back references, the directory entries are sear
 """
 
 import os
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 from msgspec.structs import replace
 
@@ -77,6 +77,14 @@ class Directories:
 
     async def paths(self, directories: Iterable[int]) -> dict[int, bytes]:
         """Return the paths of the given directories, omitting those that are not below ``top``."""
+        return {
+            one: path for one, (_, path) in (await self.places(directories, {self._top})).items()
+        }
+
+    async def places(
+        self, directories: Iterable[int], tops: Container[int]
+    ) -> dict[int, tuple[int, bytes]]:
+        """For each directory at or below one of ``tops``: the nearest, and the path from there."""
         wanted = level = set(directories)
         while level := {one for one in level if one not in self._names}:
             found = await self._back_references(sorted(level))
@@ -84,7 +92,7 @@ class Directories:
                 found = await self._names_in_parents(sorted(level))
             self._names |= dict.fromkeys(level) | {one.inode: one for one in found}
             level = {one.directory for one in found}
-        return {one: path for one in wanted if (path := self._path(one)) is not None}
+        return {one: place for one in wanted if (place := self._place(one, tops))}
 
     async def names_of(self, inodes: Iterable[int]) -> dict[int, list[bytes]]:
         """All paths of these inodes."""
@@ -99,17 +107,17 @@ class Directories:
                 found.setdefault(one.inode, []).append(above[one.directory] + b"/" + one.name)
         return found
 
-    def _path(self, directory: int) -> bytes | None:
+    def _place(self, directory: int, tops: Container[int]) -> tuple[int, bytes] | None:
         """Build the path of a directory from the cached entries; None if it is unreachable. Entries
         that were read during concurrent renames may form a cycle."""
         names: dict[int, bytes] = {}
-        while directory != self._top:
+        while directory not in tops:
             found = self._names[directory]
             if found is None or directory in names:
                 return None
             names[directory] = b"/" + found.name
             directory = found.directory
-        return b"".join(reversed(names.values()))
+        return directory, b"".join(reversed(names.values()))
 
     async def _back_references(self, inodes: list[int]) -> list[FoundName] | None:
         """All names of these inodes; None: the metaservers have no back references."""

@@ -1,34 +1,95 @@
-"""``tidefs backup``: save the metadata of a running cluster to a file, and restore it."""
+"""``tidefs backup``: back up the files or the metadata of a running cluster, and restore them."""
 
 from pathlib import Path
 
 import click
 import trio
 
+from ...client.mount.point import check_machine
+from ...client.mount.status_file import log_name, runtime_directory
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus
 from ...fs.messages.recovery import RECOVERY_HOLD, AcceptRecovery
 from ..admin.leader_client import LeaderClient
 from ..admin.rpc_client import run_with_client
+from ..admin.session import Session, in_session
 from ..admin.sources import HELP
 from ..admin.target import Target
 from ..confirmation import confirm
 from ..console import count
 from ..local_cluster.access import check_own_address
-from ..recovery import backups, restoration
+from ..recovery import backups, manifest, restoration
+from ..recovery.backup_lock import BackupLock
+from ..recovery.backup_program import BackupProgram
+from ..recovery.file_backup import FileBackup
+from ..recovery.file_restore import FileRestore
+from .mount_process import serve_in_background
 from .recover import configuration, destination, yes_option
 
 _source = click.argument("source", metavar="SOURCE")
+_command = click.argument("command", metavar="-- COMMAND...", nargs=-1, required=True)
 _file = click.argument("file", metavar="FILE", type=click.Path(path_type=Path, readable=False))
 
 
 @click.group(
-    help="Save the metadata of a cluster to one file, and restore it after the loss of all"
-    " metaservers.\n\nA backup contains the namespace, attributes, small files and the key of the"
-    f" certificate authority. It does not contain chunks.\n\nSOURCE is {HELP}."
+    help="Back up and restore a cluster.\n\n`run` and `restore-files` save and restore all files"
+    " with a program such as restic or borg.\n\n`create` saves the metadata to one file, for"
+    " `restore` after the loss of all metaservers. That file contains the namespace, attributes,"
+    f" small files and the key of the certificate authority, but no chunks.\n\nSOURCE is {HELP}."
 )
 def backup() -> None:
     """The command group. Its help text is in the decorator."""
+
+
+@backup.command(short_help="Back up the files of all volumes with a backup program")
+@_source
+@_command
+def run(source: str, command: tuple[str, ...]) -> None:
+    """Create a snapshot of every volume, and run COMMAND in each, then on their manifest.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    COMMAND must save its working directory, as `restic backup --tag {part},{run} .` does. In its
+    arguments, {part} becomes volume-NAME or manifest, and {run} becomes the name of this run.
+
+    Exit code 8: some volumes have failed. Exit code 4: another backup or restore is running.
+    """
+    _run_program(Target(source), command, None)
+
+
+@backup.command("restore-files", short_help="Restore a file backup into a new cluster")
+@click.argument("file", metavar="MANIFEST", type=click.Path(path_type=Path, readable=False))
+@_source
+@_command
+def restore_files(file: Path, source: str, command: tuple[str, ...]) -> None:
+    """Create the volumes of MANIFEST, run COMMAND in each, and restore their paths and settings.
+
+    MANIFEST is the manifest.json that `tidefs backup run` has saved. SOURCE is the directory of a
+    new, running cluster, or its metaserver addresses (host:port, comma-separated).
+
+    COMMAND must restore the part {part} of the run {run} into its working directory, as
+    `restic restore latest --tag {part},{run} --target .` does. After a failure, repeat the command:
+    it skips the restored volumes.
+    """
+    _run_program(Target(source), command, manifest.read(file))
+
+
+def _run_program(
+    target: Target, command: tuple[str, ...], restored: manifest.Manifest | None
+) -> None:
+    def mount(point: str, options: list[str]) -> None:
+        serve_in_background([target.source, point, *options], runtime_directory() / log_name(point))
+
+    async def work(session: Session) -> None:
+        lock, program = BackupLock(session), BackupProgram(command, mount, session.cluster)
+        with program.directory_claimed():
+            if restored is None:
+                await lock.hold_during(FileBackup(lock, program, session.cluster).run)
+            else:
+                await lock.hold_during(FileRestore(lock, program, restored).run)
+
+    check_machine()
+    in_session(target, work)
 
 
 @backup.command(short_help="Save the metadata of a running cluster")

@@ -6,15 +6,19 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
+from ..admin.target import Target
 from ..exits import Exit, Failure
 from ..local_cluster.cluster_directory import os_failures
 from ..local_cluster.systemd_service import (
     UNIT_DIRECTORY,
+    install_backup_timer,
     install_service,
     install_sleep_service,
+    remove_backup_timer,
     remove_service,
     remove_sleep_service,
 )
+from ..recovery.backup_program import resolved
 
 MOUNT, UMOUNT = "mount.tidefs", "umount.tidefs"
 
@@ -53,6 +57,14 @@ derives the helper name from that type."""
     " programs use a mount.",
 )
 @click.option(
+    "--backup",
+    "source",
+    metavar="SOURCE",
+    help="Instead of the links, write a systemd timer that runs `tidefs backup run SOURCE --"
+    " COMMAND` every day.",
+)
+@click.argument("command", metavar="[-- COMMAND...]", nargs=-1)
+@click.option(
     "--unit-directory",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     help=f"The directory for the unit file of a service (default: {UNIT_DIRECTORY}).",
@@ -64,6 +76,8 @@ def install_helpers(
     directory: Path,
     cluster: Path | None,
     sleep: bool,
+    source: str | None,
+    command: tuple[str, ...],
     unit_directory: Path | None,
     undo: bool,
 ) -> None:
@@ -72,10 +86,16 @@ def install_helpers(
     The command creates symbolic links in /sbin to the helper programs of TideFS, and needs root.
     Afterwards `mount -t tidefs SOURCE MOUNTPOINT` works, and `umount MOUNTPOINT` waits until all
     writes have reached the servers. Files of other programs are never changed.
+
+    COMMAND is the backup program of --backup, with its arguments.
     """
-    if cluster is None and not sleep:
+    if (command and source is None) or (source is not None and not (command or undo)):
+        raise click.UsageError("give --backup SOURCE and -- COMMAND together")
+    if cluster is None and not sleep and source is None:
         if unit_directory is not None:
-            raise click.UsageError("--unit-directory needs --systemd DIR or --sleep")
+            raise click.UsageError(
+                "--unit-directory needs --systemd DIR, --sleep or --backup SOURCE"
+            )
         _change_links(directory, undo=undo)
         return
     if context.get_parameter_source("directory") is not ParameterSource.DEFAULT:
@@ -85,6 +105,12 @@ def install_helpers(
         click.echo("\n".join((remove_service if undo else install_service)(cluster, units)))
     if sleep:
         click.echo("\n".join((remove_sleep_service if undo else install_sleep_service)(units)))
+    if source is not None and undo:
+        click.echo("\n".join(remove_backup_timer(units)))
+    elif source is not None:
+        target = Target(source)
+        local = None if target.cluster is None else target.cluster.directory
+        click.echo("\n".join(install_backup_timer(local, target.source, resolved(command), units)))
 
 
 def _change_links(directory: Path, *, undo: bool) -> None:

@@ -134,3 +134,18 @@ def test_a_user_runs_the_semantics_command(machine, point):
     assert "as a user who may write there" in done.stderr
     assert "Traceback" not in done.stderr
     machine.tidefs("umount", point)
+
+
+def test_a_user_backs_up_and_restores_files(machine, point):
+    old, new, store = (machine.directory / name for name in ("old", "new", "store"))
+    machine.user("mkdir", store)
+    machine.tidefs("mount", old, point)
+    machine.tidefs("volume", "create", old, "home")
+    machine.user("sh", "-ec", WORK, "sh", point / "home")
+    machine.tidefs("backup", "run", old, "--", "cp", "-a", ".", store / "{part}")
+    machine.tidefs("umount", point)
+    machine.tidefs("mount", new, point)
+    copy = "cp", "-a", f"{store}/{{part}}/.", "."
+    machine.tidefs("backup", "restore-files", store / "manifest/manifest.json", new, "--", *copy)
+    assert machine.user("cat", point / "home/h").stdout == "one\n"
+    machine.tidefs("umount", point)

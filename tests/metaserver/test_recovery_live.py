@@ -1,7 +1,9 @@
 """Backups and the fence, with metaservers in this process."""
 
 import pytest
+from tidefs.fs.attributes import BACKUP_XATTR
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.ids import ROOT
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.locations import ServerAddress
@@ -128,3 +130,16 @@ async def test_chunks_that_are_lost_after_a_recovery_have_that_cause(tmp_path, n
     (lost,) = (a for a in (await peer.call(meta.GetStatus())).alerts if a.name == "CHUNKS_LOST")
     assert "recovered metadata" in lost.cause
     assert "trash" in lost.remedy
+
+
+async def test_a_file_backup_ages_apart_from_the_metadata_backup(tmp_path, nursery):
+    server = await Metaserver(tmp_path, nursery, file_backup_max_age=Duration(3_600_000)).start()
+    client, peer = await server.client(), await server.connect()
+    await peer.call(RecordBackup())
+    assert "FILE_BACKUP_OLD" in await alerts(peer)
+    for value in (b"1", b"", b"\xff", b"9" * 5000):
+        changed = await client.change(meta.SetXattr(ROOT, BACKUP_XATTR, value, 0))
+        assert "FILE_BACKUP_OLD" in await alerts(peer)
+    await client.change(meta.SetXattr(ROOT, BACKUP_XATTR, b"%d" % changed.attributes.ctime_ns, 0))
+    assert "FILE_BACKUP_OLD" not in await alerts(peer)
+    assert (await peer.call(meta.ListXattrs(ROOT))).names == []

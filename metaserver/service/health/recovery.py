@@ -4,7 +4,8 @@ from collections.abc import Iterator
 
 import trio
 
-from ....fs.ids import ServerId, server_name
+from ....fs.attributes import BACKUP_XATTR
+from ....fs.ids import ROOT, ServerId, server_name
 from ....fs.messages.health import NOTICE, WARNING, Alert
 from ....fs.messages.recovery import RECOVERY_HOLD
 from ..leader import Leader
@@ -15,21 +16,31 @@ FORMER_MEMBER_SHOWN_S = 600.0
 """How long a former member is reported after it has stopped. The status on its own machine reports
 it until it rejoins."""
 _CREATE = "run `tidefs backup create SOURCE FILE`, and keep the file on another machine"
+_RUN = "run `tidefs backup run SOURCE -- COMMAND`, or read the log of the service that runs it"
+_TIME_DIGITS_MAX = 20
 
 
 def backup_old(leader: Leader) -> Iterator[Alert]:
-    """Report a missing backup, or a last backup that is older than ``backup_max_age``."""
-    last_ns, configured = (
-        leader.state.tables.recoveries.last_backup_ns(),
-        leader.config.backup_max_age,
-    )
-    max_age_ms = BACKUP_MAX_AGE_MS if configured is None else configured
-    age_ms = (leader.ports.clock.wall_ns() - last_ns) // 10**6
-    if not last_ns and configured:
-        yield Alert("BACKUP_OLD", WARNING, "the metadata has never been backed up", _CREATE)
-    elif last_ns and 0 < max_age_ms < age_ms:
-        cause = f"the last backup of the metadata is {age_ms / 3_600_000:,.1f} hours old"
+    """Report a backup of the metadata, or of the files, that is missing or too old."""
+    tables, config = leader.state.tables, leader.config
+    if cause := _overdue(
+        leader, "metadata", tables.recoveries.last_backup_ns(), config.backup_max_age
+    ):
         yield Alert("BACKUP_OLD", WARNING, cause, _CREATE)
+    value = tables.xattrs.get(ROOT, BACKUP_XATTR) or b""
+    last_ns = int(value) if value.isdigit() and len(value) <= _TIME_DIGITS_MAX else 0
+    if cause := _overdue(leader, "file data", last_ns, config.file_backup_max_age):
+        yield Alert("FILE_BACKUP_OLD", WARNING, cause, _RUN)
+
+
+def _overdue(leader: Leader, what: str, last_ns: int, configured_ms: int | None) -> str:
+    max_age_ms = BACKUP_MAX_AGE_MS if configured_ms is None else configured_ms
+    age_ms = (leader.ports.clock.wall_ns() - last_ns) // 10**6
+    if not last_ns and configured_ms:
+        return f"the {what} has never been backed up"
+    if last_ns and 0 < max_age_ms < age_ms:
+        return f"the last backup of the {what} is {age_ms / 3_600_000:,.1f} hours old"
+    return ""
 
 
 def recovery_hold(leader: Leader) -> Iterator[Alert]:

@@ -1,0 +1,108 @@
+"""The manifest of a file backup: what a backup program cannot save (docs/reference/formats.md).
+
+Paths and the names of extended attributes are percent-encoded, because they need not be UTF-8.
+"""
+
+import hashlib
+from pathlib import Path
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Struct
+
+from ..exits import Exit, Failure
+from ..local_cluster.cluster_directory import os_failures
+
+FILE_NAME = "manifest.json"
+
+Word = Annotated[str, msgspec.Meta(pattern=r"\A\w[\w.-]*\Z")]
+"""Safe in a path and in a shell command."""
+
+
+class Place(Struct):
+    """A path from the root of a volume."""
+
+    volume: Word
+    path: str
+
+
+class Root(Struct):
+    """The root directory of a volume, whose attributes ``restic backup .`` omits."""
+
+    permissions: int
+    uid: int
+    gid: int
+    atime_ns: int
+    mtime_ns: int
+    entries: int
+    xattrs: dict[str, bytes]
+
+
+class SavedQuota(Struct):
+    kind: Annotated[str, msgspec.Meta(pattern=r"\A(user|group)\Z")]
+    id: int
+    bytes_max: int
+    inodes_max: int
+
+
+class SavedSchedule(Struct):
+    path: str
+    hourly: int
+    daily: int
+
+
+class SavedVolume(Struct):
+    """``place`` None: detached, or the root volume. ``trash_s`` None: the cluster's default."""
+
+    name: Word
+    place: Place | None
+    stored_bytes: int
+    inodes: int
+    mode: str
+    replicas: int
+    bytes_max: int
+    inodes_max: int
+    trash_s: int | None
+    quotas: list[SavedQuota]
+    schedules: list[SavedSchedule]
+    root: Root
+
+
+class Manifest(Struct):
+    cluster: str
+    run: Word
+    volumes: list[SavedVolume]
+
+
+class _File(Struct):
+    format: Literal[1]
+    sha256: str
+    manifest: msgspec.Raw
+
+
+def write(path: Path, manifest: Manifest) -> None:
+    """Write a manifest with its checksum."""
+    body = msgspec.Raw(msgspec.json.encode(manifest))
+    with os_failures(path):
+        path.write_bytes(msgspec.json.format(msgspec.json.encode(_File(1, _digest(body), body))))
+
+
+def read(path: Path) -> Manifest:
+    """Failure(FOREIGN) unless the file is an intact manifest."""
+    try:
+        with os_failures(path):
+            file = msgspec.json.decode(path.read_bytes(), type=_File)
+        if file.sha256 == _digest(file.manifest):
+            return msgspec.json.decode(file.manifest, type=Manifest)
+        reason = "wrong checksum"
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        reason = str(error)
+    raise Failure(
+        Exit.FOREIGN,
+        f"{path} is damaged, or is not the manifest of a file backup ({reason}): extract"
+        f" {FILE_NAME} from the backup again",
+    )
+
+
+def _digest(body: msgspec.Raw) -> str:
+    return hashlib.sha256(msgspec.json.format(bytes(body), indent=-1)).hexdigest()
