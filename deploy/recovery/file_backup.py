@@ -65,7 +65,8 @@ class FileBackup:
         for one in with_progress("backing up", saved):
             volume = self._volumes[one.name]
             async with self._step(volume):
-                await self._program.run_on_volume(run, one.name, f"--snapshot=/@{PREFIX}{run}")
+                if one.root.entries:  # restic fails in an empty directory
+                    await self._program.run_on_volume(run, one.name, f"--snapshot=/@{PREFIX}{run}")
                 await self._leader.call(RemoveSnapshot(volume.root, snapshots[volume.root].name))
         part = "partial-manifest" if self._failed else "manifest"
         echo(f"backing up the {part}")

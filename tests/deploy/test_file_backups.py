@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 import threading
+import zlib
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -63,6 +64,7 @@ def cluster(make_cluster):
 @pytest.fixture
 def old(cluster):
     with admin.connect(cluster.directory) as connection:
+        connection.create_volume("home")  # no program would run in an empty root
         yield connection
 
 
@@ -121,7 +123,7 @@ def program(request, stage, monkeypatch):
 def fill(top):
     for name in ("a/deep", "b", ODD):
         (top / name).mkdir(parents=True)
-    (top / "a/large").write_bytes(random.Random(top.name).randbytes(300_000))
+    (top / "a/large").write_bytes(random.Random(os.fsencode(top.name)).randbytes(300_000))
     os.link(top / "a/large", top / "b/linked")
     (top / "link").symlink_to("a/large")
     os.mkfifo(top / "fifo")
@@ -141,7 +143,10 @@ def everything(top):
         names = ["system.tidefs.mode", *os.listxattr(path, follow_symlinks=False)]
         return {name: os.getxattr(path, name, follow_symlinks=False) for name in names}
 
-    return {path: (*found, xattrs(top / path)) for path, found in look(top).items()}
+    return {
+        f"{top.name}/{path}": (*status, zlib.crc32(content), xattrs(top / path))
+        for path, (*status, content) in look(top).items()
+    }
 
 
 def settings(cluster):
@@ -161,14 +166,13 @@ def settings(cluster):
 
 
 @contextmanager
-def load(tops):
-    """Overwrite and create files in all volumes, from when the last one has its snapshot."""
+def load(tops, has_begun):
+    """Overwrite and create files in all volumes, while a condition holds."""
     ended = threading.Event()
 
     def write():
-        wait_until(lambda: PREFIX in "".join(os.listdir(tops[-1] / ".snapshots")))
-        while not ended.wait(0.2):
-            for top in tops:
+        while not ended.wait(0.5):
+            for top in tops if has_begun() else ():
                 with (top / "a/large").open("r+b") as file:
                     file.write(os.urandom(1000))
                     os.fsync(file)
@@ -198,7 +202,7 @@ def test_the_manual_brings_everything_back(program, cluster, make_cluster, stage
     init, run = of_manual(f"With {program}")
     with admin.connect(cluster.directory) as old:
         old.create_volume("nästed", detached=True, replicas=1, mode="afs", bytes_max=1 << 30)
-        old.create_volume(LONGEST, detached=True)
+        old.create_volume("empty", detached=True)
         old.create_volume("manifest", detached=True, inodes_max=100)
         top, detached = mounts(cluster)
         fill(top)
@@ -211,12 +215,12 @@ def test_the_manual_brings_everything_back(program, cluster, make_cluster, stage
         old.set_schedule("/b", daily=2)
         old.set_schedule("/a/deep", daily=3, volume="manifest")
         assert "[4/4] backing up volume manifest" in follow([init, run], stage)
-        assert [*map(bool, reads())] == [True, True, False, True]
-        expected = everything(top), everything(detached), settings(cluster)
-        with load([top, top / ODD / ODD, detached]):
+        assert [*map(bool, reads())] == [True] * 3
+        files, configured = everything(top) | everything(detached), settings(cluster)
+        with load([top, top / ODD / ODD, detached], lambda: old.list_snapshots(volume="manifest")):
             follow([run], stage)
         assert (detached / "later").exists()
-        assert reads() == [set()] * 4
+        assert reads() == [set()] * 3
         assert (is_recorded(old), leftovers(old)) == (True, [])
     cluster.umount(top)
     cluster.umount(detached)
@@ -225,14 +229,17 @@ def test_the_manual_brings_everything_back(program, cluster, make_cluster, stage
     shutil.rmtree(os.environ["XDG_CACHE_HOME"])
     new = make_cluster("new")
     assert "[4/4] restoring" in follow(of_manual(f"From {program}"), stage)
-    assert (*map(everything, mounts(new)), settings(new)) == expected
+    top, detached = mounts(new)
+    assert settings(new) == configured
+    assert everything(top) | everything(detached) == files
     new.call("fsck", new.directory)
 
 
 def test_a_failing_program_leaves_no_record_and_does_not_stop_other_volumes(cluster, old):
-    old.create_volume("other")
+    old.create_volume(LONGEST, path="/other")
+    old.create_volume("empty", path="/other/empty")
     done = back_up(cluster, "echo {part}; [ {part} != volume-root ] || kill -9 $$")
-    assert done.stdout.split() == ["volume-root", "volume-other", "partial-manifest"]
+    assert done.stdout.split() == ["volume-root", f"volume-{LONGEST}", "partial-manifest"]
     assert (done.returncode, leftovers(old)) == (Exit.PARTIAL, [])
     assert "killed by signal 9" in done.stderr
     done = back_up(cluster, "[ {part} != manifest ]")
@@ -261,7 +268,7 @@ def test_a_second_run_is_refused_and_a_signal_cleans_up(cluster, old, monkeypatc
                 Target(str(cluster.directory)),
                 lambda session: backup_lock.BackupLock(session).hold_during(pytest.fail),
             )
-        assert len(leftovers(old)) == 2
+        assert len(leftovers(old)) == 3
         run.send_signal(signal.SIGTERM)
         assert (run.wait(), program.exists()) == (Exit.INTERRUPTED, False)
     assert (is_recorded(old), leftovers(old)) == (False, [])
@@ -286,12 +293,13 @@ def test_a_run_that_loses_its_lock_stops_and_changes_nothing(cluster, old):
         old.evict_clients([lock.session for lock in old.list_locks()], force=True)
         assert (run.wait(), program.exists()) == (Exit.FAILURE, False)
         assert "lock was lost" in run.stderr.read()
-    assert (is_recorded(old), len(leftovers(old))) == (False, 2)
+    assert (is_recorded(old), len(leftovers(old))) == (False, 3)
 
 
 def test_volumes_come_and_go_during_a_run(cluster, old, stage):
     for name in ("gone", "replaced"):
         old.create_volume(name)
+    old.move_volume("home", "/replaced/home")
     with paused(cluster, then=f"cp -a . {stage}/{{part}}") as (run, _):
         for name in ("gone", "replaced"):
             old.remove_volume(name)
@@ -300,14 +308,14 @@ def test_volumes_come_and_go_during_a_run(cluster, old, stage):
     assert run.returncode == 0, said
     assert "gone was removed" in said
     assert "replaced is newer" in said
-    assert [one.name for one in manifest.read(stage / "manifest/manifest.json").volumes] == ["root"]
+    saved = manifest.read(stage / "manifest/manifest.json")
+    assert [one.name for one in saved.volumes] == ["root", "home"]
     assert (is_recorded(old), leftovers(old)) == (True, [])
 
 
 def test_a_restore_refuses_existing_volumes_and_resumes(cluster, old, make_cluster, stage):
     top = cluster.mount()
     (top / "excluded").mkdir()
-    old.create_volume("home")
     old.create_volume("inner", path="/home/inner")
     old.create_volume("orphan", path="/excluded/orphan")
     old.move_volume("home", None)
@@ -332,7 +340,8 @@ def test_a_restore_refuses_existing_volumes_and_resumes(cluster, old, make_clust
 
 def test_a_machine_with_limited_access_is_refused(embedded):
     embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
-    assert back_up(embedded, "true").returncode == 0
+    admin.create_volume(embedded.directory, "home")
+    assert back_up(embedded, "ls").stdout.split() == ["home", "manifest.json"]
     said = embedded.call("access", "add", embedded.directory, "laptop", "--user", "nobody").stdout
     token, _, address = re.search(r"tidefs mount (\S+)", said)[1].rpartition("@")
     with pytest.MonkeyPatch.context() as patch:
