@@ -37,6 +37,7 @@ from tidefs.metaserver.state.entries import (
     CorrectRecords,
     CorrectUsage,
     DropWriter,
+    PinChunks,
     RaiseNumbers,
     Reconnect,
     ReserveHandles,
@@ -173,6 +174,7 @@ BUILDERS = {
     # There is nothing to correct here. `tests/metaserver/state/test_check.py` covers damage.
     CorrectRecords: st.just(CorrectRecords([])),
     DropWriter: st.builds(DropWriter, st.just(0), st.lists(st.integers(1, 9)), st.booleans()),
+    PinChunks: st.builds(PinChunks, st.just(1)),
     Reconnect: st.builds(Reconnect, INODES, st.just(b""), st.just(0), st.just(b"")),
     CorrectCounts: st.just(CorrectCounts(0, 0, 0, 0, 0, [])),
     CorrectUsage: st.just(CorrectUsage(1, [], [])),
