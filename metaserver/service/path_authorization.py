@@ -104,8 +104,9 @@ class PathAuthorization:
 
         def is_verified(number: int) -> bool:
             exists = self._state.tables.inodes.get(number) is not None
+            is_retained = self._sessions.orphans.is_retained_for(access.number, number)
             return (
-                (is_new_leader and exists and self._state.is_orphan(number))
+                ((is_new_leader or is_retained) and exists and self._state.is_orphan(number))
                 or self._has_lease(session, number, exclusive=True)
                 or self._refusal(paths, access, session, number) is None
             )

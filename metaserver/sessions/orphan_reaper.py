@@ -76,8 +76,11 @@ class OrphanReaper:
             return True
         if self._uploads.machine_of(inode) is None:
             return False
-        found = self._state.tables.inodes.get(inode)
-        if found is None or not found.size:  # the file was published
+        inodes = self._state.tables.inodes
+        found = inodes.get(inode)
+        if (
+            found is None or found.links or not (found.size or inodes.is_linkable(found))
+        ):  # published
             self._uploads.discard(inode)
             return False
         return True
