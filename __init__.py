@@ -61,6 +61,8 @@ _EXPORTS = {
 if not TYPE_CHECKING:  # otherwise type checkers would accept any misspelt name
 
     def __getattr__(name: str) -> object:
+        if name == "admin" or name in __all__:
+            importlib.import_module(".client.api", __name__)  # its check precedes trio's import
         if name == "admin":
             return importlib.import_module(".admin", __name__)
         for module, names in _EXPORTS.items():

@@ -617,6 +617,9 @@ API_WRITE_BUFFER_BYTES = 512 * KIB
 not copied into the buffer."""
 API_CONNECT_TIMEOUT_MS = 5_000
 """The default time within which ``tidefs.connect`` must reach the leader."""
+API_LINGER_MS = 10_000
+"""How long the session of unpickled connections outlasts the last of them, for a worker's next
+task."""
 API_CLOSE_UNREACHABLE_MS = 5_000
 """How long a closing connection of the Python API, or an exiting process, waits for unreachable
 servers to accept the data of files that are still open."""

@@ -7,7 +7,8 @@ import io
 import logging
 import operator
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -20,6 +21,7 @@ from ..servers.future import settled
 from ..vfs.interface import NewAttributes
 from ..vfs.vfs import Vfs
 from .errors import os_error, os_errors
+from .fence import renew_session
 from .permissions import is_superuser
 from .read_stream import ReadStream
 from .results import Stat, stat_of
@@ -51,6 +53,8 @@ def seek_target(offset: int, whence: int, position: int, size: int, name: str) -
 class AsyncFile(trio.abc.AsyncResource):
     """An open file. Tasks that share it should use the methods that take an offset."""
 
+    _is_atomic = False
+
     def __init__(
         self, tree: Tree, vfs: Vfs, inode: int, handle: int, flags: int, name: str
     ) -> None:
@@ -62,7 +66,8 @@ class AsyncFile(trio.abc.AsyncResource):
         self._vfs = vfs
         self._inode = inode
         self._handle = handle
-        opened = vfs.core.open_files.handles.get(handle)
+        self._fence = tree.clients.fence
+        opened = self._opened = vfs.core.open_files.handles.get(handle)
         self._file = opened.file
         self._stream = ReadStream(tree, opened)
         self._may_stream = vfs is tree.vfs
@@ -71,6 +76,8 @@ class AsyncFile(trio.abc.AsyncResource):
         self._has_ended = trio.Event()
         self._failure: TideError | None = None
         tree.resources[self] = None
+        if self.is_writable:
+            self._fence.bind(self, entirely=True)
 
     def __repr__(self) -> str:
         return f"<tidefs.{type(self).__name__} {self.name!r}>"
@@ -80,6 +87,18 @@ class AsyncFile(trio.abc.AsyncResource):
             raise ValueError("I/O operation on closed file")
         if (reads and not self.is_readable) or (writes and not self.is_writable):
             raise io.UnsupportedOperation(f"File not open for {'reading' if reads else 'writing'}")
+
+    @asynccontextmanager
+    async def _changing(self) -> AsyncIterator[None]:
+        self._check(writes=True)
+        with os_errors(self.name):
+            async with self._tree.changing(self._inode), self._fence.changing(self):
+                core = self._vfs.core
+                if (self._appends or core.mode.write_through) and core.locks.in_doubt():
+                    await renew_session(self._vfs)  # these writes would fail with an expired one
+                self._check()
+                self._fence.bind(self, entirely=self._is_atomic)
+                yield
 
     # --- at an offset
 
@@ -125,11 +144,10 @@ class AsyncFile(trio.abc.AsyncResource):
         """Write all of ``data``; in append mode, at the end of the file. Returns the offset after
         the last byte."""
         offset, view = checked_offset(offset, self.name), memoryview(data).cast("B")
-        self._check(writes=True)
-        with os_errors(self.name):
-            async with self._tree.changing(self._inode):
-                self._check()
-                await self._write(offset, view)
+        async with self._changing():
+            await self._write(offset, view)
+            if self._appends and self._vfs.core.backend.buffers:  # a pause ends the append lock
+                await settled(self._vfs.flush(self._handle, PROCESS))
         return self._file.size if self._appends else offset + len(view)
 
     async def _write(self, offset: int, view: memoryview) -> None:
@@ -174,13 +192,19 @@ class AsyncFile(trio.abc.AsyncResource):
     async def truncate(self, size: int | None = None) -> int:
         """Cut or extend the file to ``size``, by default to the position. Returns the size."""
         size = self._position if size is None else checked_offset(size, self.name)
-        self._check(writes=True)
         new = NewAttributes(size=size, kill_privileges=not is_superuser())
+        async with self._changing():
+            await settled(self._vfs.setattr(self._inode, new, self._handle))
+        return size
+
+    async def flush(self) -> None:
+        """Commit all written data, so that it outlasts this process."""
+        self._check()
         with os_errors(self.name):
             async with self._tree.changing(self._inode):
                 self._check()
-                await settled(self._vfs.setattr(self._inode, new, self._handle))
-        return size
+                await settled(self._vfs.flush(self._handle, PROCESS))
+            await self._finish_appending()
 
     async def fsync(self) -> None:
         """Put all written data on stable storage on every replica."""
@@ -211,6 +235,7 @@ class AsyncFile(trio.abc.AsyncResource):
         The file remains among the resources until a caller has received the failure."""
         try:
             try:
+                await self._fence.before_close(self)
                 await self._flush(writes)
             except TideError as error:
                 self._failure = error
@@ -222,13 +247,19 @@ class AsyncFile(trio.abc.AsyncResource):
         except TideError as error:
             log.warning("%s: %s", self.name, error)
         finally:
+            self._fence.closed(self)
             self._has_ended.set()
 
     async def _flush(self, writes: Sequence[tuple[int, bytes]]) -> None:
         async with self._tree.changing(self._inode):
             for offset, data in writes:
-                await self._write(offset, memoryview(data))
+                async with self._fence.changing(self):
+                    self._fence.bind(self, entirely=True)
+                    await self._write(offset, memoryview(data))
             await settled(self._vfs.flush(self._handle, PROCESS))
+        await self._finish_appending()
+
+    async def _finish_appending(self) -> None:
         if self._appends:  # a process that stops now must not hold the append lock
             await self._vfs.core.locks.appender.finish(self._file)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import os
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import nullcontext
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -25,9 +26,12 @@ _PATHS = ("path", "source", "destination")
 
 def _method(
     operation: Callable[Concatenate[Tree, P], Awaitable[T]],
+    *,
+    changes: bool = False,
 ) -> Callable[Concatenate[AsyncFileSystem, P], Coroutine[Any, Any, T]]:
     """The method for an operation. A TideError becomes an OSError that names the arguments
-    ``path``, or ``source`` and ``destination``. After ESTALE the operation is repeated."""
+    ``path``, or ``source`` and ``destination``. After ESTALE the operation is repeated.
+    ``changes``: the loss of a lock stops the operation."""
     signature = inspect.signature(operation)
 
     @wraps(operation)
@@ -35,7 +39,8 @@ def _method(
         attempts = 0
         while not self._tree.is_closed:
             try:
-                return await operation(self._tree, *arguments, **named)
+                async with self._tree.clients.fence.changing() if changes else nullcontext():
+                    return await operation(self._tree, *arguments, **named)
             except TideError as error:
                 attempts += 1
                 if error.code is not Code.STALE_HANDLE or attempts == ATTEMPTS_MAX:
@@ -67,40 +72,40 @@ class AsyncFileSystem:
     lstat = _method(attributes.lstat)
     exists = _method(attributes.exists)
     statvfs = _method(attributes.statvfs)
-    chmod = _method(attributes.chmod)
-    chown = _method(attributes.chown)
-    utime = _method(attributes.utime)
+    chmod = _method(attributes.chmod, changes=True)
+    chown = _method(attributes.chown, changes=True)
+    utime = _method(attributes.utime, changes=True)
     getxattr = _method(xattrs.getxattr)
     listxattr = _method(xattrs.listxattr)
-    setxattr = _method(xattrs.setxattr)
-    removexattr = _method(xattrs.removexattr)
+    setxattr = _method(xattrs.setxattr, changes=True)
+    removexattr = _method(xattrs.removexattr, changes=True)
 
     scandir = _method(listings.scandir)
     listdir = _method(listings.listdir)
-    mkdir = _method(names.mkdir)
-    makedirs = _method(names.makedirs)
-    symlink = _method(names.symlink)
+    mkdir = _method(names.mkdir, changes=True)
+    makedirs = _method(names.makedirs, changes=True)
+    symlink = _method(names.symlink, changes=True)
     readlink = _method(names.readlink)
-    link = _method(names.link)
-    rename = replace = _method(names.rename)
-    remove = _method(names.remove)
-    rmdir = _method(names.rmdir)
-    rmtree = _method(listings.rmtree)
+    link = _method(names.link, changes=True)
+    rename = replace = _method(names.rename, changes=True)
+    remove = _method(names.remove, changes=True)
+    rmdir = _method(names.rmdir, changes=True)
+    rmtree = _method(listings.rmtree, changes=True)
 
     open = _method(opening.open_binary)
     read_bytes = _method(opening.read_bytes)
     read_range = _method(opening.read_range)
     truncate = _method(opening.truncate)
-    stage = _method(staging.stage)
+    stage = _method(staging.stage, changes=True)
     put = _method(staging.put)
-    copy = _method(staging.copy)
+    copy = _method(staging.copy, changes=True)
     locations = _method(_locations.locations)
 
     watch = _method(watching.watch)
     lock = _method(locks.lock)
-    create_snapshot = _method(_snapshots.create_snapshot)
+    create_snapshot = _method(_snapshots.create_snapshot, changes=True)
     snapshots = _method(_snapshots.snapshots)
-    remove_snapshot = _method(_snapshots.remove_snapshot)
+    remove_snapshot = _method(_snapshots.remove_snapshot, changes=True)
 
 
 async def wait_unreachable(fs: AsyncFileSystem) -> str:

@@ -12,6 +12,7 @@ from typing import IO, TYPE_CHECKING, Any, cast
 from ...fs.limits import API_READ_BUFFER_BYTES, API_WRITE_BUFFER_BYTES
 from .async_file import AsyncFile, seek_target
 from .connection import Connection
+from .errors import is_error
 from .results import Stat
 from .staging import AsyncStagedFile
 
@@ -32,6 +33,7 @@ class RawFile(io.RawIOBase):
         self._loop = connection.loop
         self._file = file
         self._position = file.tell()
+        self._needs_flush = False
         self._last_writes: list[tuple[int, bytes]] = []
         """What a finalizer has flushed in the loop's thread, where no call can wait."""
 
@@ -70,8 +72,26 @@ class RawFile(io.RawIOBase):
             self._last_writes.append((self._position, bytes(data)))
             self._position += count
         else:
+            self.send_last_writes()
             self._position = self._loop.run(file.write_at, self._position, data)
+        self._needs_flush = not isinstance(file, AsyncStagedFile)
         return count
+
+    def send_last_writes(self) -> None:
+        """Make the writes for which a finalizer could not wait."""
+        while self._last_writes:
+            self._loop.run(self._file.write_at, *self._last_writes.pop(0))
+
+    def flush(self) -> None:
+        file = self._opened()
+        if self._needs_flush and self._connection.is_usable and not self._loop.is_current_thread:
+            self._needs_flush = False
+            try:
+                self.send_last_writes()
+                self._loop.run(file.flush)
+            except BaseException:
+                self._needs_flush = True
+                raise
 
     def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
         self._opened()
@@ -93,14 +113,38 @@ class RawFile(io.RawIOBase):
     def close(self) -> None:
         if self.closed:
             return
+        self._needs_flush = False
         super().close()
         if isinstance(self._file, AsyncStagedFile):
             return  # it waits for ``commit`` or ``discard``
         self._connection.remove_file(self)
-        if self._loop.is_current_thread:
-            self._loop.call_soon(self._file._start_closing, self._last_writes)
-        else:
+        self._loop.call_soon(self._file._start_closing, self._last_writes)
+        if not self._loop.is_current_thread:
             self._loop.run(self._file.aclose)
+
+
+class _Flushing:
+    """Passes ``flush`` on to the raw file, which Python's buffers do not. ``close`` also calls
+    ``flush``, but must not wait twice for unreachable servers."""
+
+    _is_closing = False
+
+    def flush(self: Any) -> None:
+        super().flush()  # type: ignore[misc]
+        if not self._is_closing:
+            self.raw.flush()
+
+    def close(self) -> None:
+        self._is_closing = True
+        super().close()  # type: ignore[misc]
+
+
+class _Writer(_Flushing, io.BufferedWriter):
+    """The buffer of a file that is only written."""
+
+
+class _Updater(_Flushing, io.BufferedRandom):
+    """The buffer of a file that is read and written."""
 
 
 def check_layers(
@@ -124,9 +168,9 @@ def with_layers(
     layers: list[Any] = [raw]
     if buffering:
         default = API_READ_BUFFER_BYTES if raw.readable() else API_WRITE_BUFFER_BYTES
-        kind: Any = io.BufferedWriter
+        kind: Any = _Writer
         if raw.readable():
-            kind = io.BufferedRandom if raw.writable() else io.BufferedReader
+            kind = _Updater if raw.writable() else io.BufferedReader
         layers.insert(0, kind(raw, buffering if buffering > LINE_BUFFERED else default))
     if "b" not in raw.mode:
         text: Any = io.TextIOWrapper(
@@ -152,13 +196,14 @@ def raw_of(file: IO[Any] | io.IOBase) -> RawFile:
 class StagedFile(io.BufferedRandom):
     """A binary file that has no name until ``commit``.
 
-    ``with`` commits it, unless the body raises an exception. ``close`` only ends the writing, since
+    ``with`` commits it, unless the body fails. ``close`` only ends the writing, since
     wrappers close the files that they are given. A file that is dropped is discarded.
     """
 
     def __init__(self, connection: Connection, file: AsyncStagedFile) -> None:
         self._connection = connection
         self._staged = file
+        connection.resources.add(file)
         self._is_ended = False
         self._is_incomplete = False
         self._raw = RawFile(connection, file, "rb+")
@@ -181,6 +226,7 @@ class StagedFile(io.BufferedRandom):
             self.close()
             if self._is_incomplete:
                 raise OSError(errno.EIO, "close() could not write all data", self.name)
+            self._raw.send_last_writes()
             named = self._connection.loop.run(self._staged.commit)
             self._is_ended = True
             return named
@@ -197,6 +243,7 @@ class StagedFile(io.BufferedRandom):
         """Drop the buffer. Returns whether the file was still staged."""
         was_staged, self._is_ended = not self._is_ended, True
         self._raw.close()
+        self._connection.remove_file(self._raw)
         return was_staged
 
     def __exit__(
@@ -205,7 +252,7 @@ class StagedFile(io.BufferedRandom):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if kind is None and not self._is_ended:
+        if not (is_error(error) or self._is_ended):
             self.commit()
         self.discard()
 

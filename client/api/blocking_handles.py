@@ -13,14 +13,15 @@ from .watching import AsyncWatch, Event
 
 
 class Lock:
-    """A lock that is held until ``release``, the end of ``with``, or the end of the connection.
-    Every later lock has a higher fencing ``token``."""
+    """A lock that is held until ``release``, the end of ``with``, or the end of the connection,
+    or until nothing refers to it. Every later lock has a higher fencing ``token``."""
 
     def __init__(self, connection: Connection, lock: AsyncLock) -> None:
         self.path = lock.path
         self.token = lock.token
         self._connection = connection
         self._lock = lock
+        connection.resources.add(lock)
 
     def __repr__(self) -> str:
         return f"<tidefs.Lock {self.path!r} token={self.token}>"

@@ -14,6 +14,7 @@ from ..client import Client
 from ..modes import MODES, Mode, Validity, ValidityBasis, mode_named
 from ..options import MountOptions
 from ..vfs.vfs import Vfs
+from .fence import Fence
 
 _NEVER = Validity(ValidityBasis.NEVER)
 CLOSE_TO_OPEN = MODES["nfs"]._replace(attributes=_NEVER, entries=_NEVER)
@@ -50,6 +51,8 @@ class Clients:
 
     def __init__(self, own: Client, opener: Callable[[Mode], Awaitable[Client]]) -> None:
         self.own = own
+        self.fence = Fence()
+        self.fence.cover(own.vfs)
         self._opener = opener
         self._by_mode = {CLOSE_TO_OPEN.name: own}
         self._opening = trio.Lock()
@@ -68,6 +71,7 @@ class Clients:
             async with self._opening:
                 if mode.name not in self._by_mode:
                     self._by_mode[mode.name] = await self._opener(mode)
+                    self.fence.cover(self._by_mode[mode.name].vfs)
         return self._by_mode[mode.name].vfs
 
     @property

@@ -68,6 +68,11 @@ def connection_errors() -> Iterator[None]:
         raise ConnectionError(errno.ENOTCONN, error.strerror, error.filename) from error
 
 
+def is_error(ending: BaseException | None) -> bool:
+    """Whether the exception that ends a block is a failure. ``sys.exit(0)`` is not."""
+    return ending is not None and not (isinstance(ending, SystemExit) and ending.code in (None, 0))
+
+
 def closed_error() -> ValueError:
     """The error for a call after ``close``, of the type that a closed file raises."""
     return ValueError("the connection to TideFS is closed")

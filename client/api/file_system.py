@@ -64,7 +64,7 @@ class FileSystem:
     """A connection that ``tidefs.connect`` has opened. Any number of threads may share it.
 
     A pickle contains the arguments of ``connect``, without the token. An unpickled object, and one
-    in a child process, opens a session of its own at its first call.
+    in a child process, connects at its first call. Such copies share one session in each process.
     """
 
     def __init__(self, opener: Reopener, connection: Connection | None = None) -> None:
@@ -89,7 +89,7 @@ class FileSystem:
                 raise closed_error()
             if self._connection is None or not self._connection.is_usable:
                 with connection_errors():
-                    self._connection = Connection(self._opener)
+                    self._connection = Connection.shared(self._opener)
             return self._connection
 
     def close(self) -> None:
@@ -173,11 +173,12 @@ class FileSystem:
         ConflictError. Without ``permissions``, a replaced file passes on its mode and ACL.
         """
         pieces = pieces_of(data)  # read in the caller's thread, where it may block or use TideFS
-        with self.stage(
-            path, if_absent=if_absent, if_version=if_version, permissions=permissions
-        ) as file:
+        file = self.stage(path, if_absent=if_absent, if_version=if_version, permissions=permissions)
+        try:
             file.writelines(pieces)
             return file.commit()
+        finally:
+            file.discard()
 
     @overload
     def open(
@@ -224,7 +225,7 @@ class FileSystem:
         permissions: int = FILE_PERMISSIONS,
     ) -> IO[Any]:
         """Open a file as Python's ``open`` does. A new file gets ``permissions``, less the umask.
-        When ``close`` returns, the servers have all data."""
+        When ``flush`` or ``close`` returns, the servers have all data."""
         flags_of(mode)
         check_layers(mode, buffering, encoding, errors, newline)
         connection, binary = self._connected(), mode.replace("t", "").replace("b", "") + "b"

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import errno
+import logging
 import math
 import operator
 import os
+from contextlib import suppress
 
 import trio
 
@@ -20,14 +22,24 @@ from .opening import open_path
 from .paths import AnyPath
 from .tree import Tree
 
+log = logging.getLogger(__name__)
+
 
 class AsyncLock(trio.abc.AsyncResource):
-    """A lock that is held until ``aclose``. Every later lock has a higher fencing ``token``."""
+    """A lock that is held until ``aclose``, or until nothing refers to it. Every later lock
+    has a higher fencing ``token``."""
 
     def __init__(self, file: AsyncFile, token: int) -> None:
         self.path = file.name
         self.token = token
         self._file = file
+        self._pid = os.getpid()
+        self._trio = trio.lowlevel.current_trio_token()
+
+    def __del__(self) -> None:
+        if not self._file.closed and self._pid == os.getpid():
+            with suppress(trio.RunFinishedError):
+                self._trio.run_sync_soon(_release_dropped, self._file)
 
     def __repr__(self) -> str:
         return f"<tidefs.AsyncLock {self.path!r} token={self.token}>"
@@ -46,6 +58,19 @@ class AsyncLock(trio.abc.AsyncResource):
         """Commit the connection's writes to the file, and release the lock. Raises OSError (EIO) if
         the lock was lost."""
         await self._file.aclose()
+
+
+def _release_dropped(file: AsyncFile) -> None:
+    if not (file.closed or file._tree.is_closed):
+        log.warning("tidefs: nothing refers to the lock on %s, so it is released", file.name)
+        file._start_closing()
+        if file._opened.lost:
+            file._tree.nursery.start_soon(_ignore_loss, file)
+
+
+async def _ignore_loss(file: AsyncFile) -> None:
+    with suppress(OSError):
+        await file.aclose()
 
 
 async def lock(
@@ -83,6 +108,7 @@ async def lock(
                 file._start_closing()
                 raise
             if found is not None and found.inode == file._inode:
+                tree.clients.fence.locks.append(file)
                 return AsyncLock(file, token)
             await file.aclose()
     reason = f"the lock was not granted within {timeout} s; `tidefs locks` shows its holder"

@@ -20,6 +20,8 @@ import trio
 
 from ...fs.errors import first_error
 from ...fs.ports import reactor
+from . import check_unpatched
+from .callbacks import Callbacks
 from .errors import closed_error
 from .running_clock import RunningClock
 
@@ -59,6 +61,8 @@ class Loop(Generic[R]):
     """
 
     def __init__(self, opener: Callable[[], AbstractAsyncContextManager[R]]) -> None:
+        check_unpatched()
+        self.callbacks = Callbacks()
         self.resource: R
         self.is_inherited = False
         """Whether the loop belongs to the parent of this process, and therefore does not run."""
@@ -89,6 +93,11 @@ class Loop(Generic[R]):
         """Whether the caller runs in the loop, as a finalizer may, and so cannot wait for it."""
         return threading.current_thread() is self._thread
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the loop accepts calls."""
+        return self._calls is not None and not self._is_stopping
+
     def run(self, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         """Run an async function, and wait for its result. An exception from a signal handler, such
         as KeyboardInterrupt, cancels it."""
@@ -110,7 +119,8 @@ class Loop(Generic[R]):
                 raise call.error
             finally:
                 call.error = None  # its traceback refers to the call
-        return cast(T, call.result)
+        result, call.result = call.result, None  # the caller's reference is the only one
+        return cast(T, result)
 
     def start(self, function: Callable[..., Awaitable[object]], *arguments: Any) -> None:
         """Run an async function without waiting. Its error is logged."""
@@ -129,6 +139,7 @@ class Loop(Generic[R]):
             return
         self._ended.wait()
         self._thread.join()
+        self.callbacks.join()
         failure, self._failure = self._failure, None
         if failure is not None:
             raise failure
@@ -154,12 +165,14 @@ class Loop(Generic[R]):
 
     def _run(self) -> None:
         _loops.add(self)
+        self.callbacks.divert_logging()
         try:
             trio.run(self._main, clock=RunningClock())
         except BaseException as error:
             self._failure = first_error(error)
         finally:
             _loops.discard(self)
+            self.callbacks.add(None)
             self._ended.set()
             self._entered.set()
 
@@ -171,6 +184,7 @@ class Loop(Generic[R]):
         with self._opening:
             async with self._opener() as self.resource, trio.open_nursery() as calls:
                 self._calls = calls
+                self.callbacks.divert_logging()  # opening has imported further modules
                 self._entered.set()
                 try:
                     await trio.sleep_forever()
@@ -222,6 +236,17 @@ class Loop(Generic[R]):
             for descriptor in self._sockets():
                 with suppress(OSError):
                     os.close(descriptor)
+
+
+def check_trio() -> None:
+    """Refuse an async connection in another event loop."""
+    try:
+        trio.lowlevel.current_task()
+    except RuntimeError:
+        raise RuntimeError(
+            "connect_async needs trio: with asyncio, use connect, and call its methods through"
+            " asyncio.to_thread"
+        ) from None
 
 
 async def _logging_errors(function: Callable[..., Awaitable[object]], *arguments: Any) -> None:

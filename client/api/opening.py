@@ -1,6 +1,7 @@
 """Operations that open files, with the checks of open(2)."""
 
 import os
+from contextlib import nullcontext
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
@@ -44,7 +45,8 @@ async def open_binary(
     flags = flags_of(mode)
     if "b" not in mode:
         raise ValueError(f"invalid mode: {mode!r}; async files are binary, so add b")
-    return await open_path(tree, path, flags, permissions)
+    async with tree.clients.fence.changing() if flags & os.O_CREAT else nullcontext():
+        return await open_path(tree, path, flags, permissions)
 
 
 async def open_path(

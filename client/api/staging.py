@@ -1,7 +1,7 @@
 """Atomic writes: a file is written without a name, synced, and then named by one log entry.
 
-Until then no other process can find the file, and the servers delete it when the session ends. The
-client for names writes it, whatever the consistency mode of its directory.
+Until then no other process can find the file. The leader retains it beyond the session, so that a
+paused process can continue. The client for names writes it, whatever the mode of its directory.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import os
 import re
 import stat
 from collections.abc import AsyncIterable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
@@ -23,11 +23,12 @@ from ...fs import acl
 from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
 from ...fs.limits import API_REQUEST_MAX_BYTES
+from ...fs.messages.meta import DiscardUpload, KeepUpload
 from ...fs.messages.replace import Replace
 from ..servers.future import settled
 from ..vfs.interface import NewAttributes
 from .async_file import AsyncFile, copy_contents
-from .errors import ConflictError, os_errors
+from .errors import ConflictError, is_error
 from .opening import FILE_PERMISSIONS, checked_file, open_path, place_to_create
 from .paths import AnyPath, Place
 from .permissions import creation_mode, current_caller, is_in_group, is_superuser
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
 
 _VERSION = re.compile(r"[0-9a-f]{1,16}-[0-9a-f]{1,16}")
 DISCARD_TIMEOUT_S = 2.0
+LINK_CHECK_S = 1.0
+RENEWAL_S = 600.0
 _RACES = (Code.EXISTS, Code.LAYOUT_CHANGED)
 """Another client has changed the name since it was looked up."""
 
@@ -89,7 +92,9 @@ class _Goal(NamedTuple):
 
 class AsyncStagedFile(AsyncFile):
     """A file that has no name until ``commit``. ``aclose`` discards it. ``async with`` commits it,
-    unless the body raises an exception."""
+    unless the body fails."""
+
+    _is_atomic = True
 
     def __init__(self, tree: Tree, attributes: Attributes, handle: int, goal: _Goal) -> None:
         super().__init__(tree, tree.vfs, attributes.inode, handle, os.O_RDWR, goal.path)
@@ -97,13 +102,27 @@ class AsyncStagedFile(AsyncFile):
         self._goal = goal
         self._may_have_name = False
 
+    async def _retain(self, task_status: trio.TaskStatus[None]) -> None:
+        """Renew the retention before it expires, and on each link: a new leader lacks it."""
+        meta, epoch, due_s = self._tree.clients.own.meta, None, 0.0
+        while epoch is None or not self.closed:
+            if epoch != meta.generations.epoch or trio.current_time() > due_s:
+                epoch, due_s = meta.generations.epoch, trio.current_time() + RENEWAL_S
+                with suppress(TideError):  # then the file lasts as long as the session
+                    await meta.call(KeepUpload(self._inode))
+                task_status.started()
+                task_status = trio.TASK_STATUS_IGNORED
+            with trio.move_on_after(LINK_CHECK_S):
+                await self._has_ended.wait()
+
     async def commit(self) -> Stat:
         """Make the data durable, give the file its name, and close it. Returns its attributes.
         After an error the file is discarded."""
         try:
             await self.fsync()
-            self._may_have_name = True
-            with os_errors(self.name):
+            async with self._changing():
+                self._opened.check_not_lost()
+                self._may_have_name = True
                 named = await self._name_when_unchanged()
         except BaseException:
             await self.aclose()
@@ -114,7 +133,7 @@ class AsyncStagedFile(AsyncFile):
     async def aclose(self) -> None:
         """Delete the file, unless it was committed. After a brief wait, that continues in the
         background."""
-        if not self.closed:
+        if not self.closed or self._tree.is_closed:
             self._start_closing()
             with trio.move_on_after(DISCARD_TIMEOUT_S):
                 await self._has_ended.wait()
@@ -127,6 +146,8 @@ class AsyncStagedFile(AsyncFile):
                 async with self._tree.changing(self._inode):
                     emptying = self._vfs.setattr(self._inode, NewAttributes(size=0), self._handle)
                     await settled(emptying)
+        with suppress(TideError):
+            await self._vfs.core.meta.call(DiscardUpload(self._inode))
 
     async def __aexit__(
         self,
@@ -134,7 +155,7 @@ class AsyncStagedFile(AsyncFile):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if kind is None and not self.closed:
+        if not (is_error(error) or self.closed):
             await self.commit()
         else:
             await self.aclose()
@@ -148,7 +169,13 @@ class AsyncStagedFile(AsyncFile):
                 linking = self._vfs.link(self._inode, place.directory.inode, place.name)
                 return (await settled(linking)).attributes
             except TideError as error:
-                if error.code not in _RACES:
+                if error.code is Code.SESSION_EXPIRED:  # the request may have been executed
+                    found = (await self._tree.walk(self.name)).found
+                    if found is not None and found.inode == self._inode:
+                        return found
+                    if (await self.stat()).st_nlink:
+                        raise
+                elif error.code not in _RACES:
                     raise
 
     async def _replace(self, place: Place, old: Attributes) -> Attributes:
@@ -218,7 +245,13 @@ async def stage(
     mode = creation_mode(directory, FILE_PERMISSIONS if permissions is None else permissions)
     creating = tree.vfs.tmpfile(directory.inode, mode, os.O_RDWR, current_caller())
     made, opened = await settled(creating)
-    return AsyncStagedFile(tree, made.attributes, opened.handle, goal)
+    file = AsyncStagedFile(tree, made.attributes, opened.handle, goal)
+    try:
+        await tree.nursery.start(file._retain)
+    except BaseException:
+        file._start_closing()
+        raise
+    return file
 
 
 async def put(
@@ -239,8 +272,8 @@ async def put(
     read = getattr(data, "read", None)
     is_async = inspect.iscoroutinefunction(read) or isinstance(data, AsyncIterable)
     pieces = () if is_async else pieces_of(data)  # type: ignore[arg-type]
-    async with await stage(
-        tree, path, if_absent=if_absent, if_version=if_version, permissions=permissions
+    async with aclosing(
+        await stage(tree, path, if_absent=if_absent, if_version=if_version, permissions=permissions)
     ) as file:
         if is_async and read is not None:
             while piece := await read(API_REQUEST_MAX_BYTES):
@@ -264,7 +297,9 @@ async def copy(
     """Copy the contents of a file as ``put`` writes them. Large files are copied by the servers."""
     async with (
         await open_path(tree, source, os.O_RDONLY) as original,
-        await stage(tree, destination, if_absent=if_absent, permissions=permissions) as file,
+        aclosing(
+            await stage(tree, destination, if_absent=if_absent, permissions=permissions)
+        ) as file,
     ):
         await copy_contents(original, file)
         return await file.commit()

@@ -8,6 +8,7 @@ import os
 import weakref
 from typing import Any, NamedTuple
 
+from ...client.api.connection import sharing_lock
 from ...client.api.errors import connection_errors
 from ...client.api.file_system import FileSystem
 from ..library.connecting import connect
@@ -31,6 +32,7 @@ class Options(NamedTuple):
 
 
 _connections: weakref.WeakValueDictionary[Options, FileSystem] = weakref.WeakValueDictionary()
+_tokens: weakref.WeakKeyDictionary[FileSystem, object] = weakref.WeakKeyDictionary()
 
 
 def check_known(others: dict[str, Any]) -> None:
@@ -42,25 +44,27 @@ def check_known(others: dict[str, Any]) -> None:
 
 @connection_errors()
 def connection_for(options: Options, enrolment: str | None, token: str | None) -> FileSystem:
-    """The shared connection. ``enrolment`` is a SOURCE with a token. A token always makes a new
+    """The shared connection. ``enrolment`` is a SOURCE with a token. Another token makes a new
     connection, because it may replace a revoked identity."""
-    if (enrolment, token) == (None, None) and (found := _connections.get(options)) is not None:
-        return found
-    made = connect(
-        enrolment or options.source,
-        volume=options.volume,
-        mode=options.consistency,
-        read_only=options.read_only,
-        timeout=options.timeout,
-        connect_timeout=options.connect_timeout,
-        token=token,
-        host=options.client_host,
-    )
-    if enrolment or token:
-        _connections[options] = made
-    elif (first := _connections.setdefault(options, made)) is not made:  # another thread's
-        made.close()
-        return first
+    with sharing_lock():
+        found = _connections.get(options)
+        if (
+            found
+            and not found._is_closed
+            and (enrolment, token) in ((None, None), _tokens.get(found))
+        ):
+            return found
+        made = connect(
+            enrolment or options.source,
+            volume=options.volume,
+            mode=options.consistency,
+            read_only=options.read_only,
+            timeout=options.timeout,
+            connect_timeout=options.connect_timeout,
+            token=token,
+            host=options.client_host,
+        )
+        _connections[options], _tokens[made] = made, (enrolment, token)
     return made
 
 

@@ -2,26 +2,30 @@
 
 from __future__ import annotations
 
-import atexit
+import enum
 import errno
-import inspect
+import gc
 import io
 import logging
 import os
 import sys
+import threading
 import warnings
 import weakref
-from collections.abc import Callable
-from contextlib import suppress
-from types import FrameType, TracebackType
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from types import TracebackType
 from typing import IO, TYPE_CHECKING, Any, BinaryIO, Self
 
 from fsspec.spec import AbstractBufferedFile
 from fsspec.transaction import Transaction
 
 from ...client.api.blocking_files import StagedFile
+from ...client.api.connection import before_exit, uncaught_error
+from ...client.api.errors import is_error
 from ...client.api.file_system import FileSystem
 from ...fs.limits import API_READ_BUFFER_BYTES
+from .fsspec_wrappers import adapt_wrappers, leaving
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -31,6 +35,8 @@ LINE_STEP_BYTES = 1024
 log = logging.getLogger(__name__)
 
 _new_files: weakref.WeakSet[NewFile] = weakref.WeakSet()
+_collected: list[NewFile] = []
+"""The files that the running garbage collection has found. It may still flush their wrappers."""
 
 
 class ReadFile(AbstractBufferedFile):  # type: ignore[misc]
@@ -44,8 +50,17 @@ class ReadFile(AbstractBufferedFile):  # type: ignore[misc]
         self._file = file
         if block_size in (None, "default"):
             block_size = API_READ_BUFFER_BYTES  # the client reads ahead by itself
-        options["size"] = FileSystem.fstat(file).st_size
+        found = FileSystem.fstat(file)
+        self._inode, options["size"] = found.st_ino, found.st_size
         super().__init__(fs, path, "rb", block_size, **options)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return *super().__reduce__(), self._inode
+
+    def __setstate__(self, inode: int) -> None:
+        if inode != self._inode:
+            self.close()
+            raise OSError(errno.ESTALE, "the pickled file has been replaced", self.path)
 
     def _fetch_range(self, start: int, end: int) -> bytes:
         self._file.seek(start)
@@ -66,12 +81,19 @@ class ReadFile(AbstractBufferedFile):  # type: ignore[misc]
             self._file.close()
 
 
+class _State(enum.Enum):
+    """OPEN can become any other state, and FAILED only DISCARDED."""
+
+    OPEN = enum.auto()
+    FAILED = enum.auto()
+    PUBLISHED = enum.auto()
+    DISCARDED = enum.auto()
+
+
 class NewFile(io.BufferedIOBase):
     """A file that appears whole or not at all: at ``close``, or without ``autocommit`` at
-    ``commit``. It is discarded after a failed write, and if an exception ends its ``with``.
-
-    A file that the program never closes may be incomplete, so it is discarded with a warning.
-    """
+    ``commit``. Like a local file, it is closed when it is dropped and at exit. It is discarded
+    after a failed write, and if an error ends its ``with`` or the program."""
 
     def __init__(self, fs: Any, path: str, mode: str, staged: StagedFile, autocommit: bool) -> None:
         self.fs = fs
@@ -80,17 +102,32 @@ class NewFile(io.BufferedIOBase):
         self.autocommit = autocommit
         self._staged = staged
         self._sink: IO[bytes] = staged
-        self._pid = os.getpid()
-        self._is_ended = False
-        self._has_failed = False
+        self._loop = staged._connection.loop
+        self._state = _State.OPEN
+        self._ending = threading.RLock()
         self._is_wrapper_dropped = False
-        self._enclosing = _running_cleanups()
-        """The cleanups within which the writing began. They did not interrupt it."""
+        self._opener = threading.current_thread()
+        self._earlier_errors = id(sys.exception()), id(uncaught_error())
+        """Only ids are stored, because the traceback of an error may refer to this file."""
+        self._error_at_write = id(None)
+        self._register()
+        adapt_wrappers()
+
+    def _register(self) -> None:
+        layers: list[Any] = [self, self._sink, self._staged, self._staged._raw]
+        self._staged._connection.add_file(*layers)
+        self._reference = weakref.ref(self)
         _new_files.add(self)
+
+    @property
+    def is_ended(self) -> bool:
+        """Whether the file is published or discarded, or belongs to the parent process."""
+        return self._state in (_State.PUBLISHED, _State.DISCARDED) or self._loop.is_inherited
 
     def compress(self, compressor: Callable[..., IO[bytes]]) -> None:
         """Pass all data through one of fsspec's compressors."""
         self._sink = compressor(self._staged, mode="w")
+        self._register()
 
     def writable(self) -> bool:
         return True
@@ -99,9 +136,10 @@ class NewFile(io.BufferedIOBase):
         return self._sink is self._staged
 
     def write(self, data: ReadableBuffer, /) -> int:
-        if self._pid != os.getpid():
+        if self._loop.is_inherited:
             raise ValueError("I/O operation on a file that the parent process has opened")
         count = memoryview(data).nbytes
+        self._error_at_write = id(sys.exception())
         self._changing(self._sink.write, data)
         return count
 
@@ -121,7 +159,8 @@ class NewFile(io.BufferedIOBase):
         try:
             method(*arguments)
         except BaseException:
-            self._has_failed = self._has_failed or not self.closed
+            if self._state is _State.OPEN and not self.closed:
+                self._state = _State.FAILED
             raise
 
     def _dealloc_warn(self, wrapper: object) -> None:
@@ -130,16 +169,17 @@ class NewFile(io.BufferedIOBase):
         self._is_wrapper_dropped = True
 
     def close(self) -> None:
-        """End the file. A call from the finalizer of a wrapper has no effect."""
+        """End the file. A dropped layer of ``io`` leaves that to the file's other owners."""
         is_dropped, self._is_wrapper_dropped = self._is_wrapper_dropped, False
-        closers = [one for one in _running_cleanups() if one not in self._enclosing]
-        if self.closed or is_dropped or (closers and closers[0].f_code.co_name == "__del__"):
+        if is_dropped:
             return
-        if self._pid != os.getpid():
+        if self.is_ended:
             self.discard()
-        elif any(map(_is_leaving_failed_block, closers)):
+        elif _interrupts(error := leaving.get()) and not self.closed:
             self.discard()
-            log.warning("tidefs: %r ended the writing of %s: discarded", sys.exception(), self.path)
+            log.warning("tidefs: %r ended the writing of %s: discarded", error, self.path)
+        elif self._loop.is_current_thread:
+            self._loop.callbacks.add(self.close)
         elif self.autocommit:
             self.commit()
         else:
@@ -154,64 +194,94 @@ class NewFile(io.BufferedIOBase):
 
     def commit(self) -> None:
         """Give the file its name, unless it was discarded."""
-        if self._is_ended:
+        if self.is_ended:
             return
-        try:
-            if self._has_failed:
-                raise OSError(errno.EIO, "a write has failed, so the file was discarded", self.path)
-            self._finish()
-            self._staged.commit()
-        finally:
-            self.discard()
+        with self._ending:  # an exit waits for the commit of a dropped file
+            try:
+                if self._state is _State.FAILED:
+                    reason = "a write has failed, so the file was discarded"
+                    raise OSError(errno.EIO, reason, self.path)
+                if self._state is _State.OPEN:
+                    self._finish()
+                    self._staged.commit()
+                    self._state = _State.PUBLISHED
+            finally:
+                self.discard()
 
     def discard(self) -> None:
-        """Delete the file, unless it was committed."""
-        self._is_ended = True
-        self._enclosing = []
+        """Delete the file, unless it was published."""
+        if self._state is not _State.PUBLISHED:
+            self._state = _State.DISCARDED
         self._staged.discard()
         with suppress(OSError, ValueError):  # a compressor tries to write its last block
             self._sink.close()
         super().close()
 
-    def __enter__(self) -> Self:
-        self._enclosing = _running_cleanups()
-        return super().__enter__()
-
     def __exit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if kind is None:
-            self.close()
-        else:
+        if _interrupts(error):
             self.discard()
+        self.close()
 
-    def abandon(self) -> None:
-        """Discard a file that the program has left unfinished, with a warning."""
-        if self._is_ended:
+    @contextmanager
+    def copying(self) -> Iterator[Self]:
+        """Like ``with``, for a copy, which is incomplete even after ``sys.exit(0)``."""
+        try:
+            yield self
+        except BaseException:
+            self.discard()
+            raise
+        self.close()
+
+    def _abandon_if_incomplete(self, error: BaseException | None, *, exits: bool = False) -> None:
+        """Discard a file that the program has left behind, if there is a reason."""
+        if self.is_ended:
             return
-        omitted = "committed" if self.closed else "closed"
+        if not self.autocommit:
+            reason = "committed"
+        elif _interrupts(error) and id(error) not in self._earlier_errors:
+            reason = f"closed after {error!r}"
+        elif exits and self._opener is not threading.main_thread() and self._opener.is_alive():
+            reason = "closed by its daemon thread"
+        else:
+            return
         self.discard()
-        if self._pid == os.getpid():
-            message = f"tidefs: {self.path} was never {omitted}, so its new data was discarded"
-            warnings.warn(f"{message}; use `with`", RuntimeWarning, stacklevel=3)
+        message = f"tidefs: {self.path} was never {reason}, so its new data was discarded"
+        warnings.warn(message, RuntimeWarning, stacklevel=3)
 
     def __del__(self) -> None:
-        self.abandon()
+        if self.is_ended:
+            return
+        if self._reference() is None:  # the collector clears weak references first (PEP 442)
+            self._register()
+            self._opener = threading.main_thread()  # its thread has finished with it
+            _collected.append(self)
+            if _close_collected not in gc.callbacks:
+                gc.callbacks.append(_close_collected)
+        elif self._loop.is_current_thread:
+            self._loop.callbacks.add(self._close_dropped)
+        else:  # when an error ends the `with` of gzip or zipfile, they write, and drop the file
+            error = sys.exception()
+            self._close_dropped(error if id(error) == self._error_at_write else None)
+
+    def _close_dropped(self, error: BaseException | None = None) -> None:
+        self._abandon_if_incomplete(error)
+        try:
+            self.commit()
+        except (OSError, ValueError) as failure:
+            log.error("tidefs: %s was never closed, and is lost: %s", self.path, failure)
 
 
 class NewTextFile(io.TextIOWrapper):
-    """A text layer that discards its file if an exception ends its ``with``."""
+    """A text layer that discards its file if an error ends its ``with``."""
 
     def __init__(self, file: NewFile, **options: Any) -> None:
-        super().__init__(file, **options)
+        super().__init__(file, **options, write_through=True)
         self._file = file
-
-    def __enter__(self) -> Self:
-        self._file.__enter__()
-        return self
 
     def __exit__(
         self,
@@ -219,13 +289,16 @@ class NewTextFile(io.TextIOWrapper):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if kind is not None:
+        if _interrupts(error):
             self._file.discard()
         self.close()
 
 
 class WholeFiles(Transaction):  # type: ignore[misc]
     """A transaction that commits nothing if one of its files is still open."""
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        super().__exit__(kind if is_error(error) else None, error, traceback)
 
     def complete(self, commit: bool = True) -> None:
         unclosed = [file.path for file in self.files if commit and not file.closed]
@@ -236,36 +309,27 @@ class WholeFiles(Transaction):  # type: ignore[misc]
     def check_unwritten(self, path: str) -> None:
         """Refuse an append or an exclusive creation that would conflict at the commit."""
         path = os.path.normpath(path)
-        if any(not one._is_ended and os.path.normpath(one.path) == path for one in self.files):
+        if any(not one.is_ended and os.path.normpath(one.path) == path for one in self.files):
             raise ValueError(f"this transaction already writes {path}: only mode w can follow")
 
 
-def _running_cleanups() -> list[FrameType]:
-    """The callers that are an ``__exit__`` or a ``__del__``, the innermost first."""
-    found, frame = [], inspect.currentframe()
-    while frame is not None:
-        if frame.f_code.co_name in ("__del__", "__exit__"):
-            found.append(frame)
-        frame = frame.f_back
-    return found
+def _interrupts(ending: BaseException | None) -> bool:
+    """Closing a generator is the normal end of one that receives the data."""
+    return is_error(ending) and not isinstance(ending, GeneratorExit)
 
 
-def _is_leaving_failed_block(cleanup: FrameType) -> bool:
-    """Whether a cleanup has received the current exception.
-
-    ``fsspec.open`` and pandas wrap a file in context managers that call only ``close``, also after
-    an exception. A handler that closes a complete file makes the same calls on the file.
-    """
-    error = sys.exception()
-    return error is not None and any(
-        one is error
-        for value in cleanup.f_locals.values()
-        for one in (value if type(value) is tuple else (value,))
-    )
+def _close_collected(*_: object) -> None:
+    while _collected:
+        file = _collected.pop()
+        file._loop.callbacks.add(file._close_dropped)
 
 
-@atexit.register
-def _abandon_all() -> None:
-    """Runs before the connections close. The interpreter may never finalize the files."""
+def _abandon_incomplete(error: BaseException | None) -> None:
     for file in list(_new_files):
-        file.abandon()
+        try:
+            file._abandon_if_incomplete(error, exits=True)
+        except RuntimeWarning as warning:  # with -W error; the other files must still be closed
+            log.error("%s", warning)
+
+
+before_exit.append(_abandon_incomplete)

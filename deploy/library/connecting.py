@@ -15,6 +15,7 @@ from ...client.api.clients import CLOSE_TO_OPEN, options_for
 from ...client.api.connection import Connection
 from ...client.api.errors import connection_errors, os_errors
 from ...client.api.file_system import FileSystem
+from ...client.api.loop import check_trio
 from ...client.api.tree import Tree, View
 from ...client.api.tree_lifetime import open_tree
 from ...client.client import Client, Identity, open_client
@@ -79,7 +80,8 @@ def connect(
     )
     connection = Connection(partial(_connected, settings, token))
     settings = settings._replace(source=connection.fs.source, top=connection.fs.top)
-    return FileSystem(_Reconnect(settings), connection)
+    origin = connection.fs.cluster_id, connection.fs._tree.walker.root
+    return FileSystem(_Reconnect(settings, origin), connection)
 
 
 def check_top(expected: int | None, found: int | None) -> None:
@@ -128,6 +130,8 @@ class _Reconnect:
     """Opens a further connection. This is what a pickle of a ``FileSystem`` contains."""
 
     settings: Settings
+    origin: tuple[str, int] | None = None
+    """The cluster and the root inode of the original. Only equal copies share a session."""
 
     @property
     def top(self) -> int | None:
@@ -142,6 +146,7 @@ class _Reconnect:
 
 @asynccontextmanager
 async def _connected(settings: Settings, token: str | None) -> AsyncIterator[AsyncFileSystem]:
+    check_trio()
     reactor.decline()
     target = await _target_of(settings, token)
     with ExitStack() as caches:

@@ -1,5 +1,6 @@
 """What fsspec's abstract tests omit: URLs, processes, freshness, failed writes, odd names."""
 
+import errno
 import gc
 import gzip
 import io
@@ -7,7 +8,6 @@ import itertools
 import multiprocessing
 import pickle
 import re
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -19,6 +19,7 @@ import pytest
 import tidefs
 from tidefs.deploy.files.fsspec_file_system import TideFileSystem
 from tidefs.tests.api.urls import address_of
+from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.smoke
 
@@ -279,17 +280,25 @@ UNCLOSED = {
 
 
 @pytest.mark.parametrize("way", UNCLOSED)
-def test_a_dropped_file_is_discarded_with_a_warning(way, tide, url, fs):
-    def drop():
-        file = UNCLOSED[way](tide, f"{url}/file")
-        file.write("half" if hasattr(file, "encoding") else b"half")
-        del file
+@pytest.mark.parametrize("collector", ["none", "caller", "client"])
+def test_a_dropped_file_is_published(way, collector, tide, url, fs):
+    async def collect():
         gc.collect()
 
-    fs.put("file", b"old")
-    with pytest.warns(RuntimeWarning, match="file was never closed"):
-        drop()
-    assert fs.read_bytes("file") == b"old"
+    def is_whole():
+        return (gzip.decompress if way == "gzip" else bytes)(fs.read_bytes("file")) == b"whole"
+
+    holder = [UNCLOSED[way](tide, f"{url}/file")]
+    holder[0].write("whole" if hasattr(holder[0], "encoding") else b"whole")
+    if collector != "none":
+        holder.append(holder)
+        if way == "buffer":  # CPython closes the buffer before the text layer, also of a local file
+            holder[0].flush()
+    del holder
+    if collector != "none":
+        tide.connection._connected().loop.run(collect) if collector == "client" else gc.collect()
+        wait_until(fs.listdir)
+    assert is_whole()
 
 
 def test_a_dropped_wrapper_leaves_the_file_to_its_owner(tide, url, fs):
@@ -298,15 +307,66 @@ def test_a_dropped_wrapper_leaves_the_file_to_its_owner(tide, url, fs):
     assert fs.read_bytes("file") == b"whole"
 
 
-def test_an_exit_discards_unclosed_files_with_a_warning(url, fs):
-    program = (
-        "import fsspec, sys; fs, path = fsspec.url_to_fs(sys.argv[1]);"
-        " a, b = fs.open(path + '/a', 'w'), fs.open(path + '/b', 'wb'); a.write('a'); b.write(b'b')"
-    )
-    command = [sys.executable, "-P", "-c", program, url]
-    said = subprocess.run(command, capture_output=True, text=True, check=True).stderr
-    assert sorted(re.findall(r"/(\w) was never closed", said)) == ["a", "b"]
-    assert ("Traceback" in said, fs.listdir()) == (False, [])
+@pytest.mark.parametrize("way", OPENERS)
+@pytest.mark.parametrize("code", [None, 0, 1, "failed"])
+def test_only_a_successful_exit_within_a_block_publishes(way, code, tide, url, fs):
+    with pytest.raises(SystemExit), OPENERS[way](tide, f"{url}/file"), fs.stage("staged"):
+        sys.exit(code)
+    with pytest.raises(SystemExit), tide.transaction, OPENERS[way](tide, f"{url}/deferred"):
+        sys.exit(code)
+    assert fs.listdir() == ([] if code else ["staged", "file", "deferred"])
+
+
+def test_a_successful_exit_publishes_no_partial_copy(tide, root, fs):
+    class Exiting(fsspec.callbacks.Callback):
+        def relative_update(self, _):
+            sys.exit(0)
+
+    with pytest.raises(SystemExit):
+        tide.put_file(__file__, f"{root}/file", Exiting())
+    with pytest.raises(SystemExit):
+        fs.put("file", map(sys.exit, [0]))
+    assert fs.listdir() == []
+
+
+def test_a_wrapper_that_closes_no_file_publishes_unless_it_fails(tide, root, fs):
+    with gzip.open(tide.open(f"{root}/file", "wb"), "wb") as file:
+        file.write(b"whole")
+    with (
+        pytest.warns(RuntimeWarning, match="never closed after LookupError"),
+        pytest.raises(LookupError),
+        gzip.open(tide.open(f"{root}/file", "wb"), "wb"),
+    ):
+        raise LookupError
+    assert gzip.decompress(fs.read_bytes("file")) == b"whole"
+
+
+def test_a_pickled_file_does_not_continue_in_its_replacement(tide, root, fs):
+    fs.put("file", b"old")
+    with tide.open(f"{root}/file") as file:
+        pickled = pickle.dumps(file)
+    fs.put("file", b"new")
+    with pytest.raises(OSError, match="replaced"):
+        pickle.loads(pickled)
+
+
+@pytest.mark.parametrize("number", [errno.EIO, errno.EACCES, errno.ETIMEDOUT])
+def test_a_mapper_takes_no_error_for_a_missing_key(number, tide, root, fs, monkeypatch):
+    def fail(*_):
+        raise OSError(number, "failure")
+
+    fs.put("key", b"data")
+    mapper = pickle.loads(pickle.dumps(tide.get_mapper(root)))
+    with pytest.raises(KeyError):
+        del mapper["missing"]
+    with monkeypatch.context() as patch:
+        patch.setattr(tide.connection._connected().loop, "run", fail)
+        for ask in (
+            *(mapper.get, mapper.__contains__, mapper.__delitem__, lambda _: mapper.clear()),
+            lambda key: mapper.getitems([key], on_error="omit"),
+        ):
+            with pytest.raises(OSError, match="failure"):
+                ask("key")
 
 
 def test_a_file_is_not_committed_after_a_failed_write(tide, root, fs):

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import textwrap
+import zipfile
 from contextlib import contextmanager
 
 import pytest
@@ -97,6 +98,65 @@ def test_an_exit_flushes_open_files(fs, start):
     fs.lock("text", timeout=0).release()
 
 
+UNCLOSED = """
+import fsspec, gzip, multiprocessing, threading, zipfile
+tide, root = fsspec.filesystem("tidefs", source=sys.argv[1]), sys.argv[2]
+def endless(began):
+    with tide.open(f"{root}/daemon", "wb"):
+        began.set()
+        threading.Event().wait()
+def work(divisor):
+    global text, packed, closed, archive
+    text, packed = tide.open(f"{root}/text", "w"), gzip.open(tide.open(f"{root}/gz", "wb"), "wt")
+    text.write("whole"), packed.write("whole")
+    closed = fsspec.filesystem("zip", mode="w", fo=tide.open(f"{root}/closed", "wb"))
+    closed.pipe("member", b"whole")
+    closed.close()
+    archive = zipfile.ZipFile(tide.open(f"{root}/open", "wb"), "w")
+    archive.writestr("member", b"whole")
+    threading.Thread(target=endless, args=[began := threading.Event()], daemon=True).start()
+    began.wait()
+    1 / divisor
+"""
+
+
+@pytest.mark.parametrize("succeeds", [True, False])
+@pytest.mark.parametrize(
+    "call",
+    ["work(%d)", "multiprocessing.get_context('fork').Process(None, work, '', [%d]).start()"],
+)
+def test_unclosed_files_appear_if_the_program_succeeds(call, succeeds, fs, start):
+    errors = start(UNCLOSED + call % succeeds).communicate()[1]
+    assert errors.count("was never closed") == (1 if succeeds else 5), errors
+    assert len(fs.listdir()) == 4 * succeeds
+    if succeeds:
+        assert "Traceback" not in errors
+        assert fs.read_bytes("text") == gzip.decompress(fs.read_bytes("gz")) == b"whole"
+        for name in ("closed", "open"):
+            with fs.open(name, "rb") as file:
+                assert zipfile.ZipFile(file).read("member") == b"whole"
+
+
+def test_an_error_within_pandas_or_pyarrow_leaves_the_old_file(fs, url, start):
+    fs.put("file", b"old")
+    child = start(f"""
+        import contextlib, fsspec, pandas, pyarrow.parquet
+        class Bad:
+            __str__ = __reduce__ = lambda self: 1 / 0
+        frame, url = pandas.DataFrame([1, Bad()]), "{url}/file"
+        tide, path = fsspec.url_to_fs(url)
+        def parquet(_):
+            with pyarrow.parquet.ParquetWriter(path, pyarrow.schema([]), filesystem=tide):
+                1 / 0
+        for write in (frame.to_csv, frame.to_pickle, parquet):
+            with contextlib.suppress(ZeroDivisionError):
+                write(url)
+    """)
+    errors = child.communicate()[1]
+    assert (errors.count("discarded"), child.returncode) == (3, 0), errors
+    assert fs.read_bytes("file") == b"old"
+
+
 def test_a_kill_loses_no_closed_file_and_leaves_no_partial_one(fs, start):
     fs.put("replaced", b"old")
     child = start("""
@@ -149,8 +209,11 @@ def test_a_stopped_process_delays_nobody_and_continues(make_cluster, start):
 def test_a_process_continues_after_its_session_has_expired(fs, start):
     child = start(
         """
-        file, lock = fs.open("dirty", "wb", 0), fs.lock("lock")
+        file, staged = fs.open("dirty", "wb", 0), fs.stage("staged")
         file.write(b"x" * 100_000)
+        staged.write(b"x" * (20 << 20))
+        fs.fstat(staged)
+        lock = fs.lock("lock")
         say(lock.token)
         input()
         try:
@@ -158,6 +221,8 @@ def test_a_process_continues_after_its_session_has_expired(fs, start):
         except OSError as error:
             say(error.errno)
         file.close()
+        del lock
+        staged.commit()
         say(fs.read_bytes("news").decode())
     """
     )
@@ -167,6 +232,7 @@ def test_a_process_continues_after_its_session_has_expired(fs, start):
         fs.put("news", b"fresh")
     assert child.communicate("\n")[0].split() == ["5", "fresh"]
     assert fs.read_bytes("dirty") == b"x" * 100_000
+    assert fs.read_bytes("staged") == b"x" * (20 * MIB)
 
 
 def test_a_forked_child_leaves_the_parent_alone(fs, start):

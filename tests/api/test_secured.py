@@ -9,6 +9,7 @@ import pytest
 import tidefs
 from tidefs import admin
 from tidefs.tests.api.random_calls import acting_as
+from tidefs.tests.api.test_sessions import expire
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.waiting import wait_until
 
@@ -103,3 +104,16 @@ def test_the_servers_restrain_a_machine_of_one_user(invite, fs, root):
             assert limited.put("own", b"two").st_uid == 1001
             with limited.lock("own"):
                 assert limited.read_bytes("own") == b"two"
+
+
+def test_a_staged_file_of_a_limited_machine_survives_its_session(invite, secured, fs, root):
+    with tidefs.connect(invite("paused", "--path", root)) as limited, limited.stage("f") as file:
+        file.write(LARGE)
+        expire(secured, limited)
+    assert fs.read_bytes("f") == LARGE
+
+
+def test_instances_with_one_token_share_a_connection(invite):
+    options = {"source": invite("worker"), "skip_instance_cache": True}
+    with fsspec.filesystem("tidefs", **options).connection as first:
+        assert fsspec.filesystem("tidefs", **options).connection is first

@@ -5,6 +5,7 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from ....client.api.loop import check_trio
 from ....fs.ports import reactor
 from ..group_view import LEADER_TIMEOUT_MS
 from ..library_errors import library_errors
@@ -33,6 +34,7 @@ async def open_connection(
     source: Source, *, token: str | None = None, timeout: float = TIMEOUT_S
 ) -> AsyncIterator[Connection]:
     """Open the connection on which an ``AsyncAdmin`` works."""
+    check_trio()
     reactor.decline()
     with library_errors():
         timeout_ms = math.ceil(arguments.seconds("timeout", timeout) * 1000)
