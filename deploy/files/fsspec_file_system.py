@@ -28,6 +28,7 @@ from .fsspec_connections import (
 )
 from .fsspec_files import NewFile, NewTextFile, ReadFile, WholeFiles
 from .fsspec_info import MISSING, info_of, listing_of, stat_or_none
+from .fsspec_mapper import Mapper
 
 _TEXT_OPTIONS = ("encoding", "errors", "newline")
 
@@ -109,6 +110,9 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def clear_instance_cache(cls) -> None:
         super().clear_instance_cache()
         forget_connections()
+
+    def get_mapper(self, root: str = "", *arguments: Any, **options: Any) -> Mapper:
+        return Mapper(root, self, *arguments, **options)
 
     # --- URLs
 
@@ -304,11 +308,13 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return NewFile(self, path, mode, staged, autocommit)
 
     def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **more: Any) -> Any:
-        """``on_error`` does not cover an outage, whose files a mapper would omit as missing."""
+        """``on_error`` covers only missing files, and with "omit" unreadable ones. A mapper passes
+        "return", and may take each error for a missing key."""
+        covered = (None, *MISSING, errno.EISDIR, errno.EACCES if on_error == "omit" else None)
         _ = self.connection
         found = super().cat(path, recursive, "raise" if on_error == "raise" else "return", **more)
         for name, value in list(found.items()) if isinstance(found, dict) else ():
-            if isinstance(value, ConnectionError | TimeoutError):
+            if isinstance(value, OSError) and value.errno not in covered:
                 raise value
             if isinstance(value, Exception) and on_error != "return":
                 del found[name]
@@ -327,7 +333,7 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
             return file.read(max(0, end - start))
 
     def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **options: Any) -> None:
-        with self.open(path, _writing_mode(mode), **options) as file:
+        with self.open(path, _writing_mode(mode), **options).copying() as file:
             file.write(value)
 
     def put_file(
@@ -344,7 +350,7 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         with open(lpath, "rb") as local:
             callback.set_size(os.fstat(local.fileno()).st_size)
             self.makedirs(os.path.dirname(self._path(rpath)), exist_ok=True)
-            with self.open(rpath, _writing_mode(mode), **options) as file:
+            with self.open(rpath, _writing_mode(mode), **options).copying() as file:
                 while piece := local.read(self.blocksize):
                     callback.relative_update(file.write(piece))
 
@@ -361,7 +367,7 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
             return
         self.makedirs(os.path.dirname(destination), exist_ok=True)
         if self._intrans:
-            with self.open(source) as old, self.open(destination, "wb") as new:
+            with self.open(source) as old, self.open(destination, "wb").copying() as new:
                 shutil.copyfileobj(old, new, self.blocksize)
         else:
             self.connection.copy(source, destination)
