@@ -58,10 +58,6 @@ class PathAuthorization:
         ``paths`` share one bound on their work."""
         if not self._applies or isinstance(request, _WITHOUT_PATH):
             return
-        if isinstance(request, meta.KeepUpload) and self._sessions.orphans.is_retained_for(
-            access.number, request.inode
-        ):
-            return  # the machine had the file in use at its first request
         paths = paths or PathRights(self._state, access)
         for inode in inodes_of(request):
             if (refusal := self._refusal(paths, access, session, inode)) is not None:
@@ -104,9 +100,8 @@ class PathAuthorization:
 
         def is_verified(number: int) -> bool:
             exists = self._state.tables.inodes.get(number) is not None
-            is_retained = self._sessions.orphans.is_retained_for(access.number, number)
             return (
-                ((is_new_leader or is_retained) and exists and self._state.is_orphan(number))
+                (is_new_leader and exists and self._state.is_orphan(number))
                 or self._has_lease(session, number, exclusive=True)
                 or self._refusal(paths, access, session, number) is None
             )
@@ -191,6 +186,9 @@ class PathAuthorization:
     ) -> TideError | None:
         if self._is_in_use(session, inode):
             return None
+        is_retained = self._sessions.orphans.is_retained_for(access.number, inode)
+        if is_retained and self._state.is_orphan(inode):
+            return None  # the machine had the file in use at its first KeepUpload
         refusal = paths.refusal(inode, self._links.get((access.number, inode), 0))
         if refusal is None and session in self._unverified:
             self._unverified[session].discard(inode)
