@@ -75,6 +75,8 @@ def _is_surplus(server: Chunkserver, handle: int, record: ChunkRecord, view: Chu
     about it. Surplus good replicas are deleted one at a time, as chosen by ``choose_surplus``.
     """
     good, wanted = view.servers.intact(handle, record.version), view.wanted(record)
+    if any(holder.is_report_incomplete for holder in good):
+        return False  # it may have returned without a disk, which another holder has adopted
     if server not in good:
         return len(good) >= wanted
     granted = view.granted(handle)
