@@ -350,10 +350,12 @@ class EmptyBin(Request[Done]):
 
 @method(0x0319)
 class PurgeHour(Request[Done]):
-    """Purge an hourly directory of a volume's trash. No effect if it is already purged."""
+    """Purge an hourly directory of a volume's trash. No effect if it is already purged.
+    ``only``: purge just these files in it, each given as (trash directory, cookie)."""
 
     volume: int
     hour: int
+    only: Since2[tuple[tuple[int, int], ...]] = ()
 
 
 @method(0x0330)

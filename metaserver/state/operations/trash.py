@@ -59,7 +59,10 @@ def purge_hour(tables: Tables, request: PurgeHour, payload: Buffer) -> Perform:
     """Apply ``PurgeHour``."""
 
     def perform(context: Context) -> Message:
-        tables.trash.tree.purge(request.volume, request.hour, context)
+        for directory, cookie in request.only:
+            tables.trash.tree.purge_file(directory, cookie, context)
+        if not request.only:
+            tables.trash.tree.purge(request.volume, request.hour, context)
         return Done()
 
     return perform

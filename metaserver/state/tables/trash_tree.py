@@ -349,6 +349,14 @@ class TrashTree:
             self.remove(top, *found, context)
             self.put(top)
 
+    def purge_file(self, number: int, cookie: int, context: Context) -> None:
+        """Purge the file with this cookie from a directory, if it exists."""
+        if (directory := self.directory(number)) is not None:
+            name = self._kv.get(records.cookie_key(directory, cookie))
+            if name and (entry := self.find(directory, name)) and not entry.is_directory:
+                self.remove(directory, name, entry, context)
+                self.put(directory)
+
     def purge_volume(self, volume: int) -> None:
         """Purge all hourly directories of a volume, and remove its top directory."""
         top = self.top(volume)
