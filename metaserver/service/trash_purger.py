@@ -26,13 +26,15 @@ from ..state.machine import State
 from ..state.operations.trash import RETENTION_MAX_S
 from ..state.tables.trash import DEFAULT
 from ..state.tables.trash_bins import BINS_MAX
-from ..state.versions import SNAPSHOTS
+from ..state.versions import PROTOCOL_2_FIELDS, SNAPSHOTS
+from .trash_shares import largest_share
 
 POLL_S = 1
 TICK_S = 60
 """The longest time without an entry in the log while the trash is not empty."""
 SETTLES_S = 5
 """The time until chunkservers have reported the space that a purge has freed."""
+SAMPLED_EVERY = 100
 FREE_PARTS = 20
 """When less than 1/FREE_PARTS of a chunkserver is free, the oldest hour of the largest trash is
 purged."""
@@ -73,6 +75,8 @@ class TrashPurger:
         self._retention_s = min(retention_s, RETENTION_MAX_S)
         self._purged = purged
         self._purged_s = -math.inf
+        self._releasing: list[int] = []
+        """A sample of the files of early purges that still occupy space."""
         self._applied = (0, 0.0)
         """The last applied index that was seen, and since when."""
 
@@ -94,8 +98,8 @@ class TrashPurger:
                     if not volumes.exists(one.volume):
                         continue  # the volume was removed during the previous purge
                     name = volumes.get(one.volume).name
-                    log.info("the oldest hour of trash in volume %s %s", name, reason)
-                    await self._driver.perform(one.purge)
+                    log.info("an hour of trash in volume %s %s", name, reason)
+                    await self._purge(one)
                     self._purged()
                     self._purged_s = trio.current_time()
             except TideError as error:
@@ -103,6 +107,24 @@ class TrashPurger:
                     raise
                 log.warning("the trash cannot be purged yet: %s", error)
             await trio.sleep(POLL_S)
+
+    async def _purge(self, oldest: Oldest) -> None:
+        """Purge the oldest hour. If it is recent and space is short, purge only the files of the
+        user with the most trash, so that one user cannot displace the deletions of all others."""
+        tables, purge = self._state.tables, oldest.purge
+        if not (
+            isinstance(purge, PurgeHour)
+            and self._state.totals.version >= PROTOCOL_2_FIELDS
+            and 2 * oldest.age_ns < (tables.trash.retention_s(oldest.volume) or 0) * 10**9
+            and (self._is_over_quota(oldest.volume) or self._is_disk_full())
+        ):
+            await self._driver.perform(purge)
+            return
+        volume = tables.volumes.get(oldest.volume)
+        choice = await largest_share(tables, purge, by_count=0 < volume.inodes_max < volume.inodes)
+        self._releasing += choice.inodes[::SAMPLED_EVERY]
+        for part in choice.purges:
+            await self._driver.perform(part)
 
     async def _set_default(self) -> None:
         """Set the default retention. An older cluster gets it once all members support the
@@ -162,7 +184,9 @@ class TrashPurger:
 
     def _is_purging(self) -> bool:
         """Whether a purge has yet to take effect. Until it has, the need for another is unknown."""
-        if self._state.tables.trash.has_removed:
+        before, tables = len(self._releasing), self._state.tables
+        self._releasing = list(filter(tables.inodes.is_trashed, self._releasing))
+        if tables.trash.has_removed or len(self._releasing) < before:
             self._purged_s = trio.current_time()
         return trio.current_time() - self._purged_s < SETTLES_S
 

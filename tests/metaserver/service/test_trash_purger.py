@@ -4,10 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from tidefs.fs.messages.meta import Commit, Patch, Unlink
+from tidefs.fs.attributes import Kind
+from tidefs.fs.messages.meta import Commit, Create, Patch, Unlink
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
-from tidefs.metaserver.service import trash_purger
+from tidefs.metaserver.service import trash_purger, trash_shares
 from tidefs.metaserver.service.trash_purger import SETTLES_S, TICK_S, TrashPurger
 from tidefs.metaserver.state.entries import Noop, Reap
 
@@ -37,9 +38,10 @@ class Leading:
         while self.cluster.state.has_leftovers() or self.cluster.state.has_orphans():
             self.cluster.do(Reap(self.cluster.state.orphans()))
 
-    def delete(self, volume, size=1, files=1):
+    def delete(self, volume, size=1, files=1, uid=1):
         for _ in range(files):
-            file = self.cluster.file(b"file", volume)
+            creation = Create(volume, b"file", Kind.FILE, 0o644, uid, 2, 0, True, False)
+            file = self.cluster.do(creation).attributes.inode
             self.cluster.do(Commit(file, 0, None, [Patch(0, size)], [], 0, False), bytes(size))
             self.cluster.do(Unlink(volume, b"file"))
         self._sweep()
@@ -87,6 +89,39 @@ async def test_a_full_volume_loses_its_own_oldest_hours(leading, autojump_clock)
     leading.cluster.do(SetVolume(leading.other, Settings(bytes_max=150)))
     await trio.sleep(10 * SETTLES_S)
     assert leading.files() == [3, 1]
+
+
+@pytest.mark.parametrize("days_between", [0, 0.1])
+@pytest.mark.parametrize("limit", ["bytes", "inodes", "disk"])
+async def test_churn_does_not_purge_the_trash_of_another_user(
+    leading, autojump_clock, limit, days_between, monkeypatch
+):
+    monkeypatch.setattr(trash_shares, "NAMES_AT_ONCE", 3)
+    cluster, size = leading.cluster, 9_000 if limit == "inodes" else 300
+    leading.delete(leading.other, size, uid=7)
+    cluster.pass_days(days_between)
+    leading.delete(leading.other, 200, files=10)
+    if limit == "disk":
+        leading.servers.append(SimpleNamespace(free_bytes=0, total_bytes=100))
+    else:
+        quota = Settings(bytes_max=1_000) if limit == "bytes" else Settings(inodes_max=5)
+        cluster.do(SetVolume(leading.other, quota))
+    await trio.sleep(SETTLES_S / 2)
+    leading.servers.clear()
+    await trio.sleep(10 * SETTLES_S)
+    assert cluster.state.tables.trash.of(leading.other)[1:] == (1, size)
+    cluster.do(SetVolume(leading.other, Settings(bytes_max=100)))
+    await trio.sleep(10 * SETTLES_S)
+    assert leading.files() == [0, 0]
+
+
+async def test_old_trash_is_purged_before_a_large_recent_deletion(leading, autojump_clock):
+    leading.delete(leading.other, 300, uid=7)
+    leading.cluster.pass_days(1.5)
+    leading.delete(leading.other, 200, files=4)
+    leading.cluster.do(SetVolume(leading.other, Settings(bytes_max=1_000)))
+    await trio.sleep(10 * SETTLES_S)
+    assert leading.files() == [0, 4]
 
 
 async def test_full_disk_purges_the_largest_trash(leading, autojump_clock):
