@@ -30,6 +30,7 @@ from ..fs.messages.chunk import (
     CopyChunk,
     DeleteChunks,
     DigestChunk,
+    Echo,
     FetchAhead,
     GetBlockSums,
     GetChunkRanges,
@@ -112,6 +113,7 @@ class Service:
         self._fingerprintings = trio.CapacityLimiter(FINGERPRINTINGS_MAX)
         write_chain = WriteChain(server, store, self._write_order, peers, tasks, floor.check)
         self._handlers: dict[type[Request[Any]], Handler] = {
+            Echo: lambda incoming: incoming.reply(Done(), [bytes(incoming.payload)]),
             ReadChunk: self._read,
             WriteChunk: write_chain.handle,
             SyncChunk: self._sync,

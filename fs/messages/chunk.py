@@ -374,6 +374,11 @@ class SetWriteFloor(Request[Done]):
     version: int
 
 
+@method(0x0231)
+class Echo(Request[Done]):
+    """Return the payload, which shows that the network carries large packets in both directions."""
+
+
 class Registered(Message):
     """The leader of ``term`` has registered this chunkserver, and may send requests to it.
     ``floor``: see SetWriteFloor. ``retired``: see SetKeys."""

@@ -6,7 +6,7 @@ from tidefs.chunkserver.storage import store as store_module
 from tidefs.chunkserver.storage.inventory import Inventory
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
-from tidefs.fs.messages.chunk import Heartbeat, ReadChunk, SetVersion, SyncChunk, WriteChunk
+from tidefs.fs.messages.chunk import Echo, Heartbeat, ReadChunk, SetVersion, SyncChunk, WriteChunk
 from tidefs.fs.messages.hello import METASERVER
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Peer, serve
@@ -117,3 +117,9 @@ async def test_heartbeats_have_the_time_of_day_unless_the_leader_refuses_it(
         await plain.wait()
     assert times[0] > 0
     assert not any(times[1:])
+
+
+async def test_a_probe_gets_its_payload_back(open_house):
+    async with open_house(1) as house:
+        leader = house.metaserver.peers[house.servers[0].server]
+        assert (await leader.exchange(Echo(), payload=[b"x" * 20_000]))[1] == b"x" * 20_000
