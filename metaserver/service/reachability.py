@@ -6,22 +6,27 @@ from a new address or through a firewall. Clients have only the recorded address
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
-from ...fs.messages.hello import METASERVER
+from ...fs.messages.chunk import Echo
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.locations import ServerAddress
 from ...fs.ports import Ports
 from ...fs.rpc.handshake import Identity
-from ...fs.rpc.peer import connect, no_requests
+from ...fs.rpc.peer import Peer, connect, no_requests
 from ..config import MetaserverConfig
 
 PROBE_EVERY_MS = 10_000
 RETRY_AFTER_MS = 3_000
 PROBE_TIMEOUT_MS = 3_000
+ECHO_TIMEOUT_MS = 3_000
+ECHO_BYTES = 10_000
+"""More than a jumbo frame. Handshakes and heartbeats fit into small packets."""
 PARALLEL_PROBES = 16
 ADDRESSES_PROBED_MAX = 8
 REASON_MAX = 500
@@ -86,9 +91,9 @@ class Reachability:
         return [] if is_local else found[:ADDRESSES_PROBED_MAX]
 
     async def _failure_at(self, server: int, address: str) -> str:
-        """Why a handshake with the server fails; empty if it succeeds."""
+        """Why an exchange with the server fails; empty if it succeeds."""
         why = f"{address} does not answer within {PROBE_TIMEOUT_MS} ms"
-        with trio.move_on_after(PROBE_TIMEOUT_MS / 1000):
+        with trio.move_on_after(PROBE_TIMEOUT_MS / 1000) as handshake:
             async with trio.open_nursery() as nursery:
                 try:
                     peer = await connect(self._ports, address, self._hello, no_requests, nursery)
@@ -98,6 +103,18 @@ class Reachability:
                 else:
                     other = server_name(ServerId(peer.remote.server))
                     why = "" if peer.remote.server == server else f"{address} is server {other}"
+                    if not why and peer.remote.role == CHUNKSERVER:
+                        handshake.deadline = math.inf
+                        why = await _echo_failure(peer, address)
                     peer.close("the probe is complete")
                 nursery.cancel_scope.cancel()
         return why
+
+
+async def _echo_failure(peer: Peer, address: str) -> str:
+    try:
+        await peer.call(Echo(), payload=[bytes(ECHO_BYTES)], timeout_ms=ECHO_TIMEOUT_MS)
+    except TideError as error:
+        if error.code is Code.TIMED_OUT:  # even a refusal shows that the request has arrived
+            return f"{address} answers small messages, but not {ECHO_BYTES:,} bytes: check the MTU"
+    return ""

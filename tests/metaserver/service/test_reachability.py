@@ -1,10 +1,13 @@
 """Servers that send heartbeats, but accept no connection at their recorded address."""
 
 import socket
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
 
 import pytest
+import trio
 from tidefs.fs.errors import Code
+from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.health import WARNING
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.maintenance import StartMaintenance
@@ -37,13 +40,13 @@ def address_of(reserved):
     return f"tcp:127.0.0.1:{reserved.getsockname()[1]}"
 
 
-async def listen(server, number, address="tcp:127.0.0.1:0"):
+async def listen(server, number, address="tcp:127.0.0.1:0", handler=no_requests):
     ports, identity = server.ports(), Identity(CLUSTER, "chunkserver", number)
     listener = await ports.network.listen(address)
 
     async def run():
         with closing(listener):
-            await serve(ports, listener, identity, no_requests, server.nursery)
+            await serve(ports, listener, identity, handler, server.nursery)
 
     server.nursery.start_soon(run)
     return listener.address
@@ -96,3 +99,30 @@ async def test_a_malformed_address_is_only_unreachable(server):
     client = await server.client()
     refusal = await refused(Code.IN_USE, client.call(StartMaintenance([11], HOUR_MS)))
     assert "on host12 cannot be reached" in refusal.detail
+
+
+@pytest.mark.parametrize("mtus", [(1_400, 1 << 20), (1 << 20, 1_400)])
+async def test_a_path_that_drops_large_packets_is_reported(server, mtus, monkeypatch):
+    monkeypatch.setattr(reachability, "PROBE_EVERY_MS", 20)
+    monkeypatch.setattr(reachability, "RETRY_AFTER_MS", 20)
+    monkeypatch.setattr(reachability, "ECHO_TIMEOUT_MS", 50)
+    await server.stop()
+    await server.start()
+    address = await listen(server, 11, handler=lambda one: one.reply(Done(), [one.payload]))
+
+    async def forward(source, target, mtu):
+        with suppress(trio.BrokenResourceError):
+            async for data in source:
+                if len(data) <= mtu:
+                    await target.send_all(data)
+
+    async def relay(near):
+        far = await trio.open_tcp_stream("127.0.0.1", int(address.rpartition(":")[2]))
+        async with far, trio.open_nursery() as both:
+            both.start_soon(forward, near, far, mtus[0])
+            both.start_soon(forward, far, near, mtus[1])
+
+    (listener,) = await server.nursery.start(partial(trio.serve_tcp, relay, 0, host="127.0.0.1"))
+    await register(server, 11, address_of(listener.socket))
+    alert = await fires(await server.client(), "ADDRESS_UNREACHABLE")
+    assert ("on host11" in alert.cause, "MTU" in alert.cause) == (True, True)
