@@ -31,5 +31,7 @@ def _cause(leader: Leader, incident: Incident) -> str:
         f"a bad block on {name}, in chunk {incident.handle:016x} at offset {incident.offset}: it"
         " is unreadable or does not match its checksum"
     )
+    if incident.offset < 0:  # the chunkserver's HEADER_OFFSET
+        what = f"on {name}, the file of chunk {incident.handle:016x} is missing or has a bad header"
     still = server is not None and incident.handle in server.damaged
     return f"{what}, and there is no good replica yet" if still else f"{what}; it has been replaced"

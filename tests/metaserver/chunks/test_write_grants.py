@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+from tidefs.chunkserver.storage.chunk_format import HEADER_OFFSET
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import GIB, MIB
 from tidefs.fs.messages import meta
@@ -372,6 +373,14 @@ async def test_nothing_is_copied_while_a_server_is_only_restarted(tmp_path, nurs
 
     await eventually(healthy)
     assert not any(isinstance(r, CopyChunk) for one in servers for r in one.asked)
+
+
+async def test_a_missing_chunk_file_is_not_reported_as_a_block(server):
+    servers = await chunkservers(server)
+    client, _, place = await written_file(server, servers)
+    await servers[1].peer.call(ReportBad(place.handle, place.version, HEADER_OFFSET))
+    problems = " ".join((await client.call(meta.GetStatus())).problems)
+    assert ("is missing" in problems, "offset" in problems) == (True, False)
 
 
 async def test_damaged_replica_is_replaced_and_reported(server):
