@@ -61,7 +61,8 @@ async def _format(config_path: str) -> None:
     config = load(config_path, ChunkserverConfig)
     config.check(config_path)
     identity = Identity(config.cluster, CHUNKSERVER, config.server)
-    await format_data(RealDisk(config.data), identity, config.data)
+    table_file = _with_table_file(config, config_path).disk_table
+    await format_data(identity, config.data, table_file, await trio.Path(table_file).exists())
 
 
 async def _run_server(config_path: str) -> None:

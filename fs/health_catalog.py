@@ -95,9 +95,10 @@ GROUPS = (
             Check(
                 "ADDRESS_UNREACHABLE",
                 WARNING,
-                "A server sends heartbeats, but the leader cannot connect to its recorded address",
+                "A server sends heartbeats, but the leader cannot connect to its recorded address,"
+                " or large packets between the leader and a chunkserver are dropped",
                 "If the address of the server's machine has changed, run `tidefs cluster"
-                " readdress` on that machine. Otherwise check the firewall and the routes",
+                " readdress` on that machine. Otherwise check the firewall, the routes and the MTU",
             ),
             Check(
                 "INTERNAL_ERROR",
@@ -146,16 +147,16 @@ GROUPS = (
                 ERROR,
                 "Chunks have no replica on a working disk of a running chunkserver",
                 "Start the chunkservers that are down. Repair or mount failed disks, and run"
-                " `tidefs disk add`",
+                " `tidefs disk add`. For the disks of a lost chunkserver, run `tidefs disk adopt`",
             ),
             Check(
                 "CHUNKS_LOST",
                 ERROR,
                 "Data is lost: all chunkservers are up, and none has a replica of certain chunks."
-                " The causes are a power loss before a file was synced, replaced disks, and a"
+                " The causes are a power loss before a file was synced, removed disks, and a"
                 " restore or a recovery"
                 " that brought back a deleted or replaced file or snapshot",
-                "If a replaced disk is still readable, mount it again. Otherwise"
+                "If a removed disk is still readable, use `tidefs disk adopt`. Otherwise"
                 " rewrite or delete the files that `tidefs fsck` names. Then purge the old files"
                 " with `tidefs trash empty`, and remove the snapshots that `tidefs fsck` names",
             ),

@@ -1,29 +1,46 @@
-"""Adding, draining and removing the disks of a running chunkserver.
+"""Adding, adopting, draining and removing the disks of a running chunkserver.
 
 Each change is checked before anything is written, and can be repeated after a crash.
 """
 
 import logging
 import posixpath
+from collections.abc import Collection
+from functools import partial
 
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.disks import ADD, DISKS_MAX, DRAIN, REMOVE, UNDO_DRAIN, ApplyToDisk, Disks
+from ...fs.messages.disks import (
+    ADD,
+    ADOPT,
+    DISKS_MAX,
+    DRAIN,
+    ONLY_DISK,
+    REMOVE,
+    UNDO_DRAIN,
+    ApplyToDisk,
+    Disks,
+)
 from ...fs.ports.directories import Directories
-from ...fs.process.identity import IDENTITY, LOCK, toml_value
+from ...fs.ports.disk import Disk
+from ...fs.process.identity import IDENTITY, LOCK, write_identity_file
 from ...fs.process.quantities import format_size
+from ...fs.rpc.handshake import Identity
+from ..leader_fence import TermFence
 from ..storage.chunk_format import CHUNKS, INCOMING
 from ..storage.format import check_vacant, format_directory
 from ..storage.journal_format import JOURNAL
 from ..storage.receipts import RECEIPTS
 from ..storage.recovery import BOOT
-from .candidates import check_not_nested, check_path, disk_id
+from ..write_floor import WriteFloor
+from .candidates import check_not_nested, check_path
 from .disk_set import DiskSet
+from .label import Label, new_label, read_label
 from .open_disk import OpenDisk
-from .server_files import FLOOR, TERM
+from .server_files import FLOOR, TERM, read_number
 from .space import combined
-from .table import FIRST_PATH, TABLE, UNOPENED, DiskRecord
+from .table import FIRST_ID, FIRST_PATH, TABLE, UNOPENED, DiskRecord
 
 CLOSE_TIMEOUT_S = 10.0
 
@@ -33,7 +50,9 @@ log = logging.getLogger(__name__)
 class DiskAdministration:
     """Applies administrative changes to the disks, one at a time."""
 
-    def __init__(self, disks: DiskSet) -> None:
+    def __init__(self, disks: DiskSet, fence: TermFence, floor: WriteFloor) -> None:
+        self._fence = fence
+        self._floor = floor
         self._disks = disks
         self._setup = disks.setup
         self._changing = trio.Lock()
@@ -45,11 +64,17 @@ class DiskAdministration:
     async def apply(self, request: ApplyToDisk) -> Disks:
         """Apply the action of an ApplyToDisk request, and return the new status of all disks."""
         actions = {ADD: self._add, DRAIN: self._drain, UNDO_DRAIN: self._undo, REMOVE: self._remove}
+        actions[ADOPT] = partial(self._adopt, in_service=request.in_service)
         if request.action not in actions:
             raise TideError(Code.INVALID, f"{request.action[:20]!r} is not a disk action")
         check_path(request.path)
         async with self._changing:
-            changed = await actions[request.action](posixpath.normpath(request.path))
+            try:
+                changed = await actions[request.action](posixpath.normpath(request.path))
+            except TideError as error:
+                if error.code is not Code.BUSY:
+                    raise
+                raise TideError(Code.IN_USE, error.detail) from None  # the caller would retry BUSY
         if changed:
             log.info("disk %s: %s", request.path, request.action)
         return Disks(self._disks.status(), changed)
@@ -106,14 +131,53 @@ class DiskAdministration:
         if known is not None and known.id:
             await self._retry(known)
         else:
-            try:
-                await self._add_new(path, known)
-            except TideError as error:
-                if error.code is not Code.BUSY:
-                    raise
-                raise TideError(Code.IN_USE, error.detail) from None  # the caller would retry BUSY
+            await self._add_new(path, known)
         await disks.files.rewrite_all()
         return True
+
+    async def _adopt(self, path: str, in_service: Collection[tuple[int, str]]) -> bool:
+        """Become the owner of a disk of this cluster, by one atomic write, and then add it."""
+        own, disk, known = self._setup.identity, self._directories.disk(path), self._find(path)
+        self._directories.check_private(path)
+        old = await read_label(disk, own, path, any_server=True)
+        if old.owner == own.server:
+            return await self._add(path)
+        if not in_service:  # it would list this server
+            raise TideError(Code.NOT_SUPPORTED, "the leader cannot check adoptions: upgrade it")
+        if (old.owner, old.id) in in_service or (old.owner, ONLY_DISK) in in_service:
+            raise TideError(
+                Code.IN_USE,
+                f"chunkserver {old.owner:016x} still uses {path}, or the disk of which it is a"
+                " copy: stop that chunkserver, or wait until it reports the disk as failed",
+            )
+        new = old._replace(owner=own.server)
+        if new.id == FIRST_ID:  # which is unique only within one chunkserver
+            new = new._replace(id=new_label(self._disks.ports.randomness, own.server).id)
+        if known is not None and known.id not in ("", new.id):
+            raise TideError(
+                Code.FOREIGN_FOLDER, f"{path} is the path of another disk: mount this one elsewhere"
+            )
+        await self._check_new(path, new, known)
+        claim = self._directories.claim(path)
+        try:
+            await self._inherit_fences(path)
+            creator = Identity(own.cluster, own.role, new.creator)
+            await write_identity_file(disk, creator, new.lines())
+        finally:
+            claim.release()
+        return await self._add(path)
+
+    async def _inherit_fences(self, path: str) -> None:
+        """Ensure that the term and floor of this server, which replace a disk's, are not lower."""
+        disk = self._directories.disk(path)
+        if (term := await _fence_on(disk, TERM)) > self._fence.term:
+            raise TideError(
+                Code.FOREIGN_FOLDER,
+                f"{path} has served a leader of term {term}, so the leader of term"
+                f" {self._fence.term} could delete newer data: use the newest group of metaservers",
+            )
+        if floor := await _fence_on(disk, FLOOR):
+            await self._floor.set(floor)
 
     async def _retry(self, record: DiskRecord) -> None:
         """Return a failed disk to service."""
@@ -121,6 +185,8 @@ class DiskAdministration:
         if not await disks.close(record, CLOSE_TIMEOUT_S):
             raise TideError(Code.IN_USE, f"{path} still hangs: repair it, or restart the machine")
         try:
+            await read_label(disks.disk_at(record.path), self._setup.identity, path)
+            await self._inherit_fences(path)
             disk = await disks.reopen(record)
         except TideError as error:
             raise TideError(
@@ -132,22 +198,29 @@ class DiskAdministration:
         await self._save()
 
     async def _add_new(self, path: str, placeholder: DiskRecord | None) -> None:
-        """Add an empty directory, or a disk of this server that the table does not have."""
+        """Add an empty directory, or a disk of this server that was removed or has moved."""
         disks, table, setup = self._disks, self._disks.table, self._setup
-        others = [one for one in table.disks if one is not placeholder]
-        found = await self._check_new(path, others)
-        is_first = self._directories.resolve(path) == self._directories.resolve(setup.data)
-        new_id = found or f"{1 + disks.ports.randomness.below((1 << 63) - 1):016x}"
-        record = DiskRecord(FIRST_PATH if is_first else path, new_id, failure=UNOPENED)
-        if found is None:
+        self._directories.check_private(path)
+        directory = self._directories.disk(path)
+        if directory.exists(IDENTITY):
+            label = await read_label(directory, setup.identity, path)
+            others = await self._check_new(path, label, placeholder)
+            await self._inherit_fences(path)
+        else:
+            label = new_label(disks.ports.randomness, setup.identity.server)
+            others = await self._check_new(path, label, placeholder)
             claim = self._directories.claim(path)
             try:
-                more = [f"disk = {toml_value(new_id)}"]
-                await format_directory(disks.disk_at(path), setup.identity, setup.settings, more)
+                await format_directory(directory, setup.identity, setup.settings, label.lines())
             finally:
                 claim.release()
+        is_first = self._directories.resolve(path) == self._directories.resolve(setup.data)
+        record = DiskRecord(FIRST_PATH if is_first else path, label.id, failure=UNOPENED)
         disk = await disks.reopen(record)
         # Record the disk before it accepts a replica, or a restart would not find the replica.
+        table.removed += [
+            one.path for one in table.disks if one not in others and self._is_configured(one.path)
+        ]
         table.disks = [*others, record]
         table.removed = [one for one in table.removed if one != path]
         try:
@@ -158,24 +231,27 @@ class DiskAdministration:
         await self._admit(disk)
         await self._save()
 
-    async def _check_new(self, path: str, others: list[DiskRecord]) -> str | None:
-        """Check that a directory can become a disk. Return its disk id, or None if it is empty."""
+    def _is_configured(self, path: str) -> bool:
+        return path in map(posixpath.normpath, self._setup.configured)
+
+    async def _check_new(
+        self, path: str, label: Label, known: DiskRecord | None
+    ) -> list[DiskRecord]:
+        """Check that a directory can become a disk. Return the records of all other disks."""
         disks, directories = self._disks, self._directories
+        for other in disks.table.disks:
+            if other.id == label.id and disks.in_service(other):
+                raise TideError(
+                    Code.FOREIGN_FOLDER,
+                    f"{path} has the identity of the disk {disks.path_of(other)}, which is in use",
+                )
+        others = [one for one in disks.table.disks if one is not known and one.id != label.id]
         if len(others) >= DISKS_MAX:
             raise TideError(Code.IN_USE, f"a chunkserver can have at most {DISKS_MAX} disks")
         check_not_nested(directories, path, map(disks.path_of, others))
-        directories.check_private(path)
-        found = await disk_id(directories.disk(path), self._setup.identity, path)
-        if found is None:
+        if not directories.disk(path).exists(IDENTITY):
             check_vacant(directories.disk(path), path)
-        for other in others:
-            if other.id == found:
-                raise TideError(
-                    Code.FOREIGN_FOLDER,
-                    f"{path} has the identity of the disk {disks.path_of(other)}. If that disk was"
-                    " moved, use `tidefs disk remove` with its old path first",
-                )
-        if path not in map(posixpath.normpath, self._setup.configured):
+        if not self._is_configured(path):
             try:
                 await disks.check_table_file()
             except TideError as error:
@@ -184,7 +260,7 @@ class DiskAdministration:
                     f"the chunkserver cannot record the disk ({error.detail}): in its"
                     " configuration, set disk_table to a writable file, or list the path in disks",
                 ) from None
-        return found
+        return others
 
     async def _admit(self, disk: OpenDisk) -> None:
         await disk.started.wait()
@@ -257,7 +333,7 @@ class DiskAdministration:
                     Code.IN_USE, f"{path} has replicas: empty it first, with `tidefs disk drain`"
                 )
         disks.table.disks = [one for one in disks.table.disks if one is not record]
-        if path in map(posixpath.normpath, self._setup.configured):
+        if self._is_configured(path):
             disks.table.removed.append(path)
         is_closed = await disks.close(record, 0 if disk is None else CLOSE_TIMEOUT_S)
         await self._save()
@@ -276,3 +352,12 @@ class DiskAdministration:
                     await disk.sync_directory("")
         except TideError as error:
             log.warning("cannot clear a removed disk: %s", error)
+
+
+async def _fence_on(disk: Disk, name: str) -> int:
+    """Read the term or floor of a disk. As at startup, other copies replace a damaged one."""
+    try:
+        return await read_number(disk, name) or 0
+    except TideError as error:
+        log.warning("a copy of %s cannot be read: %s", name, error)
+        return 0

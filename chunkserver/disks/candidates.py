@@ -6,10 +6,7 @@ from pathlib import PurePosixPath
 from ...fs.errors import Code, TideError
 from ...fs.messages.disks import PATH_MAX_BYTES
 from ...fs.ports.directories import Directories
-from ...fs.ports.disk import Disk
-from ...fs.process.identity import IDENTITY, LOCK, read_identity
-from ...fs.rpc.handshake import Identity
-from .table import FIRST_ID
+from ...fs.process.identity import IDENTITY, LOCK
 
 
 def check_path(path: str) -> None:
@@ -39,10 +36,3 @@ def check_not_nested(directories: Directories, path: str, others: Iterable[str])
                 Code.FOREIGN_FOLDER,
                 f"{path} is inside {parent}, the data directory of a server: use another directory",
             )
-
-
-async def disk_id(disk: Disk, identity: Identity, path: str) -> str | None:
-    """Return the id of a disk of this server, or None if it has no identity file. Raises
-    FOREIGN_FOLDER or CORRUPT."""
-    found = await read_identity(disk, identity, path)
-    return None if found is None else str(found.get("disk", FIRST_ID))

@@ -15,19 +15,20 @@ from ...fs.ports import Ports
 from ...fs.ports.directories import Directories, DirectoryLock
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
+from ...fs.process.identity import read_identity
 from ...fs.rpc.handshake import Identity
 from ..storage.chunk import DamagedError
 from ..storage.format import is_blank, missing_disk_message, open_directory
 from ..storage.recovery import BOOT
 from ..storage.store import RunBlocking, Settings, Store
-from .candidates import disk_id
 from .duplicates import remove_duplicates
+from .label import Label, read_label
 from .monitored import MonitoredDisk
 from .mover import Mover
 from .open_disk import OpenDisk
 from .server_files import ServerFiles
 from .stores import Stores
-from .table import FIRST_ID, FIRST_PATH, TABLE, UNOPENED, DiskRecord, DiskTable, read_table
+from .table import FIRST_PATH, TABLE, UNOPENED, DiskRecord, DiskTable, read_table
 
 log = logging.getLogger(__name__)
 
@@ -144,7 +145,7 @@ class DiskSet:
         raise TideError(
             Code.DEVICE_ERROR,
             f"all disks have failed ({causes}). Mount or repair one; or, to start without any"
-            f" replica, delete {self.setup.table_file} and empty {self.setup.data}",
+            f" replica, unmount them, and format an empty {self.setup.data} with --format",
         )
 
     async def _load_table(self) -> None:
@@ -188,20 +189,22 @@ class DiskSet:
     async def _open_single(self) -> None:
         """Open the only disk of a server without a table. Only the first start formats it; any
         error is fatal."""
-        setup, record = self.setup, DiskRecord(FIRST_PATH, FIRST_ID)
+        setup = self.setup
         if self._has_run and is_blank(self.ports.disk):
             command = "tidefs chunkserver --config FILE --format"
             raise TideError(Code.FOREIGN_FOLDER, missing_disk_message(setup.data, command))
+        await read_identity(self.ports.disk, setup.identity, setup.data)  # an adopter may lock it
         claim = None if setup.directories is None else setup.directories.claim(setup.data)
         try:
             await open_directory(self.ports.disk, setup.identity, setup.settings, setup.data)
-            record.id = await disk_id(self.ports.disk, setup.identity, setup.data) or FIRST_ID
+            label = await read_label(self.ports.disk, setup.identity, setup.data)
         except BaseException:
             if claim is not None:
                 claim.release()
             raise
+        record = DiskRecord(FIRST_PATH, label.id)
         self.table.disks = [record]
-        await self.admit(self.start(record, self.ports.disk, claim))
+        await self.admit(self._start(record, label, self.ports.disk, claim))
         if setup.directories is not None and not self._has_run:
             try:
                 await self.check_table_file()
@@ -243,13 +246,12 @@ class DiskSet:
         id."""
         assert self.setup.directories is not None
         path, disk = self.path_of(record), self.disk_at(record.path)
-        found = await disk_id(disk, self.setup.identity, path)
-        if found is None:
-            raise TideError(Code.NO_ENTRY, "no identity file: the disk is unmounted, or emptied")
-        if found != record.id:
-            raise TideError(Code.FOREIGN_FOLDER, f"it holds disk {found}, not {record.id}")
+        label = await read_label(disk, self.setup.identity, path)
+        if label.id != record.id:
+            raise TideError(Code.FOREIGN_FOLDER, f"it holds disk {label.id}, not {record.id}")
         claim = self.setup.directories.claim(path)
         try:
+            await read_label(disk, self.setup.identity, path)  # an adoption may have held the lock
             if record.failure and disk.exists(BOOT):
                 # The disk may have lost unsynced data, as in a machine crash.
                 disk.remove(BOOT)
@@ -257,12 +259,15 @@ class DiskSet:
         except BaseException:
             claim.release()
             raise
-        return self.start(record, disk, claim)
+        return self._start(record, label, disk, claim)
 
-    def start(self, record: DiskRecord, disk: Disk, claim: DirectoryLock | None) -> OpenDisk:
+    def _start(
+        self, record: DiskRecord, label: Label, disk: Disk, claim: DirectoryLock | None
+    ) -> OpenDisk:
         """Begin the recovery of a store; ``admit`` must follow."""
         setup, port = self.setup, MonitoredDisk(disk)
-        store = Store(port, self.ports.clock, setup.settings, self._damaged, setup.run_blocking)
+        settings = setup.settings._replace(server=label.creator)
+        store = Store(port, self.ports.clock, settings, self._damaged, setup.run_blocking)
         opened = OpenDisk(record, self.path_of(record), port, claim, store, self._on_failure)
         self._opened[record] = opened
         self._tasks.start_soon(opened.run, self.has_table)

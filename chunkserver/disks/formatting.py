@@ -1,19 +1,48 @@
 """Formats the data directory of a chunkserver that does not run."""
 
+import os
+
 from ...fs.errors import Code, TideError
-from ...fs.ports.disk import Disk
+from ...fs.ports.disk_real import RealDisk
+from ...fs.ports.randomness import RealRandomness
+from ...fs.ports.replace_file import replace_file
 from ...fs.process.identity import is_formatted
 from ...fs.process.process import locked
 from ...fs.rpc.handshake import Identity
-from ..storage.format import open_directory
+from ..storage.format import check_vacant, format_directory
 from ..storage.store import Settings
+from .label import new_label
+from .table import FIRST_ID, FIRST_PATH, DiskRecord, DiskTable, read_table
 
 
-async def format_data(disk: Disk, identity: Identity, directory: str) -> None:
-    """Create an empty store. Raises FOREIGN_FOLDER unless the directory is empty or missing."""
+async def format_data(
+    identity: Identity, directory: str, table_file: str, had_disk: bool
+) -> list[str]:
+    """Create an empty store. Raises FOREIGN_FOLDER unless the directory is empty or missing.
+
+    If the server ``had_disk``, the former disks stay in its table, so that their chunks do not
+    count as lost. Returns their paths; the replaced disk gets a new one.
+    """
+    disk, label = RealDisk(directory), new_label(RealRandomness(), identity.server)
     if await is_formatted(disk, identity, directory):
         raise TideError(
             Code.FOREIGN_FOLDER, f"{directory} has the chunkserver's data: omit --format"
         )
+    former: list[DiskRecord] = []
     with locked(directory, identity.role):
-        await open_directory(disk, identity, Settings(identity.server), directory)
+        check_vacant(disk, directory)
+        if had_disk:
+            parent, name = os.path.split(table_file)
+            table = await read_table(RealDisk(parent), name, identity) or DiskTable(
+                identity.cluster, identity.server, disks=[DiskRecord(FIRST_PATH, FIRST_ID)]
+            )
+            table.generation += 1
+            former = [one for one in table.disks if one.id]
+            unused = os.path.join(parent, "replaced-disk")
+            for one in former:
+                one.path = one.path or f"{unused}-{table.generation}"
+            table.disks = [DiskRecord(FIRST_PATH, label.id), *former]
+            await replace_file(RealDisk(parent), name, [table.pack()])
+        lines = label.lines() if had_disk else []
+        await format_directory(disk, identity, Settings(identity.server), lines)
+    return [one.path for one in former]

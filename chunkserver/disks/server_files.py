@@ -41,11 +41,8 @@ class ServerFiles:
         found: list[int] = []
 
         async def read_one(disk: Disk) -> None:
-            if (text := await read_file(disk, name)) is not None:
-                if not text.strip().isdigit() or len(text) > NUMBER_MAX_BYTES:
-                    detail = f"{name} holds {text[:NUMBER_MAX_BYTES]!r}, not a number"
-                    raise TideError(Code.CORRUPT, detail)
-                found.append(int(text))
+            if (number := await read_number(disk, name)) is not None:
+                found.append(number)
 
         errors = await _on_all(self._holders(), read_one)
         if errors and not found:
@@ -97,6 +94,15 @@ async def _on_all(
         for holder in holders:
             nursery.start_soon(on_one, holder)
     return errors
+
+
+async def read_number(disk: Disk, name: str) -> int | None:
+    """Return the number in a file, or None if it does not exist. Raises CORRUPT."""
+    if (text := await read_file(disk, name)) is None:
+        return None
+    if not text.strip().isdigit() or len(text) > NUMBER_MAX_BYTES:
+        raise TideError(Code.CORRUPT, f"{name} holds {text[:NUMBER_MAX_BYTES]!r}, not a number")
+    return int(text)
 
 
 async def read_file(disk: Disk, name: str) -> bytes | None:

@@ -51,7 +51,7 @@ def add(target: Target, cluster: Cluster, number: int, labels: Sequence[str]) ->
         chunkserver_slots.check_number(cluster, number)
         new = chunkserver_slots.add_chunkservers(cluster, number, labels, partial(allow, target))
         cluster.start(echo, only=[member.name for member in new])
-    _wait_detected(target, [member.server for member in new], up=True)
+    wait_detected(target, [member.server for member in new], up=True)
     names = ", ".join(member.name for member in new)
     return [f"{names} {'stores' if len(new) == 1 else 'store'} chunks from now on"]
 
@@ -150,11 +150,11 @@ def undo_drain(target: Target, selectors: Sequence[str]) -> list[str]:
     return [f"{name_of(target, one)} is used again" for one in servers]
 
 
-def remove(target: Target, selectors: Sequence[str]) -> list[str]:
+def remove(target: Target, selectors: Sequence[str], *, accept_loss: bool = False) -> list[str]:
     """Stop chunkservers that are empty or permanently lost, and remove them from the cluster."""
     servers = find(target, selectors)
     names = [name_of(target, one) for one in servers]
-    call_leader(target, ForgetChunkservers(servers, check_only=True))
+    call_leader(target, ForgetChunkservers(servers, check_only=True, accept_loss=accept_loss))
     running = {
         one.server for one in call_leader(target, ListChunkservers()).servers if one.state != DOWN
     }
@@ -162,14 +162,14 @@ def remove(target: Target, selectors: Sequence[str]) -> list[str]:
         remedy = _how_to_remove(target, server, is_remote=True)
         raise TideError(Code.IN_USE, f"{name_of(target, server)} still runs: {remedy}")
     if target.cluster is None:
-        call_leader(target, ForgetChunkservers(servers))
+        call_leader(target, ForgetChunkservers(servers, accept_loss=accept_loss))
         return [f"{name} is forgotten" for name in names]
     with locked(target.cluster.directory, echo):
         cluster = target.reopen()
         selected = [one for one in cluster.file.of(CHUNKSERVER) if one.server in servers]
         cluster.stop(echo, kill=True, only=[one.name for one in selected])
-        _wait_detected(target, [one.server for one in selected], up=False)
-        call_leader(target, ForgetChunkservers(servers))
+        wait_detected(target, [one.server for one in selected], up=False)
+        call_leader(target, ForgetChunkservers(servers, accept_loss=accept_loss))
         retired = chunkserver_slots.remove_chunkservers(cluster, servers)
     return [
         f"{name} is forgotten" + (f"; its directory is kept as {path}" if path else "")
@@ -177,7 +177,7 @@ def remove(target: Target, selectors: Sequence[str]) -> list[str]:
     ]
 
 
-def _wait_detected(target: Target, servers: Sequence[int], *, up: bool) -> None:
+def wait_detected(target: Target, servers: Sequence[int], *, up: bool) -> None:
     """Wait until the leader has detected that servers have started (``up``) or stopped."""
 
     def is_detected(now: Chunkservers) -> bool:

@@ -87,9 +87,9 @@ class DiskCommands:
     def _change(self, action: str, *, accept_loss: bool = False) -> Disks:
         return call_leader(self._target, ChangeDisk(self._server, action, self._path, accept_loss))
 
-    def add(self) -> str:
-        """Add an empty directory, or put a failed disk into service again."""
-        return f"{self._name} is {'' if self._change(ADD).changed else 'already '}in service"
+    def add(self, action: str = ADD) -> str:
+        """Put a directory into service. ``action``: ADD or ADOPT."""
+        return f"{self._name} is {'' if self._change(action).changed else 'already '}in service"
 
     def undo_drain(self) -> str:
         """Cancel the drain of the disk."""

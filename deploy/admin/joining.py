@@ -70,8 +70,8 @@ def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: 
         list(addresses),
     )
     access.adopt_authority(directory, enrolled.cluster)
-    metaservers = file.of(METASERVER)
-    data_directories.format_joining(directory, enrolled.cluster, metaservers)
+    metaservers = [one.server for one in file.of(METASERVER)]
+    data_directories.format_new(directory, enrolled.cluster, metaservers, [])
     data_directories.format_new_chunkservers(directory, enrolled.cluster, file.of(CHUNKSERVER))
     write(directory, file)
     data_directories.rename_new(directory, file.members)

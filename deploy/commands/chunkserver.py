@@ -107,7 +107,12 @@ def drain(source: str, servers: tuple[str, ...], undo: bool) -> None:
 @chunkserver.command("remove", short_help="Stop and remove drained or lost chunkservers")
 @_source
 @_servers
-def remove(source: str, servers: tuple[str, ...]) -> None:
+@click.option(
+    "--accept-loss",
+    is_flag=True,
+    help="Remove a chunkserver that is down even if files lose their last replica.",
+)
+def remove(source: str, servers: tuple[str, ...], accept_loss: bool) -> None:
     """Stop and remove chunkservers that are drained or permanently lost.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME|ID
@@ -116,7 +121,7 @@ def remove(source: str, servers: tuple[str, ...]) -> None:
 
     The command fails if one of the chunkservers may hold the last replica of a chunk.
     """
-    _print_lines(commands.remove(Target(source), servers))
+    _print_lines(commands.remove(Target(source), servers, accept_loss=accept_loss))
 
 
 def _print_lines(sentences: list[str]) -> None:

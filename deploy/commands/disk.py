@@ -5,6 +5,7 @@ import json
 import click
 import msgspec
 
+from ...fs.messages.disks import ADOPT
 from ...fs.process.quantities import format_size
 from ..admin.disks import DiskCommands, DiskReport, reports
 from ..admin.sources import HELP
@@ -21,7 +22,7 @@ _path = click.argument("path", metavar="PATH")
 
 @click.group(
     "disk",
-    help="List, add, drain and remove the disks of chunkservers while the cluster is in"
+    help="List, add, adopt, drain and remove the disks of chunkservers while the cluster is in"
     f" use.\n\nSOURCE is {HELP}. CHUNKSERVER is a name, an id, or an id prefix. PATH is the"
     " absolute path of a directory on the machine of the chunkserver.",
 )
@@ -58,6 +59,23 @@ def add(source: str, chunkserver: str, path: str) -> None:
     The directory must exist and belong to the user who runs the chunkserver.
     """
     click.echo(DiskCommands(Target(source), chunkserver, path).add())
+
+
+@disk.command("adopt", short_help="Take over the disk of another chunkserver, with its replicas")
+@_source
+@_chunkserver
+@_path
+def adopt(source: str, chunkserver: str, path: str) -> None:
+    """Give a chunkserver the disk of another chunkserver of the cluster, with its replicas.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+    CHUNKSERVER is the name, host, id or id prefix of the new owner. PATH is the absolute path of
+    the directory of the disk, on the machine of that chunkserver.
+
+    The former owner must be down, or have reported the disk as failed. It cannot use the disk
+    afterwards.
+    """
+    click.echo(DiskCommands(Target(source), chunkserver, path).add(ADOPT))
 
 
 @disk.command("drain", short_help="Move all replicas to the other disks of the chunkserver")

@@ -7,13 +7,16 @@ import click
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import REPLICAS_DEFAULT
+from ...fs.messages.disks import REMOVE, ChangeDisk
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ..admin.chunkserver_commands import wait_detected
+from ..admin.chunkserver_view import call_leader
 from ..admin.group_view import GroupView
 from ..admin.overview import summary
 from ..admin.rpc_client import RpcClient, run_with_client
 from ..admin.sources import parse_directory
 from ..admin.supervision import supervise, waiting_for
-from ..admin.target import connection_settings_of, observer_of
+from ..admin.target import Target, connection_settings_of, observer_of
 from ..console import echo
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address, secure
@@ -73,7 +76,7 @@ QUIET_WAIT_MS = 2_000
     multiple=True,
     metavar="NAME",
     help="Initialise the empty data directory of the chunkserver NAME, whose only disk was"
-    " replaced. The replicas on the old disk count as lost.",
+    " replaced. The old disk stays listed as failed if it may have the last replica of a chunk.",
 )
 @click.pass_context
 def up(
@@ -122,7 +125,7 @@ def up(
                 f" {path} --address {address}` changes that",
             )
         lock = context.with_resource(SupervisorLock(path)) if foreground else None
-        cluster.format_replaced(replaced, echo)
+        former = cluster.format_replaced(replaced, echo)
         if not keeps_running(path):  # a full disk must not prevent a restart
             keep_running(path)
         if not foreground:
@@ -132,7 +135,26 @@ def up(
         supervise(cluster, lock)
         return
     _print_summary(cluster, started)
-    context.exit(Exit.PARTIAL if started.failures else Exit.OK)
+    removed = [_remove_disk(cluster, name, disk) for name in former for disk in former[name]]
+    context.exit(Exit.OK if all(removed) and not started.failures else Exit.PARTIAL)
+
+
+def _remove_disk(cluster: Cluster, name: str, path: str) -> bool:
+    """Remove a replaced disk, unless the cluster may need it. Return whether it was removed."""
+    target = Target(str(cluster.directory))
+    (server,) = (one.server for one in cluster.file.members if one.name == name)
+    try:
+        wait_detected(target, [server], up=True)
+        call_leader(target, ChangeDisk(server, REMOVE, path))
+    except TideError as error:
+        arguments = f"{cluster.directory} {name}"
+        echo(
+            f"tidefs: the old disk of {name} stays listed: {error.detail}. Mount it at a new PATH,"
+            f" and run `tidefs disk add {arguments} PATH`; or abandon it with `tidefs disk remove"
+            f" {arguments} {path}`"
+        )
+        return False
+    return True
 
 
 def _shape(metaservers: int | None, chunkservers: int | None, replicas: int | None) -> Shape:

@@ -13,8 +13,8 @@ from .report import BYTES, COPIES, STATE, Finding
 WAIT = "The cluster replaces it; `--repair` waits until that is done"
 UNAVAILABLE = (
     "no running chunkserver has an intact replica, but a chunkserver or disk that is down may have"
-    " one. Do not delete the files: start the chunkservers, repair their disks, or remove those"
-    " that are permanently lost, and check again"
+    " one. Do not delete the files: start the chunkservers, repair their disks or move them with"
+    " `tidefs disk adopt`, or remove those that are permanently lost, and check again"
 )
 SNAPSHOTS_SHOWN = 5
 _RELEASE = "`tidefs trash empty PATH`, `tidefs snapshot remove PATH NAME`"
@@ -84,7 +84,11 @@ def of_replicas(one: ChunkReplicas, names: Names) -> Finding:
         reason = f"no file has this chunk, and {servers} still {_has(one.useless)} it"
         remedy = "It only wastes space; the leader's log may show the cause"
     elif not (one.good or one.away or one.useless):
-        reason, remedy = "its data is lost: no chunkserver has a replica", names.remedy_for_loss()
+        reason = "its data is lost: no chunkserver has a replica"
+        remedy = (
+            "If a removed disk is still readable, `tidefs disk adopt` may bring the data back: try"
+            f" that first. {names.remedy_for_loss()}"
+        )
     elif not (one.good or one.away):
         reason = f"no intact replica is left, only damaged or stale ones on {servers}"
         remedy = (

@@ -31,6 +31,7 @@ def add_chunkservers(
     """Format ``number`` new chunkservers, and record them in ``cluster.toml``."""
     file = cluster.file
     taken = {member.name for member in file.members}
+    taken |= {one.name for one in cluster.directory.iterdir() if data_directories.is_adopted(one)}
     free = (name for number_in_name in count(1) if (name := f"chunk-{number_in_name}") not in taken)
     tcp = bool(file.address) or any(one.port for one in file.members)
     ports = free_ports(number) if tcp else [0] * number
@@ -42,7 +43,7 @@ def add_chunkservers(
     data_directories.remove_unused(cluster.directory, file.members)
     data_directories.format_new_chunkservers(cluster.directory, file.cluster, new)
     for member in new:
-        data_directories.retire(cluster.directory, member.name)  # left by an interrupted removal
+        data_directories.vacate(cluster.directory, member.name)
     cluster.file = file.with_members([*file.members, *new])
     write(cluster.directory, cluster.file)
     data_directories.rename_new(cluster.directory, new)

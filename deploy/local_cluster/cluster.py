@@ -184,24 +184,29 @@ class Cluster:
         data_directories.rename_new(self.directory, self.file.members)
 
     def lacks_disk(self, member: Member) -> bool:
-        """Whether a member is a chunkserver whose only disk is absent or was replaced."""
+        """Whether a member is a chunkserver whose disks are all absent or replaced."""
         directory = self.member_directory(member)
-        return member.role == CHUNKSERVER and data_directories.lacks_only_disk(directory)
+        return member.role == CHUNKSERVER and data_directories.lacks_all_disks(directory)
 
-    def format_replaced(self, names: Collection[str], echo: Echo) -> None:
-        """Format the new disks of chunkservers. Failure(USAGE) unless each has lost its data."""
+    def format_replaced(self, names: Collection[str], echo: Echo) -> dict[str, list[str]]:
+        """Format the new disks of chunkservers, and return the paths of their former disks.
+        Failure(USAGE) unless each has lost its data."""
         blank = {one.name: one for one in self.file.members if self.lacks_disk(one)}
         for name in sorted(set(names) - blank.keys()):
             raise Failure(
                 Exit.USAGE,
-                f"--format {name}: only a chunkserver whose only disk is empty can be formatted"
+                f"--format {name}: only a chunkserver whose disks are all empty can be formatted"
                 f" (now: {', '.join(blank) or 'none'}); `tidefs status {self.directory}` shows what"
                 " each server needs",
             )
+        former = {}
         for name in set(names):
             directory = self.directory_of(name)
-            data_directories.format_chunkserver(directory, self.file.cluster, blank[name])
+            former[name] = data_directories.format_chunkserver(
+                directory, self.file.cluster, blank[name], had_disk=True
+            )
             echo(f"formatted {name}; retain its old disk until `tidefs status` reports no problem")
+        return former
 
     def start(self, echo: Echo, only: Collection[str] | None = None) -> Started:
         """Start the stopped members, or those in ``only``, and wait until they are ready.
@@ -312,8 +317,8 @@ class Cluster:
             return missing_disk_message(data, f"tidefs up {self.directory} --format {member.name}")
         lost = (
             f"{member.name} cannot be started: {self.member_directory(member)}/data is not the"
-            " data directory of a metaserver. If its disk was lost, it must not return with its"
-            " old id:"
+            " data directory of a metaserver. Mount its disk. If the disk was lost, it must not"
+            " return with its old id:"
         )
         if len(self.file.of(METASERVER)) > 1 or self.has_remote():
             return f"{lost} `tidefs cluster replace {self.directory} {member.name}`"

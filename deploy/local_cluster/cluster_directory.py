@@ -34,6 +34,7 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.replace_file import replace_file, temporary_path
+from ...fs.process.identity import LOST_FOUND
 from ..exits import Exit, Failure
 
 CLUSTER_FILE = "cluster.toml"
@@ -96,10 +97,17 @@ def find_cluster(directory: Path) -> bool:
 
 def _foreign_entries(directory: Path) -> list[str]:
     """Return the entries of the directory, except the leftovers of an interrupted cluster
-    creation."""
-    ours = {LOCK_FILE, temporary_path(CLUSTER_FILE)}
+    creation, and empty disks that are mounted for future members."""
+    ours = {LOCK_FILE, LOST_FOUND, temporary_path(CLUSTER_FILE)}
+    ours |= {one.name for one in directory.iterdir() if _is_prepared(one, r"(meta|chunk)-\d+")}
     found = sorted(set(os.listdir(directory)) - ours)
     return [name for name in found if not NEW_DIRECTORY.fullmatch(name)]
+
+
+def _is_prepared(path: Path, pattern: str) -> bool:
+    return bool(re.fullmatch(pattern, path.name) and path.is_dir()) and all(
+        one.name == LOST_FOUND or _is_prepared(one, "data") for one in path.iterdir()
+    )
 
 
 def other_owner(directory: Path) -> int | None:

@@ -6,14 +6,19 @@ created as ``new-ID``, then ``cluster.toml`` is written, and then the directory 
 member. After a crash in between, ``cluster.toml`` shows whether the directory belongs to a member
 and must be renamed, or is unused and can be removed.
 
+A member's directory, or the data directory in it, may be a mount point or a link to another disk.
+It is then never renamed: the new files are copied into it, the identity file last.
+
 The empty directory of a chunkserver may be the mount point of an absent disk, so only an explicit
 command formats it again.
 """
 
 import os
 import shutil
+import tomllib
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 
 import msgspec
@@ -22,11 +27,13 @@ import trio
 from ...chunkserver.disks.formatting import format_data
 from ...chunkserver.disks.table import DiskTable
 from ...chunkserver.storage.format import is_blank
+from ...client.fuse import mountinfo
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.locations import ServerAddress
 from ...fs.ports.disk_real import RealDisk
-from ...fs.process.identity import IDENTITY
+from ...fs.ports.replace_file import replace_file
+from ...fs.process.identity import ADOPTED_BY, IDENTITY, LOST_FOUND
 from ...fs.rpc.handshake import Identity
 from ...metaserver.storage import fence_mark
 from ...metaserver.storage.data_directory import format_directory
@@ -34,6 +41,7 @@ from .cluster_directory import NEW_DIRECTORY, os_failures
 from .cluster_file import Member
 
 DATA = "data"
+_RETIRED = "removed-"
 TABLE_FILE = "config.disks"
 """The copy of a chunkserver's disk table beside ``config.toml``."""
 
@@ -63,29 +71,23 @@ async def _format(
         await format_directory(RealDisk(data), identity, data, founders or None)
 
 
-def format_joining(directory: Path, cluster: str, members: Sequence[Member]) -> None:
-    """Format the data directories of metaservers that are to join another machine's group."""
-    with os_failures(directory):
-        member_directories = {member.server: directory / member.name for member in members}
-        for member_directory in member_directories.values():
-            (member_directory / DATA).mkdir(mode=0o700, parents=True)
-        trio.run(_format, cluster, member_directories, [])
-
-
 def format_new_chunkservers(directory: Path, cluster: str, members: Sequence[Member]) -> None:
     """Format the data directories of chunkservers that are not in ``cluster.toml`` yet."""
     for member in members:
         format_chunkserver(directory / _new_name(member.server), cluster, member)
 
 
-def format_chunkserver(member_directory: Path, cluster: str, member: Member) -> None:
-    """Format the empty or missing data directory of a chunkserver."""
+def format_chunkserver(
+    member_directory: Path, cluster: str, member: Member, *, had_disk: bool = False
+) -> list[str]:
+    """Format the empty or missing data directory of a chunkserver: see ``format_data``."""
     data, identity = str(member_directory / DATA), Identity(cluster, CHUNKSERVER, member.server)
     with os_failures(member_directory):
         member_directory.mkdir(mode=0o700, exist_ok=True)
-        trio.run(format_data, RealDisk(data), identity, data)
+        former = trio.run(format_data, identity, data, str(member_directory / TABLE_FILE), had_disk)
         _sync(member_directory)
         _sync(member_directory.parent)
+    return former
 
 
 def make_new(directory: Path, server: int) -> Path:
@@ -104,8 +106,39 @@ def rename_new(directory: Path, members: Sequence[Member]) -> None:
     with os_failures(directory):
         for member in members:
             made = directory / _new_name(member.server)
-            if made.exists():
+            if made.exists() and (directory / member.name).exists():
+                _move_into(made, directory / member.name)
+            elif made.exists():
                 made.rename(directory / member.name)
+
+
+def _move_into(made: Path, member_directory: Path) -> None:
+    """Move a new data directory into an existing directory. Can be repeated after a crash."""
+    source, data = made / DATA, member_directory / DATA
+    if (source / IDENTITY).exists():
+        data.mkdir(exist_ok=True)
+        for directory in (data, member_directory):
+            directory.chmod(0o700)
+            _set_aside(directory, member_directory.name)
+        shutil.copytree(source, data, ignore=shutil.ignore_patterns(IDENTITY), dirs_exist_ok=True)
+        for path in (*source.rglob("*"), source):
+            if path.name != IDENTITY:
+                _sync(data / path.relative_to(source))
+        trio.run(replace_file, RealDisk(str(data)), IDENTITY, [(source / IDENTITY).read_bytes()])
+        (source / IDENTITY).unlink()
+        _sync(source)  # a second copy would erase the votes of the member
+    shutil.rmtree(made)
+
+
+def _set_aside(directory: Path, name: str) -> None:
+    """Move the files of a former member into a subdirectory, the identity first."""
+    target = _retired_path(directory, name)
+    for entry in sorted(os.listdir(directory), key=lambda one: one != IDENTITY):
+        if entry not in (DATA, LOST_FOUND) and not entry.startswith(_RETIRED):
+            target.mkdir(mode=0o700, exist_ok=True)
+            (directory / entry).rename(target / entry)
+            _sync(target)
+            _sync(directory)
 
 
 def remove_unused(directory: Path, members: Sequence[Member]) -> None:
@@ -119,16 +152,31 @@ def remove_unused(directory: Path, members: Sequence[Member]) -> None:
 
 def retire(directory: Path, name: str) -> Path | None:
     """Rename the directory of a former member to preserve it. Returns the new path; None if it is
-    missing."""
-    number = 1
+    missing, or must stay in place."""
+    old, points = directory / name, {one.point for one in mountinfo.mounts()}
     with os_failures(directory):
-        if not (directory / name).exists():
+        is_fixed = any(str(one) in points or one.is_symlink() for one in (old, old / DATA))
+        if is_fixed or not old.exists() or is_adopted(old):
             return None
-        while (target := directory / _retired_name(name, number)).exists():
-            number += 1
-        (directory / name).rename(target)
+        target = old.rename(_retired_path(directory, name))
         _sync(directory)
     return target
+
+
+def vacate(directory: Path, name: str) -> Path | None:
+    """Like ``retire``, for a name that a new member gets. Failure if its disk is unusable."""
+    retired = retire(directory, name)
+    with os_failures(directory):
+        for path in filter(os.path.lexists, (directory / name, directory / name / DATA)):
+            path.chmod(0o700)
+    return retired
+
+
+def is_adopted(member_directory: Path) -> bool:
+    """Whether the data directory is an adopted disk, which its new owner may use at this path."""
+    with suppress(OSError, ValueError):
+        return ADOPTED_BY in tomllib.loads((member_directory / DATA / IDENTITY).read_text())
+    return False
 
 
 def is_lost(member_directory: Path) -> bool:
@@ -137,13 +185,13 @@ def is_lost(member_directory: Path) -> bool:
         return not (member_directory / DATA / IDENTITY).exists()
 
 
-def lacks_only_disk(member_directory: Path) -> bool:
-    """Whether a chunkserver's data is missing. One with several disks handles that by itself."""
+def lacks_all_disks(member_directory: Path) -> bool:
+    """Whether the directories of all disks of a chunkserver are empty or missing."""
+    paths = [str(member_directory / DATA)]
     with suppress(OSError, ValueError):
         table = msgspec.json.decode((member_directory / TABLE_FILE).read_bytes(), type=DiskTable)
-        if table.generation:
-            return False
-    return is_blank(RealDisk(str(member_directory / DATA)))
+        paths += [one.path for one in table.disks if one.path]
+    return all(is_blank(RealDisk(path)) for path in paths)
 
 
 def is_fenced(member_directory: Path) -> bool:
@@ -151,16 +199,17 @@ def is_fenced(member_directory: Path) -> bool:
     return os.path.exists(member_directory / DATA / fence_mark.PATH)
 
 
-def _retired_name(name: str, number: int) -> str:
-    return f"removed-{name}" + (f"-{number}" if number > 1 else "")
+def _retired_path(directory: Path, name: str) -> Path:
+    names = (f"{_RETIRED}{name}" + f"-{number}" * (number > 1) for number in count(1))
+    return next(directory / one for one in names if not (directory / one).exists())
 
 
 def _new_name(server: int) -> str:
     return f"new-{server_name(ServerId(server))}"
 
 
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
     finally:

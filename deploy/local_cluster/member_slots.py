@@ -39,7 +39,7 @@ def add_members(
         cluster.directory, file.cluster, [member.server for member in new], []
     )
     for member in new:
-        data_directories.retire(cluster.directory, member.name)  # left by an interrupted removal
+        data_directories.vacate(cluster.directory, member.name)
     _rewrite(cluster, [*file.members, *new])
     return new
 
@@ -56,7 +56,7 @@ def replace_member(
         old, server=new_server_id(), joining=True, replaces=list(replaces)
     )
     allow([new])
-    retired = data_directories.retire(cluster.directory, old.name)
+    retired = data_directories.vacate(cluster.directory, old.name)
     data_directories.remove_unused(cluster.directory, cluster.file.members)
     data_directories.format_new(cluster.directory, cluster.file.cluster, [new.server], [])
     _rewrite(cluster, [new if one is old else one for one in cluster.file.members])

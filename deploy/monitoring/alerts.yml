@@ -99,7 +99,7 @@ groups:
           severity: critical
         annotations:
           summary: "Chunks are lost."
-          description: "`tidefs fsck` names the files: restore or delete them."
+          description: "`tidefs fsck` names the files, and `tidefs status` the remedies."
       - alert: TideFSDiskNearlyFull
         expr: >-
           tidefs_disk_free_bytes / tidefs_disk_size_bytes < 0.1

@@ -173,7 +173,7 @@ tests:
           - exp_labels: {job: "t", severity: "critical"}
             exp_annotations:
               summary: "Chunks are lost."
-              description: "`tidefs fsck` names the files: restore or delete them."
+              description: "`tidefs fsck` names the files, and `tidefs status` the remedies."
   - name: TideFSDiskNearlyFull
     interval: 1m
     input_series:

@@ -1,6 +1,6 @@
 """Requests about chunkservers, from commands to the leader (method numbers 0x09..)."""
 
-from .base import Done, Message, Request, method
+from .base import Done, Message, Request, Since2, method
 
 UP, DOWN, REPORTING = "up", "down", "reporting"
 
@@ -50,8 +50,10 @@ class ForgetChunkservers(Request[Done]):
     """Remove these servers from the cluster permanently. ``check_only``: only check whether that is
     possible, even while they are running.
 
-    IN_USE: a server is running and not empty, or may have the last replica of a chunk.
+    IN_USE: a server is running and not empty, or may have the last replica of a chunk and
+    ``accept_loss`` is not set.
     """
 
     servers: list[int]
     check_only: bool = False
+    accept_loss: Since2[bool] = False

@@ -4,10 +4,12 @@ A command sends its request to the leader, which passes it on to the chunkserver
 stores its disks itself; the replicated state has no record of them.
 """
 
-from .base import Message, Request, method
+from .base import Message, Request, Since2, method
 
 OK, DRAINING, FAILED = "ok", "draining", "failed"
-ADD, DRAIN, UNDO_DRAIN, REMOVE = "add", "drain", "undo-drain", "remove"
+ADD, ADOPT, DRAIN, UNDO_DRAIN, REMOVE = "add", "adopt", "drain", "undo-drain", "remove"
+ONLY_DISK = ""
+"""In place of a disk id, for a chunkserver that has not reported its disks."""
 
 DISKS_MAX = 128
 """The maximum number of disks of one chunkserver."""
@@ -64,7 +66,7 @@ class ListDisks(Request[ClusterDisks]):
 
 @method(0x0C51)
 class ChangeDisk(Request[Disks]):
-    """Apply ``action`` (ADD, DRAIN, UNDO_DRAIN, REMOVE) to a disk of a chunkserver.
+    """Apply ``action`` (ADD, ADOPT, DRAIN, UNDO_DRAIN, REMOVE) to a disk of a chunkserver.
 
     WOULD_BLOCK: a failed disk may have the last replica of a chunk, and ``accept_loss`` is not set.
     ACCESS_DENIED: this machine may not add a disk to that chunkserver. Others as for ApplyToDisk.
@@ -90,10 +92,12 @@ class ApplyToDisk(Request[Disks]):
 
     FOREIGN_FOLDER: the directory cannot be a disk. IN_USE: another process uses it, or the disk
     cannot be drained or removed. INVALID: the path is invalid, or not that of a disk.
+    ``in_service``: for ADOPT, each (chunkserver, disk id) whose replicas the leader counts.
     """
 
     action: str
     path: str
+    in_service: Since2[tuple[tuple[int, str], ...]] = ()
 
 
 # --- chunkserver to leader ---------------------------------------------------------------------

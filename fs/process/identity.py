@@ -11,6 +11,7 @@ from typing import Any
 
 from ..errors import Code, TideError
 from ..ids import ServerId, server_name
+from ..messages.hello import CHUNKSERVER
 from ..ports.disk import Disk
 from ..ports.replace_file import replace_file, temporary_path
 from ..rpc.handshake import Identity
@@ -18,15 +19,20 @@ from ..rpc.handshake import Identity
 IDENTITY = "identity"
 LOCK = "lock"
 FORMAT = 1
+LOST_FOUND = "lost+found"
+ADOPTED_BY = "adopted_by"
+"""The key of the chunkserver that owns a disk which another one, ``server``, has formatted."""
 
-_HARMLESS = frozenset({LOCK, temporary_path(IDENTITY), "lost+found"})
+_HARMLESS = frozenset({LOCK, temporary_path(IDENTITY), LOST_FOUND})
 
 
-async def read_identity(disk: Disk, identity: Identity, directory: str) -> dict[str, Any] | None:
+async def read_identity(
+    disk: Disk, identity: Identity, directory: str, *, any_server: bool = False
+) -> dict[str, Any] | None:
     """Read the identity file, which must belong to this server. Return None if there is no file.
 
     ``directory`` names the directory in messages. Raises FOREIGN_FOLDER if it belongs to another
-    server, and CORRUPT if the file cannot be parsed.
+    server, and CORRUPT if the file cannot be parsed. ``any_server``: check only role and cluster.
     """
     if not disk.exists(IDENTITY):
         return None
@@ -45,13 +51,17 @@ async def read_identity(disk: Disk, identity: Identity, directory: str) -> dict[
             f"{directory} is in format {found.get('format')}, this version of TideFS reads format"
             f" {FORMAT}: use the version that created the directory",
         )
-    for key in ("role", "cluster", "server"):
-        expected = getattr(identity, key)
-        if found.get(key) != expected:
+    stated = {"role": found.get("role"), "cluster": found.get("cluster")}
+    if not any_server:
+        stated["server"] = found.get(ADOPTED_BY, found.get("server"))
+    for key, value in stated.items():
+        if value != (expected := getattr(identity, key)):
+            remedy = "use another directory, or check the configuration"
+            if (key, identity.role) == ("server", CHUNKSERVER):
+                remedy += ". `tidefs disk adopt` gives the disk to a running chunkserver"
             raise TideError(
                 Code.FOREIGN_FOLDER,
-                f"{directory} belongs to {key} {_shown(found.get(key))}, not {_shown(expected)}:"
-                " use another directory, or check the configuration",
+                f"{directory} belongs to {key} {_shown(value)}, not {_shown(expected)}: {remedy}",
             )
     return found
 

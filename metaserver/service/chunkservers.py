@@ -96,12 +96,15 @@ class ChunkserverAdministration:
                     f"{name} has {len(server.replicas):,} chunks: drain it first, with `tidefs"
                     " chunkserver drain`",
                 )
-        elif files := await files_only_on(self._leader.state, self._servers, request.servers):
+        elif not request.accept_loss and (
+            files := await files_only_on(self._leader.state, self._servers, request.servers)
+        ):
             shown = ", ".join(map(str, files[:10])) + ", ..." * (len(files) > 10)
             raise TideError(
                 Code.IN_USE,
                 f"{name} may have the last replica of {len(files):,} files (inode {shown}): start"
-                " it, or delete these files first",
+                " it, or give its disks to another chunkserver with `tidefs disk adopt`. Only if"
+                " the disks are lost too, add --accept-loss",
             )
 
     def _check_version(self) -> None:

@@ -5,8 +5,10 @@ from ...fs.ids import ServerId, server_name
 from ...fs.messages.access import OWNER
 from ...fs.messages.disks import (
     ADD,
+    ADOPT,
     DISKS_MAX,
     FAILED,
+    ONLY_DISK,
     PATH_MAX_BYTES,
     REMOVE,
     ApplyToDisk,
@@ -72,7 +74,7 @@ class DiskRequests:
         """Answer a ``ChangeDisk``."""
         if len(request.path) > PATH_MAX_BYTES or len(request.action) > PATH_MAX_BYTES:
             raise TideError(Code.INVALID, f"the path of a disk has at most {PATH_MAX_BYTES} bytes")
-        if request.action == ADD:
+        if request.action in (ADD, ADOPT):
             self._check_may_add(request.server, principal)
         server = self._servers.get(request.server)
         name = f"chunkserver {server_name(ServerId(request.server))}"
@@ -81,12 +83,21 @@ class DiskRequests:
         try:
             if request.action == REMOVE and not request.accept_loss:
                 await self._check_no_loss(server, request.path)
-            order = ApplyToDisk(request.action, request.path)
+            in_service = await self._in_service() if request.action == ADOPT else ()
+            order = ApplyToDisk(request.action, request.path, in_service)
             return Answer(await self._connections.call(server.server, order, CHANGE_TIMEOUT_MS))
         except TideError as error:
             if error.code is Code.UNKNOWN_METHOD:
                 raise TideError(Code.NOT_SUPPORTED, f"{name} {OLD_RELEASE}") from None
             raise
+
+    async def _in_service(self) -> tuple[tuple[int, str], ...]:
+        await self._leader.chunks.wait_settled()
+        up = self._servers.up()
+        return (
+            *((one.server, ONLY_DISK) for one in up if not one.disks),
+            *((one.server, disk.id) for one in up for disk in one.disks if disk.state != FAILED),
+        )
 
     def _check_may_add(self, server: int, principal: Principal | None) -> None:
         """Check who adds a disk: access to files does not permit writing to another machine's
@@ -109,10 +120,10 @@ class DiskRequests:
         if not failed or any(one.path == path and one.id not in failed for one in disks):
             return
         await self._leader.chunks.wait_settled()
-        if server.is_report_incomplete or not failed <= {
+        if any(one.is_report_incomplete for one in self._servers.up()) or not failed <= {
             d.id for d in server.disks if d.state == FAILED
         }:
-            raise TideError(Code.BUSY, "the chunkserver is reporting its replicas", delay_ms=200)
+            raise TideError(Code.BUSY, "a chunkserver is reporting its replicas", delay_ms=200)
         if files := await files_only_on(self._leader.state, self._servers, [NO_SERVER]):
             shown = ", ".join(map(str, files[:10])) + ", ..." * (len(files) > 10)
             raise TideError(

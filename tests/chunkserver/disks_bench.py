@@ -6,7 +6,9 @@ from contextlib import asynccontextmanager
 import trio
 from tidefs.chunkserver.disks.administration import DiskAdministration
 from tidefs.chunkserver.disks.disk_set import DiskSet, DiskSetup
+from tidefs.chunkserver.leader_fence import load_term_fence
 from tidefs.chunkserver.storage.store import Settings, run_inline
+from tidefs.chunkserver.write_floor import load_write_floor
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.disks import ApplyToDisk
@@ -63,7 +65,8 @@ class Device(CrashDisk):
 class Machine:
     """The directories port, on which successive runs of one chunkserver open their disks."""
 
-    def __init__(self, seed=0):
+    def __init__(self, seed=0, server=7, cluster="test"):
+        self.identity = Identity(cluster, CHUNKSERVER, server)
         self.devices = {}
         self.randomness = SimulatedRandomness(f"machine {seed}")
         self.configured = ()
@@ -104,19 +107,21 @@ class Machine:
     @asynccontextmanager
     async def running(self):
         """Run the disks for the duration of the block, then cut the power."""
-        settings = Settings(7, self.capacity_bytes, 5 * MIB)
+        settings = Settings(self.identity.server, self.capacity_bytes, 5 * MIB)
         setup = DiskSetup(
-            *(Identity("test", CHUNKSERVER, 7), settings, FIRST, self.configured),
+            *(self.identity, settings, FIRST, self.configured),
             *("/etc/config.disks", 0, self, run_inline),
         )
         self.disks = DiskSet(
             setup, Ports(SimulatedClock(), self.randomness, self.disk(FIRST), None)
         )
         self.stores = self.disks.stores
-        self.administration = DiskAdministration(self.disks)
         async with trio.open_nursery() as self.tasks:
             self._scope = self.tasks.cancel_scope
             await self.tasks.start(self.disks.run)
+            self.fence = await load_term_fence(self.disks.files)
+            self.floor = await load_write_floor(self.disks.files)
+            self.administration = DiskAdministration(self.disks, self.fence, self.floor)
             await self.administration.add_configured()
             yield self
             self.cut_power()
@@ -125,8 +130,8 @@ class Machine:
             device.crash(self.randomness)
             device.error, device.is_claimed = None, False
 
-    async def apply(self, action, path):
-        return await self.administration.apply(ApplyToDisk(action, path))
+    async def apply(self, action, path, in_service=()):
+        return await self.administration.apply(ApplyToDisk(action, path, in_service))
 
     def states(self):
         return {one.path: one.state for one in self.disks.status()}

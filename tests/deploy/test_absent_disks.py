@@ -1,12 +1,15 @@
 """The mount point of an absent disk is not taken for a new disk."""
 
 import os
+import shutil
+import signal
 
 import pytest
 import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.released.source import unpack
+from tidefs.tests.waiting import wait_until
 
 DATA = bytes(range(256)) * 1000
 
@@ -54,3 +57,70 @@ def test_only_the_empty_disk_of_a_chunkserver_is_formatted(make_cluster, stage):
     done = cluster.up("--format", "chunk-1")
     assert "formatted chunk-1; retain its old disk" in done.stderr
     cluster.healthy()
+
+
+def checks(cluster):
+    return {one["name"] for one in cluster.status()["alerts"]}
+
+
+def test_last_replicas_on_a_replaced_disk_are_not_given_up(make_cluster, stage):
+    cluster = make_cluster()
+    with tidefs.connect(cluster.directory) as fs:
+        fs.put("file", DATA)
+    cluster.down()
+    disk = (cluster.directory / "chunk-1/data").rename(stage / "disk")
+    done = cluster.call("up", cluster.directory, "--format", "chunk-1", check=False)
+    assert (done.returncode, "last replica of 1 files" in done.stderr) == (Exit.PARTIAL, True)
+    wait_until(lambda: "CHUNKS_UNAVAILABLE" in checks(cluster))
+    assert "delete" not in str(cluster.status())
+    told = cluster.call("fsck", cluster.directory, check=False).stdout
+    assert ("Do not delete" in told, "delete it" in told) == (True, False)
+    cluster.call("disk", "add", cluster.directory, "chunk-1", disk)
+    cluster.healthy()
+    with tidefs.connect(cluster.directory) as fs:
+        assert fs.read_bytes("file") == DATA
+
+
+def test_the_disk_of_a_lost_chunkserver_is_adopted(make_cluster, stage):
+    cluster = make_cluster()
+    source, disk = cluster.directory, cluster.directory / "chunk-1/data"
+    with tidefs.connect(source) as fs:
+        fs.put("file", DATA)
+    cluster.call("chunkserver", "add", source)
+    copy = shutil.copytree(disk, stage / "copy")
+    assert (
+        "still uses" in cluster.call("disk", "adopt", source, "chunk-2", copy, check=False).stderr
+    )
+    os.kill(cluster.pids()["chunk-1"], signal.SIGKILL)
+    told = cluster.call("chunkserver", "remove", source, "chunk-1", check=False).stderr
+    assert ("disk adopt" in told, "delete" in told) == (True, False)
+    cluster.call("disk", "adopt", source, "chunk-2", disk)
+    assert "belongs to server" in cluster.call("up", source, check=False).stderr
+    cluster.call("chunkserver", "remove", source, "chunk-1")
+    assert "chunk-3" in cluster.call("chunkserver", "add", source).stdout
+    cluster.healthy()
+    with tidefs.connect(source) as fs:
+        assert fs.read_bytes("file") == DATA
+    os.kill(cluster.pids()["chunk-2"], signal.SIGKILL)
+    cluster.call("chunkserver", "remove", source, "chunk-2", "--accept-loss")
+    wait_until(lambda: "CHUNKS_LOST" in checks(cluster))
+
+
+def test_stale_replicas_on_an_adopted_disk_are_replaced(make_cluster, stage):
+    cluster = make_cluster(chunkservers=2, replicas=2, replicas_min=1, repair_after="1s")
+    source = cluster.directory
+    with tidefs.connect(source) as fs:
+        fs.put("file", DATA)
+        os.kill(cluster.pids()["chunk-1"], signal.SIGKILL)
+        with fs.open("file", "r+b") as file:
+            file.write(b"new")
+    os.kill(cluster.pids()["chunk-2"], signal.SIGKILL)
+    stale = (source / "chunk-1/data").rename(stage / "stale")
+    cluster.call("chunkserver", "add", source)
+    cluster.call("disk", "adopt", source, "chunk-3", stale)
+    wait_until(lambda: "CHUNKS_UNAVAILABLE" in checks(cluster))
+    cluster.call("up", source, check=False)
+    wait_until(lambda: not cluster.status()["chunks_missing_copies"])
+    os.kill(cluster.pids()["chunk-2"], signal.SIGKILL)
+    with tidefs.connect(source) as fs:
+        assert fs.read_bytes("file") == b"new" + DATA[3:]

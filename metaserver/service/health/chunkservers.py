@@ -12,7 +12,10 @@ from ..leader import Leader
 from ..server_list import group_of, server_title
 
 _SECOND_NS = 10**9
-_START = "start it; if it is lost permanently, run `tidefs chunkserver remove`"
+_START = (
+    "start it; if it is lost permanently, run `tidefs disk adopt` for its intact disks, and then"
+    " `tidefs chunkserver remove`"
+)
 
 
 def check(leader: Leader) -> Iterator[Alert]:

@@ -42,7 +42,7 @@ def _missing(leader: Leader) -> Iterator[Alert]:
 
 
 def _remedy_for_unavailable(leader: Leader) -> str:
-    start = "start the chunkservers that are down"
+    start = "start the chunkservers that are down, or move their disks with `tidefs disk adopt`"
     if not any(server.has_failed_disk for server in leader.chunks.servers.up()):
         return start
     repair = "repair or mount the failed disks (`tidefs disk list`), and run `tidefs disk add`"
@@ -54,7 +54,7 @@ def check_lost(leader: Leader) -> Iterator[Alert]:
     missing = leader.maintenance.summary
     if missing.lost:
         recovery = leader.state.tables.recoveries.last
-        when = "machines lose power before a file is synced, or its disks are replaced"
+        when = "machines lose power before a file is synced, or its disks are removed"
         if recovery is not None:
             when = (
                 "files were deleted or replaced, or snapshots were removed, after the time of the"
@@ -66,7 +66,7 @@ def check_lost(leader: Leader) -> Iterator[Alert]:
             f"the data of {missing.lost} chunks is lost (files with inode"
             f" {inode_list(missing.lost_in)}): all chunkservers are up and none has them. That"
             f" happens when {when}",
-            "if a replaced disk is still readable, stop its chunkserver and mount that disk again."
+            "if a removed disk is still readable, mount it and run `tidefs disk adopt`."
             " Otherwise write these files again, or delete them. Then purge them from the trash"
             " (`tidefs trash empty PATH`), and remove the snapshots that hold the chunks; `tidefs"
             " fsck SOURCE` names the files and their snapshots",
