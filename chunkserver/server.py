@@ -62,7 +62,8 @@ async def _format(config_path: str) -> None:
     config.check(config_path)
     identity = Identity(config.cluster, CHUNKSERVER, config.server)
     table_file = _with_table_file(config, config_path).disk_table
-    await format_data(identity, config.data, table_file, await trio.Path(table_file).exists())
+    had_disk = await trio.Path(table_file).exists()
+    await format_data(RealDisk, RealRandomness(), identity, config.data, table_file, had_disk)
 
 
 async def _run_server(config_path: str) -> None:

@@ -1,10 +1,11 @@
 """Formats the data directory of a chunkserver that does not run."""
 
 import os
+from collections.abc import Callable
 
 from ...fs.errors import Code, TideError
-from ...fs.ports.disk_real import RealDisk
-from ...fs.ports.randomness import RealRandomness
+from ...fs.ports.disk import Disk
+from ...fs.ports.randomness import Randomness
 from ...fs.ports.replace_file import replace_file
 from ...fs.process.identity import is_formatted
 from ...fs.process.process import locked
@@ -16,14 +17,19 @@ from .table import FIRST_ID, FIRST_PATH, DiskRecord, DiskTable, read_table
 
 
 async def format_data(
-    identity: Identity, directory: str, table_file: str, had_disk: bool
+    disk_at: Callable[[str], Disk],
+    randomness: Randomness,
+    identity: Identity,
+    directory: str,
+    table_file: str,
+    had_disk: bool,
 ) -> list[str]:
     """Create an empty store. Raises FOREIGN_FOLDER unless the directory is empty or missing.
 
     If the server ``had_disk``, the former disks stay in its table, so that their chunks do not
     count as lost. Returns their paths; the replaced disk gets a new one.
     """
-    disk, label = RealDisk(directory), new_label(RealRandomness(), identity.server)
+    disk, label = disk_at(directory), new_label(randomness, identity.server)
     if await is_formatted(disk, identity, directory):
         raise TideError(
             Code.FOREIGN_FOLDER, f"{directory} has the chunkserver's data: omit --format"
@@ -33,7 +39,7 @@ async def format_data(
         check_vacant(disk, directory)
         if had_disk:
             parent, name = os.path.split(table_file)
-            table = await read_table(RealDisk(parent), name, identity) or DiskTable(
+            table = await read_table(disk_at(parent), name, identity) or DiskTable(
                 identity.cluster, identity.server, disks=[DiskRecord(FIRST_PATH, FIRST_ID)]
             )
             table.generation += 1
@@ -42,7 +48,7 @@ async def format_data(
             for one in former:
                 one.path = one.path or f"{unused}-{table.generation}"
             table.disks = [DiskRecord(FIRST_PATH, label.id), *former]
-            await replace_file(RealDisk(parent), name, [table.pack()])
+            await replace_file(disk_at(parent), name, [table.pack()])
         lines = label.lines() if had_disk else []
         await format_directory(disk, identity, Settings(identity.server), lines)
     return [one.path for one in former]

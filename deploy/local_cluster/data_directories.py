@@ -32,6 +32,7 @@ from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.locations import ServerAddress
 from ...fs.ports.disk_real import RealDisk
+from ...fs.ports.randomness import RealRandomness
 from ...fs.ports.replace_file import replace_file
 from ...fs.process.identity import ADOPTED_BY, IDENTITY, LOST_FOUND
 from ...fs.rpc.handshake import Identity
@@ -84,7 +85,8 @@ def format_chunkserver(
     data, identity = str(member_directory / DATA), Identity(cluster, CHUNKSERVER, member.server)
     with os_failures(member_directory):
         member_directory.mkdir(mode=0o700, exist_ok=True)
-        former = trio.run(format_data, identity, data, str(member_directory / TABLE_FILE), had_disk)
+        table = str(member_directory / TABLE_FILE)
+        former = trio.run(format_data, RealDisk, RealRandomness(), identity, data, table, had_disk)
         _sync(member_directory)
         _sync(member_directory.parent)
     return former
