@@ -81,7 +81,7 @@ async def _serve(
 ) -> None:
     fence = await load_term_fence(disks.files)
     floor = await load_write_floor(disks.files)
-    administration, store = DiskAdministration(disks, fence, floor), disks.stores
+    administration, store = DiskAdministration(disks, lambda: fence.term, floor.set), disks.stores
     await administration.add_configured()
     if disks.has_table:
         await disks.files.rewrite_all()

@@ -5,7 +5,7 @@ Each change is checked before anything is written, and can be repeated after a c
 
 import logging
 import posixpath
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 
 import trio
@@ -27,13 +27,11 @@ from ...fs.ports.disk import Disk
 from ...fs.process.identity import IDENTITY, LOCK, write_identity_file
 from ...fs.process.quantities import format_size
 from ...fs.rpc.handshake import Identity
-from ..leader_fence import TermFence
 from ..storage.chunk_format import CHUNKS, INCOMING
 from ..storage.format import check_vacant, format_directory
 from ..storage.journal_format import JOURNAL
 from ..storage.receipts import RECEIPTS
 from ..storage.recovery import BOOT
-from ..write_floor import WriteFloor
 from .candidates import check_not_nested, check_path
 from .disk_set import DiskSet
 from .label import Label, new_label, read_label
@@ -50,9 +48,11 @@ log = logging.getLogger(__name__)
 class DiskAdministration:
     """Applies administrative changes to the disks, one at a time."""
 
-    def __init__(self, disks: DiskSet, fence: TermFence, floor: WriteFloor) -> None:
-        self._fence = fence
-        self._floor = floor
+    def __init__(
+        self, disks: DiskSet, term: Callable[[], int], raise_floor: Callable[[int], Awaitable[None]]
+    ) -> None:
+        self._term = term
+        self._raise_floor = raise_floor
         self._disks = disks
         self._setup = disks.setup
         self._changing = trio.Lock()
@@ -170,14 +170,14 @@ class DiskAdministration:
     async def _inherit_fences(self, path: str) -> None:
         """Ensure that the term and floor of this server, which replace a disk's, are not lower."""
         disk = self._directories.disk(path)
-        if (term := await _fence_on(disk, TERM)) > self._fence.term:
+        if (term := await _fence_on(disk, TERM)) > self._term():
             raise TideError(
                 Code.FOREIGN_FOLDER,
                 f"{path} has served a leader of term {term}, so the leader of term"
-                f" {self._fence.term} could delete newer data: use the newest group of metaservers",
+                f" {self._term()} could delete newer data: use the newest group of metaservers",
             )
         if floor := await _fence_on(disk, FLOOR):
-            await self._floor.set(floor)
+            await self._raise_floor(floor)
 
     async def _retry(self, record: DiskRecord) -> None:
         """Return a failed disk to service."""

@@ -121,7 +121,9 @@ class Machine:
             await self.tasks.start(self.disks.run)
             self.fence = await load_term_fence(self.disks.files)
             self.floor = await load_write_floor(self.disks.files)
-            self.administration = DiskAdministration(self.disks, self.fence, self.floor)
+            self.administration = DiskAdministration(
+                self.disks, lambda: self.fence.term, self.floor.set
+            )
             await self.administration.add_configured()
             yield self
             self.cut_power()
