@@ -155,6 +155,10 @@ class AsyncFile(trio.abc.AsyncResource):
     async def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
         """Change the position, and return it."""
         self._check()
+        if whence in (os.SEEK_DATA, os.SEEK_HOLE):
+            with os_errors(self.name):
+                seeking = self._vfs.lseek(self._handle, checked_offset(offset, self.name), whence)
+                offset, whence = await settled(seeking), os.SEEK_SET
         size = (await self.stat()).st_size if whence == os.SEEK_END else 0
         self._position = seek_target(offset, whence, self._position, size, self.name)
         return self._position

@@ -74,7 +74,10 @@ class RawFile(io.RawIOBase):
         return count
 
     def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
-        self._opened()
+        file = self._opened()
+        if whence in (os.SEEK_DATA, os.SEEK_HOLE):
+            self._position = self._loop.run(file.seek, offset, whence)
+            return self._position
         size = self.stat().st_size if whence == os.SEEK_END else 0
         self._position = seek_target(offset, whence, self._position, size, self.name)
         return self._position
