@@ -14,7 +14,8 @@ SESSIONS_KEPT = 1_024
 class InotifyCounters:
     """The state of inotify for changes from other machines. ``watches``: the watched inodes.
     ``feeds``: the change feeds that are being read. ``queued``, ``replayed`` and ``missed`` count
-    changes. ``trouble``: the latest reason why watchers have missed changes."""
+    changes. ``trouble``: the latest reason why watchers have missed changes. ``late``: how often a
+    new watch may have missed its first changes."""
 
     watches: int = 0
     feeds: int = 0
@@ -22,6 +23,7 @@ class InotifyCounters:
     replayed: int = 0
     missed: int = 0
     trouble: str = ""
+    late: int = 0
 
 
 class Timings:
