@@ -579,6 +579,9 @@ FEED_EVENTS_MAX = 500_000
 """The maximum number of events in the feed of one volume. A further event displaces the oldest."""
 FEED_PAGE_STEPS_MAX = 512
 """The number of events and directories that the leader examines for one reply to a watcher."""
+FEED_RESUME_STEPS_MAX = 16_384
+"""The number of name changes that the leader searches for a predecessor of a directory that is
+newer than a watcher's cursor. If there are more, the cursor counts as expired."""
 FEED_PAGE_BYTES = 128 * KIB
 """The total length of paths after which a reply to a watcher ends."""
 FEED_PATH_MAX_BYTES = 64 * KIB

@@ -12,7 +12,7 @@ from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages import feed
 from ...fs.permissions import READ
-from ..feed.reader import FeedReader, open_feed
+from ..feed.reader import FeedReader, open_feed, vacates_path
 from .errors import closed_error, os_errors
 from .paths import AnyPath
 from .permissions import current_user
@@ -42,6 +42,7 @@ class AsyncWatch:
         self.path = path
         self._tree = tree
         self._reader = reader
+        self._has_left = False
 
     @property
     def cursor(self) -> str:
@@ -51,25 +52,39 @@ class AsyncWatch:
     async def read(self, timeout: float | None = None) -> list[Event]:
         """Wait for at least one event, and return those that are available. Returns no events after
         ``timeout`` seconds; 0 asks the leader once."""
-        if self._tree.is_closed:
-            raise closed_error()
         with os_errors(self.path):
+            await self._check()
             events = [] if timeout is None else await self._reader.poll()
             if not events and timeout != 0:
                 with trio.move_on_after(math.inf if timeout is None else timeout):
                     events = await self._reader.read()
-        return [self._event_of(one) for one in events]
+        return [self._deliver(one) for one in events]
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Event:
+        with os_errors(self.path):
+            await self._check()
+            return self._deliver(await anext(self._reader))
+
+    async def _check(self) -> None:
+        """End a watch whose directory has left the path, which all further events would name."""
         if self._tree.is_closed:
             raise closed_error()
-        with os_errors(self.path):
-            return self._event_of(await anext(self._reader))
+        if self._has_left:
+            try:
+                found = (await self._tree.walk(self.path)).found
+            except TideError as error:
+                if error.code not in (Code.NO_ENTRY, Code.NOT_A_DIRECTORY):
+                    raise
+                found = None
+            if found is None or found.inode != self._reader.directory:
+                raise TideError(Code.STALE_HANDLE, "the watched directory was removed or moved")
+            self._has_left = False
 
-    def _event_of(self, event: feed.Event) -> Event:
+    def _deliver(self, event: feed.Event) -> Event:
+        self._has_left = vacates_path(event)
         has_moved = event.kind in (feed.EventKind.MOVE, feed.EventKind.EXCHANGE)
         return Event(
             event.kind.label,
@@ -88,7 +103,8 @@ async def watch(
     tree: Tree, path: AnyPath = "/", *, recursive: bool = False, since: str | None = None
 ) -> AsyncWatch:
     """An iterator over every change in a directory after this call, or after the cursor ``since``,
-    in order. A cursor that is too old raises CursorExpiredError."""
+    in order. A cursor that is too old, or older than a replacement of the directory, raises
+    CursorExpiredError."""
     directory = (await tree.walk(path)).existing_directory()
     await tree.permissions.check(READ, directory)
     try:

@@ -12,7 +12,7 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.limits import FEED_PAUSE_MS, FEED_POLL_MS
 from ...fs.messages.base import Message, Request
-from ...fs.messages.feed import Event, OpenFeed, ReadFeed
+from ...fs.messages.feed import Event, EventKind, FeedOpened, FeedPage, OpenFeed, ReadFeed
 from ...fs.permissions import SUPERUSER, User
 from ..servers.metaserver import MetaClient
 
@@ -41,7 +41,7 @@ async def open_feed(
     check_cursor(since)
     request = OpenFeed(directory, since or "", user.uid, list(user.groups), ago_ms)
     opened = await call(meta, request)
-    return FeedReader(meta, directory, opened.volume, opened.cursor, user, recursive=recursive)
+    return FeedReader(meta, directory, opened, user, recursive=recursive)
 
 
 class FeedReader:
@@ -53,25 +53,19 @@ class FeedReader:
     """
 
     def __init__(
-        self,
-        meta: MetaClient,
-        directory: int,
-        volume: int,
-        cursor: str,
-        user: User,
-        *,
-        recursive: bool,
+        self, meta: MetaClient, directory: int, opened: FeedOpened, user: User, *, recursive: bool
     ) -> None:
         self.directory = directory
-        self.volume = volume
+        self.is_late = opened.is_late
+        self.volume = opened.volume
         """The root of the directory's volume. Volumes that are mounted in it have other feeds."""
-        self.cursor = cursor
+        self.cursor = opened.cursor
         """The position after all delivered events. It also advances while ``read`` waits."""
         self._meta = meta
         self._user = user
         self._recursive = recursive
         self._events: deque[Event] = deque()
-        self._next_cursor = cursor
+        self._next_cursor = opened.cursor
         self._growth: trio.Event | None = None
         """Not None at the end of the feed; set when there may be more."""
 
@@ -118,11 +112,20 @@ class FeedReader:
         uid, groups = self._user.uid, list(self._user.groups)
         request = ReadFeed(self.directory, self._next_cursor, self._recursive, uid, groups)
         page = await call(self._meta, request)
+        for count, event in enumerate(page.events, 1):
+            if vacates_path(event):  # it ends a page, so that the caller can stop there
+                page = FeedPage(page.events[:count], event.cursor, end=False)
+                break
         self._events.extend(page.events)
         self._next_cursor = page.cursor
         self._growth = growth if page.end else None
         if not page.events:
             self.cursor = page.cursor
+
+
+def vacates_path(event: Event) -> bool:
+    """Whether the watched directory leaves its path."""
+    return event.kind in (EventKind.MOVE, EventKind.DELETE) and not event.path
 
 
 def check_cursor(text: str | None) -> None:

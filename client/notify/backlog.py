@@ -52,6 +52,12 @@ class Backlog:
         """New directories below watched ones, which count as watched, and since when."""
         self._held: deque[Change] = deque(maxlen=INOTIFY_QUEUE_MAX)
         self._hold_from_s = 0.0
+        self._displaced_s = -1.0
+
+    @property
+    def has_overflowed(self) -> bool:
+        """Whether a change was dropped that should have been held for the next scan."""
+        return self._displaced_s >= self._hold_from_s
 
     def is_watched(self, inode: int, path: Names) -> bool:
         """Whether the inode at this path may have a watch."""
@@ -75,6 +81,8 @@ class Backlog:
         """Queue or hold a change. Returns False if the queue is full."""
         event, queue = change.event, self.queue
         if not self.concerns_watch(change):
+            if len(self._held) == INOTIFY_QUEUE_MAX:
+                self._displaced_s = self._held[0].received_s
             self._held.append(change)
             return True
         if queue and event.kind in ON_CONTENTS:  # inotify(7) merges identical neighbours too

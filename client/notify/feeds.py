@@ -122,6 +122,8 @@ class Feeds:
             raise
         self._earlier.pop(top, None)
         self._cursors[top] = reader.cursor
+        if reader.is_late:
+            self._report.late("its volume had no change feed yet")
         return reader
 
     async def _read(self, top: int, reader: FeedReader | None, scope: trio.CancelScope) -> None:

@@ -28,7 +28,15 @@ class Report:
     def trouble(self, reason: str, example: str = "") -> None:
         """Record why watchers miss changes. ``reason`` is one of a few fixed texts."""
         text = self.counters.trouble = f"{reason} ({example})" if example else reason
+        self._warn(reason, f"inotify misses changes from other machines: {text}")
+
+    def late(self, reason: str) -> None:
+        """Record that changes may have been lost before a watch was found. Later ones are not."""
+        self.counters.late += 1
+        self._warn(reason, f"a new inotify watch may have missed its first changes: {reason}")
+
+    def _warn(self, reason: str, text: str) -> None:
         now_s = trio.current_time()
         if self._quiet_until_s.get(reason, now_s) <= now_s:
             self._quiet_until_s[reason] = now_s + INOTIFY_WARNING_INTERVAL_MS / 1000
-            log.warning("inotify misses changes from other machines: %s", text)
+            log.warning("%s", text)

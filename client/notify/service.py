@@ -210,8 +210,10 @@ class _Service:
                     self._earlier.clear()
                     self._inherited.clear()
                     continue
-                before = backlog.nodes
+                before, has_overflowed = backlog.nodes, backlog.has_overflowed
                 added, held = backlog.scanned(nodes, scans.began_s)
+                if added and has_overflowed:
+                    self._report.late("too many changes arrived before it was found")
                 self._uncovered.update(dict.fromkeys(added, scans.previous_s))
                 for change in held:
                     self._offer(change)

@@ -106,6 +106,8 @@ def _inotify_lines(found: Statistics) -> list[str]:
         f" machines: {inotify['replayed']:,} reported, {inotify['queued']:,} waiting,"
         f" {inotify['missed']:,} missed"
     )
+    if late := inotify.get("late"):
+        counts += f"; new watches that may have missed their first changes: {late:,}"
     trouble = inotify["trouble"]
     return [counts, f"inotify has missed changes: {trouble}"] if trouble else [counts]
 

@@ -17,7 +17,8 @@ from ..admin.paths import shown
 from ..admin.watching import Wanted, Watch, watch_mounted, watch_source
 from ..console import echo, on_one_line
 from ..exits import Exit, Failure
-from ..library.urls import is_url, split_url
+from ..files.file_command import cluster_option, parse_url
+from ..library.urls import is_url
 
 STDOUT = 1
 PIPE_CHECK_S = 0.5
@@ -40,22 +41,22 @@ _WIDTH = max(len(kind.label) for kind in EventKind)
     help="Begin after the event that has this cursor, or at the cursor with which an earlier watch"
     " began. Default: begin now.",
 )
-def watch(places: tuple[str, ...], recursive: bool, as_json: bool, since: str | None) -> None:
+@cluster_option
+def watch(
+    places: tuple[str, ...], recursive: bool, as_json: bool, since: str | None, cluster: str | None
+) -> None:
     """Print the changes that any client makes at PATH, in order, until interrupted.
 
     PATH is a directory or a file in a mount. After SOURCE, which is the cluster directory or
     metaserver addresses (host:port, comma-separated), PATH starts at the root of the file system,
-    and no mount is needed; tidefs://host:port/path means the same. The events are create, modify,
-    close-write, attrib, delete, move and exchange. Their paths are relative to the watched
-    directory. A line on standard error says when the watch is established.
+    and no mount is needed; tidefs://host:port/path and --cluster SOURCE PATH mean the same. The
+    events are create, modify, close-write, attrib, delete, move and exchange. Their paths are
+    relative to the watched directory. A line on standard error says when the watch is established.
     """
-    if len(places) > 2:
+    if len(places) + (cluster is not None) > 2:
         raise click.UsageError("give PATH, or SOURCE and PATH")
-    if len(places) == 1 and is_url(places[0]):
-        try:
-            places = split_url(places[0])
-        except ValueError as error:
-            raise Failure(Exit.USAGE, str(error)) from None
+    if len(places) == 1 and (cluster is not None or is_url(places[0])):
+        places = parse_url(places[0], cluster)
     wanted = Wanted(places[-1], recursive, since)
 
     async def follow(established: Watch) -> None:

@@ -30,18 +30,19 @@ URL_HELP = (
 )
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
+cluster_option = click.option(
+    "--cluster", metavar="SOURCE", help=f"The cluster of each URL without an address: {HELP}."
+)
+
 
 def cluster_options(command: F) -> F:
     """Add --cluster and --volume."""
-    cluster = click.option(
-        "--cluster", metavar="SOURCE", help=f"The cluster of each URL without an address: {HELP}."
-    )
     volume = click.option(
         "--volume",
         metavar="NAME",
         help="Start the path of each URL at this volume. Default: the whole file system.",
     )
-    return cluster(volume(command))
+    return cluster_option(volume(command))
 
 
 def parse_url(text: str, cluster: str | None) -> tuple[str, str]:

@@ -11,7 +11,7 @@ import msgspec
 
 from ..attributes import Kind
 from ..permissions import SUPERUSER
-from .base import Done, Message, Notice, Request, method
+from .base import Done, Message, Notice, Request, Since2, method
 from .meta import Change
 
 FEED_XATTR = b"system.tidefs.feed."
@@ -47,7 +47,8 @@ class Event(Message):
     name before a CREATE, MOVE or EXCHANGE; 0: none. After an EXCHANGE it has the old name.
 
     ``is_moved``: this CREATE or DELETE is a rename of which the watcher sees only one end.
-    ``is_implied``: this CREATE is an existing entry of a directory that has just become visible.
+    ``is_implied``: this CREATE is an existing entry of a directory that has just become visible,
+    or this MOVE of the watched directory is the rename of a directory above it.
     """
 
     cursor: str
@@ -69,10 +70,12 @@ class Event(Message):
 
 
 class FeedOpened(Message):
-    """The volume of the watched directory, and the cursor from which to read."""
+    """The volume of the watched directory, and the cursor from which to read. ``is_late``: the feed
+    may lack changes that other clients have made within ``ago_ms``."""
 
     volume: int
     cursor: str
+    is_late: Since2[bool] = False
 
 
 @method(0x0C80)
@@ -81,9 +84,10 @@ class OpenFeed(Request[FeedOpened]):
     of a volume starts its feed. Without a cursor, ``ago_ms`` includes the events of that period, as
     far as the feed has them.
 
-    CURSOR_EXPIRED: events after the cursor were trimmed. INVALID: the cursor is malformed, in the
-    future, or from another volume, cluster or history. ACCESS_DENIED: the user ``uid`` with
-    ``groups`` may not list the directory. The limits of the machine's access apply as well.
+    CURSOR_EXPIRED: events after the cursor were trimmed, or the directory has since replaced
+    another. INVALID: the cursor is malformed, in the future, or from another volume, cluster or
+    history. ACCESS_DENIED: the user ``uid`` with ``groups`` may not list the directory. The limits
+    of the machine's access apply as well.
     """
 
     inode: int

@@ -40,6 +40,11 @@ class FeedKeeper:
         """The volumes that were read since the last check."""
         self._reporting: set[Peer] = set()
         """The connections of clients that report closes."""
+        self._began_s = trio.current_time()
+        self._changers: dict[Peer, float] = {}
+        """The last two connections that have sent a change, and when. One may be a watcher's."""
+        self._unrecorded: dict[int, dict[Peer, float]] = {}
+        """By volume, the changers at the start of its feed."""
         self._unanswered = 0
         self._answered = trio.lowlevel.ParkingLot()
         self._nursery: trio.Nursery | None = None
@@ -50,6 +55,8 @@ class FeedKeeper:
     async def start(self, volume: int) -> FeedRecord:
         """Return the feed of a volume once it records, and the connected clients know that."""
         feed = self._feeds.running(volume)
+        if feed is None:
+            self._unrecorded[volume] = self._changers  # they can change until the entry is applied
         if feed is None or self._state.totals.time_ns - feed.watched_ns > RENEWAL_NS:
             entry = KeepFeed(volume, FEED_EVENTS_MAX)
             try:
@@ -58,6 +65,7 @@ class FeedKeeper:
             except TideError as error:
                 if feed is None or error.code is not Code.NO_SPACE:  # a renewal can wait
                     raise
+        self._unrecorded[volume] = dict(self._unrecorded.get(volume, {}))
         self._watched.add(volume)
         with trio.move_on_after(FEED_ANNOUNCE_TIMEOUT_MS / 1000):
             while self._unanswered:
@@ -66,6 +74,11 @@ class FeedKeeper:
         if feed is None:
             raise TideError(Code.BUSY, "the change feed has just stopped")
         return feed
+
+    def may_lack(self, volume: int, peer: Peer, since_s: float) -> bool:
+        """Whether another client may have made a change between a time and the start of a feed."""
+        others = (at_s for one, at_s in self._unrecorded.get(volume, {}).items() if one is not peer)
+        return max(others, default=self._began_s) >= since_s
 
     def was_read(self, volume: int, peer: Peer, *, to_end: bool) -> None:
         """Record a read. After a read ``to_end``, the connection is told of the next event."""
@@ -95,6 +108,12 @@ class FeedKeeper:
         """Tell a client about the feeds, before its session is confirmed on this connection."""
         if self._feeds.records:
             self._announce([peer], is_awaited=False)
+
+    def note_change(self, peer: Peer) -> None:
+        """Record that a change of a connection was applied, in any volume."""
+        if self._changers.pop(peer, None) is None and len(self._changers) > 1:
+            del self._changers[next(iter(self._changers))]
+        self._changers[peer] = trio.current_time()
 
     def wrote(self, peer: Peer, number: int) -> None:
         """Spare a client the report of a close, if the file's volume has no feed."""
@@ -156,6 +175,8 @@ class FeedKeeper:
                 await self._driver.perform(TrimFeed(volume, before_ns))
             else:
                 break
+        else:
+            self._unrecorded.pop(volume, None)
         self._watched.discard(volume)
 
     def _is_live(self, volume: int) -> bool:

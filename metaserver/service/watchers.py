@@ -6,8 +6,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.feed import FeedOpened, OpenFeed, ReadFeed
 from ...fs.permissions import User
 from ...fs.rpc.peer import Peer
-from ..state.feed.cursors import feed_of, parse_cursor
-from ..state.feed.pages import cursor_since, read_page, watched_volume
+from ..state.feed.pages import check_resumable, cursor_since, read_page, watched_volume
 from ..state.feed.view import Watcher
 from ..state.read_requests import Answer
 from .authorization import Authorization
@@ -30,13 +29,16 @@ class Watchers:
 
     async def open(self, request: OpenFeed, peer: Peer) -> Answer:
         """Answer an ``OpenFeed``."""
-        state, tables = self._state, self._state.tables
-        volume = watched_volume(state, self._watcher(request, request.inode, peer))
+        state, watcher = self._state, self._watcher(request, request.inode, peer)
+        volume = watched_volume(state, watcher)
         if request.cursor:
-            feed_of(tables, parse_cursor(tables, request.cursor), volume)
-        feed = await self._feeds.start(volume)
+            check_resumable(state, watcher, volume, request.cursor)
+        since_s = trio.current_time() - request.ago_ms / 1000
         since_ns = self._clock.wall_ns() - request.ago_ms * 10**6 if request.ago_ms else None
-        return Answer(FeedOpened(volume, request.cursor or cursor_since(state, feed, since_ns)))
+        feed = await self._feeds.start(volume)
+        cursor = request.cursor or cursor_since(state, feed, since_ns)
+        is_late = bool(request.ago_ms) and self._feeds.may_lack(volume, peer, since_s)
+        return Answer(FeedOpened(volume, cursor, is_late))
 
     async def read(self, request: ReadFeed, peer: Peer) -> Answer:
         """Answer a ``ReadFeed``."""

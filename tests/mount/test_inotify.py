@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import tidefs
 from tidefs.client.fuse import mountinfo
 from tidefs.client.mount import status_file
 from tidefs.deploy.stress.workloads.file_calls import sync_directory
@@ -406,3 +407,17 @@ def test_a_mount_reports_its_own_conflict_copies(standing):
         events = [event for event in watcher.take(there) if "(conflict" in event]
     assert len(copies) == 2
     assert sorted(events) == sorted(f"CREATE {name}" for name in copies)
+
+
+def test_the_first_watch_of_a_volume_reports_that_it_began_late(make_cluster):
+    cluster = make_cluster()
+    point = cluster.mount("first", "--mode", "nfs")
+    with tidefs.connect(cluster.directory) as fs, Watcher() as watcher:
+        point.stat()  # the kernel can now add a watch without a request
+        with paused(point):
+            watcher.add(point)
+            fs.mkdir("early")
+        wait_until(lambda: status(point)["feeds"])
+        assert "may have missed their first changes: 1" in call("stats", point).stdout
+        fs.mkdir("later")
+        wait_until(lambda: watcher.has_seen("later"))

@@ -1,5 +1,6 @@
 """Common watchers on one mount see the changes that another mount makes."""
 
+import select
 import subprocess
 import sys
 
@@ -69,3 +70,18 @@ def test_a_program_sees_creates_writes_renames_and_deletes(standing, tmp_path, p
                 wait_until(lambda: line in log.read_text()[start:].splitlines())  # noqa: B023
         finally:
             process.kill()
+
+
+def test_tail_follows_a_rotated_log_with_the_options_of_the_guide(standing):
+    here, there = standing.pair("--mode", "strict")
+    (there / "log").write_text("0\n")
+    command = ["tail", "-F", "--max-unchanged-stats=0", "--sleep-interval=0.1", here / "log"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as tail:
+        try:
+            for number in range(4):
+                assert select.select([tail.stdout], [], [], 3)[0], "slower than a rotation"
+                assert tail.stdout.readline() == f"{number}\n"
+                (there / "log").rename(there / "log.1")
+                (there / "log").write_text(f"{number + 1}\n")
+        finally:
+            tail.kill()

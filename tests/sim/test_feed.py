@@ -198,3 +198,23 @@ def test_the_leader_retains_a_watched_feed_and_stops_an_unwatched_one(monkeypatc
         assert not here.vfs.core.meta.feeds.volumes
 
     play(scene)
+
+
+@pytest.mark.parametrize(
+    ("writers", "is_late"), [("", False), ("here", False), ("there", True), ("there here", True)]
+)
+def test_the_first_watcher_learns_whether_it_may_have_missed_changes(writers, is_late):
+    async def scene(stage: Stage) -> None:
+        users = {name: await stage.mount(name, "uncached") for name in ("here", "there")}
+        meta = users["here"].vfs.core.meta
+        await put(users["there"], (b"earlier",))
+        await trio.sleep(SETTLED_S)
+        for name in writers.split():
+            await put(users[name], (name.encode(),))
+        for _ in range(2):
+            assert (await open_feed(meta, ROOT, ago_ms=2_000)).is_late == is_late
+            await put(users["there"], (b"recorded-%d" % _,))
+        await trio.sleep(SETTLED_S)
+        assert not (await open_feed(meta, ROOT, ago_ms=2_000)).is_late
+
+    play(scene)

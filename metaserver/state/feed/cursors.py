@@ -10,7 +10,7 @@ from ..tables.feeds import FeedRecord
 
 _FORM = re.compile(r"((?:[0-9a-f]{1,16}-){5}(?:(?:[0-9a-f]{1,16}-){2})?)([0-9a-f]{4})")
 _SHOWN_MAX = 80
-_REMEDY = "list the directory again, and watch without a cursor"
+REMEDY = "list the directory again, and watch without a cursor"
 
 
 class Position(NamedTuple):
@@ -51,7 +51,7 @@ def parse_cursor(tables: Tables, text: str) -> Cursor:
         raise TideError(
             Code.INVALID,
             "the cursor belongs to another history of this cluster, which was restored or"
-            f" recovered: {_REMEDY}",
+            f" recovered: {REMEDY}",
         )
     return Cursor(volume, begun, Position(*position))
 
@@ -72,7 +72,7 @@ def feed_of(tables: Tables, cursor: Cursor, volume: int) -> FeedRecord:
     if feed is None or cursor.begun < feed.begun or position.number < feed.oldest:
         raise TideError(
             Code.CURSOR_EXPIRED,
-            f"the change feed lacks some of the events after the cursor ({_REMEDY})",
+            f"the change feed lacks some of the events after the cursor ({REMEDY})",
         )
     return feed
 

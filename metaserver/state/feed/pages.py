@@ -7,14 +7,14 @@ from msgspec.structs import replace
 
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
-from ....fs.limits import FEED_PAGE_BYTES, FEED_PAGE_STEPS_MAX
+from ....fs.limits import FEED_PAGE_BYTES, FEED_PAGE_STEPS_MAX, FEED_RESUME_STEPS_MAX
 from ....fs.messages.feed import Event, EventKind, FeedPage
 from ....fs.snapshot_inodes import is_in_snapshot
 from .. import keys
 from ..machine import State
 from ..tables.catalog import check_migrated
 from ..tables.feeds import FeedRecord, Recorded
-from .cursors import Position, cursor_text, feed_of, parse_cursor
+from .cursors import REMEDY, Position, cursor_text, feed_of, parse_cursor
 from .view import REMOVED, View, Watcher, is_reachable
 
 _RENAMES = (EventKind.MOVE, EventKind.EXCHANGE)
@@ -41,6 +41,28 @@ def cursor_since(state: State, feed: FeedRecord, wall_ns: int | None) -> str:
         event = state.tables.feeds.event
         skipped = bisect_left(numbers, wall_ns, key=lambda one: event(feed.volume, one).wall_ns)
     return cursor_text(state.tables, feed, Position(feed.oldest + skipped))
+
+
+def check_resumable(state: State, watcher: Watcher, volume: int, text: str) -> None:
+    """Raise the error of an unusable cursor. That includes one after which the directory has taken
+    the path of another: the watcher knows the other's entries, and would get no event for them."""
+    cursor, feeds = parse_cursor(state.tables, text), state.tables.feeds
+    feed_of(state.tables, cursor, volume)
+    number, steps = cursor.position.number, 0
+    for directory, now in View(state, watcher, volume, keys.NUMBER_MAX).way_up():
+        if feeds.entry_at(volume, number, now.parent, now.cookie) is None:
+            continue
+        then = feeds.directory_at(volume, number, directory) or now
+        # No event lists the entries that a directory brings along, so any predecessor counts.
+        since = number if (then.parent, then.name) == (now.parent, now.name) else 0
+        for ended, entry in feeds.earlier_entries(volume, now.parent):
+            steps += 1
+            is_other = entry.name == now.name and entry.inode != directory and ended >= since
+            if is_other or steps > FEED_RESUME_STEPS_MAX:
+                raise TideError(
+                    Code.CURSOR_EXPIRED,
+                    f"the directory has got its path only after the cursor ({REMEDY})",
+                )
 
 
 def read_page(state: State, watcher: Watcher, text: str) -> tuple[int, FeedPage]:
@@ -140,6 +162,9 @@ class _Page:
         if self._watched in (recorded.inode, recorded.replaced):
             return self._seen_on_watched(recorded)
         kind = EventKind(recorded.kind)
+        if kind in _RENAMES and recorded.affects_entries and self._is_above(recorded):
+            own = self._seen_on_watched(recorded)
+            return own and replace(own, is_implied=True)
         moved = recorded.inode, recorded.file_kind
         other = recorded.replaced, recorded.replaced_kind
         new = self._where(recorded.directory, recorded.name)
@@ -156,6 +181,9 @@ class _Page:
         if old is not None:
             return replace(event, old_directory=old[0], old_name=old[1], old_path=old[2])
         return replace(event, kind=EventKind.CREATE, is_moved=True) if kind in _RENAMES else event
+
+    def _is_above(self, recorded: Recorded) -> bool:
+        return any(one in (recorded.inode, recorded.replaced) for one, _ in self._view.way_up())
 
     def _seen_on_watched(self, recorded: Recorded) -> Event | None:
         kind = EventKind(recorded.kind)

@@ -5,6 +5,7 @@ and may list and search all directories from there down. Each of these permissio
 at the time of the event, and must still exist unless the directory was removed.
 """
 
+from collections.abc import Iterator
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -100,6 +101,16 @@ class View:
             return None
         place = self._known.get(directory) or self._find(directory)
         return place if place.sight is Sight.LIST else None
+
+    def way_up(self) -> Iterator[tuple[int, DirectoryState]]:
+        """The watched directory and those above it, below the root of the volume or machine."""
+        directory = self._watcher.directory
+        top = self._volume if self._watcher.access is None else self._top
+        for _ in range(DEPTH_MAX):
+            if directory == top or (state := self._states_of(directory)[0]) is None:
+                return
+            yield directory, state
+            directory = state.parent
 
     def next_entry(self, directory: int, cookie: int) -> tuple[int, EntryState | None]:
         """The next cookie of a directory, or 0 at the end, and its entry if that exists."""

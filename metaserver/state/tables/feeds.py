@@ -169,6 +169,11 @@ class Feeds:
             return EntryState(*unpack(packed))
         return None
 
+    def earlier_entries(self, volume: int, directory: int) -> Iterator[tuple[int, EntryState]]:
+        """The preserved states of a directory's entries, each after the event that has ended it."""
+        for key, packed in self._kv.scan(keys.paired(keys.FEED_ENTRY, volume, directory)):
+            yield keys.last_number(key), EntryState(*unpack(packed))
+
     def next_changed_cookie(self, volume: int, directory: int, cookie: int) -> int:
         """The next cookie of a directory whose entry has a preserved state; 0: there is none."""
         prefix = keys.paired(keys.FEED_ENTRY, volume, directory)

@@ -67,3 +67,13 @@ def test_the_queue_is_bounded_and_merges_repeated_writes():
         backlog.offer(change(DIRECTORY, kind=EventKind.MODIFY))
     accepted = [backlog.offer(change(DIRECTORY)) for _ in range(INOTIFY_QUEUE_MAX)]
     assert (accepted.count(False), len(backlog.queue)) == (1, INOTIFY_QUEUE_MAX)
+
+
+def test_a_held_change_that_is_displaced_is_known_until_the_next_scan():
+    backlog = watching(OTHER)
+    for _ in range(INOTIFY_QUEUE_MAX + 1):
+        assert not backlog.has_overflowed
+        backlog.offer(change(DIRECTORY, at_s=0.5))
+    assert backlog.has_overflowed
+    backlog.scanned({OTHER}, 1)
+    assert not backlog.has_overflowed

@@ -308,7 +308,7 @@ def test_replay_rebuilds_the_watched_tree(seed, cluster, monkeypatch):
         if following is None or following.time_ns != event.time_ns:
             assert replay.inodes == trees[event.time_ns]
     assert replay.inodes == trees[cluster.now]
-    assert any(event.is_implied for event in events)
+    assert any(event.is_implied and event.path for event in events)
 
     names = Replay().apply_all(flat.events()).inodes
     assert names == {path: inode for path, inode in replay.inodes.items() if b"/" not in path}
@@ -480,3 +480,23 @@ def test_the_check_finds_a_missing_event(new_cluster):
         "it has records that it does not count",
         "it lacks 1 events",
     ]
+
+
+def test_an_exchange_above_the_watch_moves_it_and_expires_the_cursors_of_the_path(cluster):
+    old, new = (cluster.directory(b"inner", cluster.directory(name)) for name in (b"a", b"b"))
+    watch, successor = Watch(cluster, old), Watch(cluster, new)
+    cluster.do(meta.Rename(1, b"a", 1, b"b", EXCHANGE))
+    assert [(line(one), one.is_implied) for one in watch.events()] == [("move .", True)]
+    pages.check_resumable(cluster.state, successor.watcher, 1, watch.cursor)
+    with pytest.raises(TideError, match="only after the cursor"):
+        pages.check_resumable(cluster.state, successor.watcher, 1, successor.cursor)
+
+
+def test_the_search_for_a_predecessor_is_bounded(cluster, monkeypatch):
+    cursor = Watch(cluster).cursor
+    cluster.file()
+    watcher = Watch(cluster, cluster.directory()).watcher
+    pages.check_resumable(cluster.state, watcher, 1, cursor)
+    monkeypatch.setattr(pages, "FEED_RESUME_STEPS_MAX", 1)
+    with pytest.raises(TideError, match="only after the cursor"):
+        pages.check_resumable(cluster.state, watcher, 1, cursor)
