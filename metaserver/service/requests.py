@@ -244,6 +244,7 @@ class Service:
             if isinstance(outcome, TideError):
                 incoming.fail(outcome)
             elif is_new:
+                self._leader.feeds.note_change(incoming.peer)
                 if self._state.tables.feeds.records and isinstance(incoming.request, _WRITES):
                     assert isinstance(outcome, meta.Entry | meta.Node)
                     self._leader.feeds.wrote(incoming.peer, outcome.attributes.inode)
