@@ -5,7 +5,6 @@ import stat
 
 import click
 
-from ..files.copying import pieces_of
 from ..files.file_command import (
     URL_HELP,
     cluster_options,
@@ -14,6 +13,7 @@ from ..files.file_command import (
     parse_url,
     write_output,
 )
+from ..files.pieces import read_pieces
 
 
 @click.command(
@@ -34,7 +34,9 @@ def cat(urls: tuple[str, ...], quiet: bool, cluster: str | None, volume: str | N
         for place in map(command.place_of, urls):
             with command.attempt(), command.about(place):
                 command.progress.begin(str(place), place.store.stat(place.path).st_size)
-                for piece in pieces_of(command, place):
-                    write_output(piece)
+                with place.store.open(place.path, "rb", 0) as file:
+                    for piece in read_pieces(file):
+                        write_output(piece)
+                        command.progress.advance(len(piece))
                 command.progress.end()
                 command.successes += 1

@@ -1,42 +1,20 @@
 """Copies files and trees between stores, for ``tidefs cp``."""
 
-import io
 import os
-import select
 import stat
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import BinaryIO
 
 from ...client.api.file_system import FileSystem
-from ...fs.limits import API_REQUEST_MAX_BYTES
+from ...client.api.permissions import current_caller
 from ..exits import Exit, Failure
 from .file_command import FileCommand
+from .pieces import read_pieces, sparse_pieces, write_pieces
 from .stores import STANDARD_INPUT, Place, Status, replacing
 
 PERMISSIONS = 0o777
 NEW_FILE_PERMISSIONS = 0o666
-SIGNAL_CHECK_MS = 200
-
-
-def pieces_of(command: FileCommand, source: Place) -> Iterator[bytes]:
-    """Read a file, and count the progress."""
-    with command.about(source), source.store.open(source.path, "rb", 0) as file:
-        while piece := _read(file):
-            yield piece
-            command.progress.advance(len(piece))
-
-
-def _read(file: BinaryIO) -> bytes:
-    """Python runs a signal handler only between two calls. A signal that arrives just before a
-    blocking read(2), or in another thread, would therefore wait for the next input."""
-    if isinstance(file, io.FileIO):
-        poll = select.poll()
-        poll.register(file, select.POLLIN)
-        while not poll.poll(SIGNAL_CHECK_MS):
-            pass
-    return file.read(API_REQUEST_MAX_BYTES)
 
 
 class Copier:
@@ -122,8 +100,11 @@ class Copier:
         with self._command.about(source):
             names = sorted(source.store.listdir(source.path), reverse=True)
         if old is None:
+            # GNU cp applies this part of the umask even below a default ACL.
+            withheld = current_caller().umask & (stat.S_IWGRP | stat.S_IWOTH)
+            mode = found.st_mode & (PERMISSIONS | stat.S_ISVTX) & ~withheld
             with self._command.about(target):
-                target.store.mkdir(target.path, found.st_mode & PERMISSIONS | stat.S_IRWXU)
+                target.store.mkdir(target.path, mode | stat.S_IRWXU)
             if lacking := stat.S_IRWXU & ~found.st_mode:
                 self._pending.append(partial(self._withdraw, target, lacking))
         self.directories += 1
@@ -174,14 +155,18 @@ class Copier:
         permissions = found.st_mode & PERMISSIONS if is_file else NEW_FILE_PERMISSIONS
         self._command.progress.begin(str(source), found.st_size if is_file else 0)
         with self._command.about(target):
-            if old is None or stat.S_ISREG(old.st_mode) or follows_target:
-                self._write(source, target, permissions if old is None else None)
+            if old is None or stat.S_ISREG(old.st_mode):
+                self._write(source, target, permissions if old is None else None, sparse=is_file)
+            elif follows_target:
+                self._write(source, target, None, sparse=False)
             else:
-                with replacing(target) as temporary:
-                    self._write(source, target._replace(path=temporary), permissions)
+                with replacing(target) as name:
+                    self._write(source, target._replace(path=name), permissions, sparse=is_file)
         self._command.progress.end()
 
-    def _write(self, source: Place, target: Place, permissions: int | None) -> None:
+    def _write(
+        self, source: Place, target: Place, permissions: int | None, *, sparse: bool
+    ) -> None:
         store = target.store
         if isinstance(store, FileSystem) and store is source.store:
             with self._command.about(source):  # so that the error names the unreadable file
@@ -189,7 +174,14 @@ class Copier:
             copied = store.copy(source.path, target.path, permissions=permissions)
             self._command.progress.advance(copied.st_size)
         else:
-            store.put(target.path, pieces_of(self._command, source), permissions=permissions)
+            with store.stage(target.path, permissions=permissions) as file:
+                write_pieces(
+                    file, self._read(source, sparse=sparse), self._command.progress.advance
+                )
+
+    def _read(self, source: Place, *, sparse: bool) -> Iterator[bytes | int]:
+        with self._command.about(source), source.store.open(source.path, "rb", 0) as file:
+            yield from sparse_pieces(file) if sparse else read_pieces(file)
 
 
 def _is_same(one: Place, found: Status, other: Place, other_found: Status) -> bool:

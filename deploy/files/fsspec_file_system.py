@@ -3,16 +3,18 @@
 import errno
 import os
 import shutil
+import stat
 from datetime import UTC, datetime
-from glob import has_magic
 from hashlib import sha256
-from typing import Any
+from typing import IO, Any
 
 from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.compression import compr
 from fsspec.core import get_compression
+from fsspec.implementations.local import LocalFileSystem
 from fsspec.spec import make_instance
+from fsspec.utils import check_contained
 
 from ...client.api.file_system import FileSystem
 from ...client.api.opening import flags_of
@@ -28,6 +30,9 @@ from .fsspec_connections import (
 )
 from .fsspec_files import NewFile, NewTextFile, ReadFile, WholeFiles
 from .fsspec_info import MISSING, info_of, listing_of, stat_or_none
+from .fsspec_routing import AnyCluster
+from .pieces import read_pieces, sparse_pieces, write_pieces
+from .stores import move_between_volumes
 
 _TEXT_OPTIONS = ("encoding", "errors", "newline")
 
@@ -45,9 +50,12 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
     _working_directory = WorkingDirectory()
     _extra_tokenize_attributes = ("_working_directory",)
 
+    def __new__(cls, source: object = None, **options: Any) -> Any:
+        return AnyCluster(**options) if source is None else super().__new__(cls)
+
     def __init__(
         self,
-        source: str | os.PathLike[str] | None = None,
+        source: str | os.PathLike[str],
         *,
         volume: str | None = None,
         consistency: str | None = None,
@@ -56,16 +64,11 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         connect_timeout: float = CONNECT_TIMEOUT_S,
         client_host: str | None = None,
         token: str | None = None,
-        auto_mkdir: bool = False,
+        auto_mkdir: bool | None = None,
         **others: Any,
     ) -> None:
         self._top: int | None = others.pop("_top", None)  # from a pickle: see ``Settings.top``
         check_known(others)
-        if source is None:
-            raise ValueError(
-                "no cluster is named: write tidefs://host:port/path, or give the addresses or the"
-                " cluster directory as the storage option `source`"
-            )
         super().__init__()
         source, enrolment = urls.portable(source)
         self.auto_mkdir = auto_mkdir
@@ -189,11 +192,7 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def expand_path(
         self, path: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any
     ) -> Any:
-        paths = self._path(list(path) if patterns.is_list(path) else [path])
-        magic = [one for one in paths if has_magic(one)]
-        if magic and not options.get("assume_literal") and all(map(self.lexists, magic)):
-            options["assume_literal"] = True
-        return super().expand_path(paths, recursive, maxdepth, **options)
+        return patterns.expand(self, path, recursive, maxdepth, **options)
 
     # --- names
 
@@ -232,14 +231,13 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
             try:
                 self.connection.rename(old, new)
             except OSError as error:
-                if error.errno != errno.EXDEV or not found.is_file():
+                if error.errno != errno.EXDEV or not (found.is_file() or found.is_symlink()):
                     raise
-                self.connection.copy(old, new, permissions=found.st_mode & 0o777)
-                self.connection.remove(old)
+                move_between_volumes(self.connection, old, new, found)
 
     def touch(self, path: str, truncate: bool = True, **options: Any) -> None:
         if truncate:
-            self.pipe_file(path, b"", **options)
+            self.open(path, _writing_mode(options.pop("mode", "overwrite")), **options).close()
         elif self.exists(path):
             self.connection.utime(self._path(path))
         else:
@@ -327,7 +325,15 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
             return file.read(max(0, end - start))
 
     def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **options: Any) -> None:
-        with self.open(path, _writing_mode(mode), **options) as file:
+        """Create missing directories by default: zarr and the like expect an object store."""
+        try:
+            file = self.open(path, _writing_mode(mode), **options)
+        except FileNotFoundError:
+            if self.auto_mkdir is not None:
+                raise
+            self.makedirs(os.path.dirname(self._path(path)), exist_ok=True)
+            file = self.open(path, _writing_mode(mode), **options)
+        with file:
             file.write(value)
 
     def put_file(
@@ -338,19 +344,38 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         mode: str = "overwrite",
         **options: Any,
     ) -> None:
+        lpath = LocalFileSystem._strip_protocol(lpath)
         if os.path.isdir(lpath):
             self.makedirs(rpath, exist_ok=True)
             return
-        with open(lpath, "rb") as local:
+        with open(lpath, "rb", 0) as local:
             callback.set_size(os.fstat(local.fileno()).st_size)
             self.makedirs(os.path.dirname(self._path(rpath)), exist_ok=True)
             with self.open(rpath, _writing_mode(mode), **options) as file:
-                while piece := local.read(self.blocksize):
-                    callback.relative_update(file.write(piece))
+                read = sparse_pieces if _is_regular(local) and file.seekable() else read_pieces
+                write_pieces(file, read(local), callback.relative_update)
 
-    def get_file(self, rpath: str, *arguments: Any, roots: Any = None, **options: Any) -> None:
-        if not patterns.omits_link(self, self._path(rpath), roots):
-            super().get_file(rpath, *arguments, **options)
+    def get_file(
+        self,
+        rpath: str,
+        lpath: Any = None,
+        callback: Any = DEFAULT_CALLBACK,
+        outfile: Any = None,
+        roots: Any = None,
+        **options: Any,
+    ) -> None:
+        if patterns.omits_link(self, self._path(rpath), roots):
+            return
+        if is_path := isinstance(lpath, str | os.PathLike):
+            lpath = LocalFileSystem._strip_protocol(lpath)
+        if not is_path or outfile is not None or options or self.isdir(rpath):
+            super().get_file(rpath, lpath, callback, outfile, **options)
+            return
+        os.makedirs(os.path.dirname(lpath), exist_ok=True)
+        with self.connection.open(self._path(rpath), "rb", 0) as file, open(lpath, "wb") as local:
+            callback.set_size(self.connection.fstat(file).st_size)
+            read = sparse_pieces if _is_regular(local) else read_pieces
+            write_pieces(local, read(file), callback.relative_update)
 
     def cp_file(self, path1: str, path2: str, roots: Any = None, **_: Any) -> None:
         source, destination = self._path(path1), self._path(path2)
@@ -361,24 +386,55 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
             return
         self.makedirs(os.path.dirname(destination), exist_ok=True)
         if self._intrans:
-            with self.open(source) as old, self.open(destination, "wb") as new:
-                shutil.copyfileobj(old, new, self.blocksize)
+            with self.connection.open(source, "rb", 0) as old, self.open(destination, "wb") as new:
+                write_pieces(new, sparse_pieces(old), lambda _: None)
         else:
             self.connection.copy(source, destination)
 
     def copy(
-        self, path1: Any, path2: Any, recursive: bool = False, *arguments: Any, **options: Any
+        self,
+        path1: Any,
+        path2: Any,
+        recursive: bool = False,
+        maxdepth: int | None = None,
+        on_error: str | None = None,
+        **options: Any,
     ) -> None:
-        paths = patterns.transfer(self, path1, path2, self.isdir)
+        paths = patterns.copies(self, path1, self, path2, recursive, maxdepth)
         roots = set(patterns.matches(self, path1)) if recursive else None
-        super().copy(*paths, recursive, *arguments, roots=roots, **options)
+        super().copy(*paths, recursive, on_error=on_error, roots=roots, **options)
 
     def get(
-        self, rpath: Any, lpath: Any, recursive: bool = False, *arguments: Any, **options: Any
+        self,
+        rpath: Any,
+        lpath: Any,
+        recursive: bool = False,
+        callback: Any = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **options: Any,
     ) -> None:
-        paths = patterns.transfer(self, rpath, lpath, os.path.isdir)
+        paths = patterns.copies(self, rpath, LocalFileSystem(), lpath, recursive, maxdepth)
+        if not patterns.is_list(lpath):
+            check_contained(LocalFileSystem._strip_protocol(lpath), paths[1])
         roots = set(patterns.matches(self, rpath)) if recursive else None
-        super().get(*paths, recursive, *arguments, roots=roots, **options)
+        super().get(*paths, callback=callback, roots=roots, **options)
+
+    def put(
+        self,
+        lpath: Any,
+        rpath: Any,
+        recursive: bool = False,
+        callback: Any = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **options: Any,
+    ) -> None:
+        sources = [lpath] if isinstance(lpath, os.PathLike) else lpath  # as in fsspec
+        paths = patterns.copies(LocalFileSystem(), sources, self, rpath, recursive, maxdepth)
+        super().put(*paths, callback=callback, **options)
+
+
+def _is_regular(local: IO[bytes]) -> bool:
+    return stat.S_ISREG(os.fstat(local.fileno()).st_mode)
 
 
 def _writing_mode(mode: str) -> str:

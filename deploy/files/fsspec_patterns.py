@@ -2,9 +2,12 @@
 
 import os
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from glob import has_magic
 from typing import Any
+
+from fsspec import AbstractFileSystem
+from fsspec.utils import other_paths
 
 
 def is_pattern(fs: Any, path: str) -> bool:
@@ -17,11 +20,34 @@ def is_list(paths: Any) -> bool:
     return not isinstance(paths, str | os.PathLike)
 
 
+def has_slash(path: Any) -> bool:
+    """Whether a path ends in a slash, which ``_strip_protocol`` removes."""
+    return os.fsdecode(path).endswith("/")
+
+
+def expand(fs: Any, paths: Any, recursive: bool, maxdepth: int | None, **options: Any) -> list[str]:
+    """fsspec's ``expand_path``, in which each name of an existing entry is literal."""
+    found: set[str] = set()
+    stripped = [fs._strip_protocol(one) for one in (paths if is_list(paths) else [paths])]
+    are_literal = options.pop("assume_literal", False)
+    for path in stripped:
+        is_literal = options["assume_literal"] = are_literal or not is_pattern(fs, path)
+        try:
+            found.update(AbstractFileSystem.expand_path(fs, [path], recursive, maxdepth, **options))
+        except FileNotFoundError:
+            if recursive and maxdepth != 1 and not is_literal:  # fsspec skips all others in a list
+                raise
+    if not found:
+        raise FileNotFoundError(stripped)
+    return sorted(found)
+
+
 def matches(fs: Any, paths: Any) -> list[str]:
     """The paths that a path, a pattern or a list of these stands for. A pattern must match."""
     found: dict[str, None] = {}
-    for path in map(fs._strip_protocol, paths if is_list(paths) else [paths]):
-        matched = fs.glob(path) if is_pattern(fs, path) else []
+    for given in paths if is_list(paths) else [paths]:
+        path = fs._strip_protocol(given)
+        matched = fs.glob(path + "/" * has_slash(given)) if is_pattern(fs, path) else []
         found |= dict.fromkeys(matched or [path])
     return list(found)
 
@@ -48,7 +74,7 @@ def moves(fs: Any, sources: Any, destination: Any) -> list[tuple[str, str]]:
     target = fs._strip_protocol(destination)
     if not is_list(sources):
         source = fs._strip_protocol(sources)
-        is_into = os.fspath(destination).endswith("/") or fs.isdir(target)
+        is_into = fs.isdir(target) or (has_slash(destination) and not fs.isdir(source))
         if source == target or not (is_into or is_pattern(fs, source)):
             return [(source, target)]
     olds = outermost(matches(fs, sources))
@@ -58,17 +84,29 @@ def moves(fs: Any, sources: Any, destination: Any) -> list[tuple[str, str]]:
     return list(zip(olds, news, strict=True))
 
 
-def transfer(
-    fs: Any, source: Any, destination: Any, is_directory: Callable[[str], bool]
-) -> tuple[Any, Any]:
-    """The arguments for fsspec's ``get`` or ``copy``, which would take an IPv6 address or a name
-    like ``what?`` for a pattern, and therefore the destination for a directory."""
-    if is_list(source) or is_list(destination):
-        return source, destination
-    path, target = fs._strip_protocol(source), os.fspath(destination)
-    if has_magic(path) and fs.isfile(path) and not (target.endswith("/") or is_directory(target)):
-        return [path], [target]
-    return path.rstrip("/") + "/" if os.fspath(source).endswith("/") else path, target
+def copies(
+    fs: Any, sources: Any, target_fs: Any, destination: Any, recursive: bool, maxdepth: int | None
+) -> tuple[list[str], list[str]]:
+    """The source and the target of each step of ``copy``, ``get`` or ``put``. The rules are those
+    of fsspec, whose own code would take an IPv6 address or a name like ``run[2]`` for a pattern."""
+    if is_list(sources) and is_list(destination):
+        return list(sources), list(destination)
+    paths = expand(fs, sources, recursive, maxdepth)
+    if not is_list(sources) and (not recursive or maxdepth is not None):
+        paths = [one for one in paths if not fs.isdir(one)]
+    if not paths:
+        return [], []
+    if is_list(destination):
+        return paths, other_paths(paths, list(destination))
+    target = target_fs._strip_protocol(destination)
+    if is_list(sources):
+        targets = other_paths(paths, target, flatten=True)
+    elif is_pattern(fs, fs._strip_protocol(sources)):
+        targets = other_paths(paths, target, exists=len(paths) == 1)
+    else:
+        is_into = not has_slash(sources) and (has_slash(destination) or target_fs.isdir(target))
+        targets = other_paths(paths, target, exists=is_into)
+    return paths, [one or "/" for one in targets]
 
 
 def omits_link(fs: Any, path: str, roots: set[str] | None) -> bool:

@@ -4,12 +4,13 @@ import errno
 import os
 import stat
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import BinaryIO, NamedTuple, TypeAlias
 
 from ...client.api.file_system import FileSystem
 from ...client.api.results import Stat
+from ...fs.acl import ACCESS
 from ...fs.ports.randomness import RealRandomness
 from ..admin.paths import shown
 from ..console import on_one_line
@@ -39,13 +40,14 @@ class LocalStore:
             return open(sys.stdin.fileno(), "rb", buffering, closefd=False)
         return open(path, "rb", buffering)
 
-    def put(self, path: str, data: Iterable[bytes], *, permissions: int | None) -> None:
-        """Create or replace a file atomically and durably, as ``FileSystem.put`` does. A device or
-        pipe, such as /dev/null, is written in place."""
+    @contextmanager
+    def stage(self, path: str, *, permissions: int | None) -> Iterator[BinaryIO]:
+        """Create or replace a file atomically and durably, as ``FileSystem.stage`` does. A device
+        or pipe, such as /dev/null, is written in place."""
         old = Place(self, path).status()
         if old is not None and not stat.S_ISREG(old.st_mode):
             with open(path, "wb") as device:
-                device.writelines(data)
+                yield device
             return
         if old is not None and not os.access(path, os.W_OK):
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
@@ -56,23 +58,57 @@ class LocalStore:
                 os.open(temporary, flags, 0o600 if permissions is None else permissions), "wb"
             ) as file,
         ):
-            file.writelines(data)
+            yield file
             file.flush()
             if old is not None:
-                _inherit(file.fileno(), old)
+                _inherit(file.fileno(), path, old)
             os.fsync(file.fileno())
 
 
-def _inherit(descriptor: int, old: Status) -> None:
-    """Take over the owner, group and mode, as far as the user may. Another group gets no permission
-    that others lack."""
+def _inherit(descriptor: int, path: str, old: Status) -> None:
+    """Take over the owner, group, mode and ACL, as far as the user may."""
     for owner in (-1, old.st_uid):
         with suppress(OSError):
             os.fchown(descriptor, owner, old.st_gid)
+    if (acl := _acl_of(path)) is not None:
+        os.setxattr(descriptor, ACCESS, acl)
+    elif _acl_of(descriptor) is not None:  # from the directory's default ACL
+        os.removexattr(descriptor, ACCESS)
+    os.fchmod(descriptor, _mode_for(os.fstat(descriptor), old))
+
+
+def _mode_for(new: Status, old: Status) -> int:
+    """The permissions of ``old``. Another group gets none that others lack."""
     mode = old.st_mode & 0o777
-    if os.fstat(descriptor).st_gid != old.st_gid:
-        mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
-    os.fchmod(descriptor, mode)
+    return mode if new.st_gid == old.st_gid else mode & (~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3)
+
+
+def _acl_of(file: str | int) -> bytes | None:
+    try:
+        return os.getxattr(file, ACCESS)
+    except OSError as error:
+        if error.errno not in (errno.ENODATA, errno.EOPNOTSUPP):
+            raise
+        return None
+
+
+def move_between_volumes(fs: FileSystem, old: str, new: str, found: Stat) -> None:
+    """Move a file or symbolic link with its attributes, as mv(1) does between file systems."""
+    with replacing(Place(fs, new)) as temporary:
+        if found.is_symlink():
+            fs.symlink(fs.readlink(old), temporary)
+        else:
+            fs.copy(old, temporary, permissions=0o600)
+            fs.removexattr(temporary, ACCESS)
+            for owner in (-1, found.st_uid):
+                with suppress(PermissionError):
+                    fs.chown(temporary, owner, found.st_gid)
+            for name in sorted(fs.listxattr(old), reverse=True):  # the ACL may forbid `user.` ones
+                with suppress(PermissionError):
+                    fs.setxattr(temporary, name, fs.getxattr(old, name))
+            fs.chmod(temporary, _mode_for(fs.stat(temporary), found))
+            fs.utime(temporary, ns=(found.st_atime_ns, found.st_mtime_ns))
+    fs.remove(old)
 
 
 class Place(NamedTuple):

@@ -4,6 +4,7 @@ import uuid
 
 import pytest
 import tidefs
+from tidefs.deploy.files.fsspec_file_system import TideFileSystem
 from tidefs.tests.api.urls import address_of
 from tidefs.tests.conftest import LiveCluster, Stage
 
@@ -53,3 +54,13 @@ def fs(connect):
 def url(live, root):
     """The URL of that directory."""
     return f"tidefs://{address_of(live)}{root}"
+
+
+@pytest.fixture
+def fsspec_instances():
+    """Close the connections that fsspec's cache would retain."""
+    yield
+    for instance in list(TideFileSystem._cache.values()):
+        if instance._connection is not None:
+            instance.connection.close()
+    TideFileSystem.clear_instance_cache()

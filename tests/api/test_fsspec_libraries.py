@@ -1,0 +1,71 @@
+"""What zarr, UPath, ``fsspec.generic`` and fsspec's caches need from the file system."""
+
+import pickle
+from itertools import pairwise
+
+import fsspec
+import pytest
+import tidefs
+from fsspec.generic import rsync
+from tidefs.tests.api.urls import address_of
+from upath import UPath
+
+pytestmark = [pytest.mark.smoke, pytest.mark.usefixtures("fsspec_instances")]
+
+
+def test_pipe_creates_directories_unless_that_is_switched_off(url, root, fs):
+    tide, strict = fsspec.url_to_fs(url)[0], fsspec.url_to_fs(url, auto_mkdir=False)[0]
+    for refuse in (tide.touch, lambda path: strict.pipe(path, b"")):
+        with pytest.raises(FileNotFoundError):
+            refuse(f"{root}/c/0/1")
+    tide.pipe(f"{root}/c/0/1", b"chunk")
+    assert fs.read_bytes("c/0/1") == b"chunk"
+
+
+def test_the_text_of_a_upath_names_its_file(url, root, live):
+    top = UPath(url)
+    (top / "old").write_text("text")
+    path = (top / "old").rename(f"{url}/a #b")
+    assert (str(path), str(path.relative_to(top))) == (f"{url}/a #b", "a #b")
+    assert [*top.iterdir()] == [path] == [UPath(str(path))] == [pickle.loads(pickle.dumps(path))]
+    for one in (path, UPath(f"tidefs://{path.path}", source=str(live.directory))):
+        with fsspec.open(str(one), **one.storage_options) as file:
+            assert file.read() == b"text"
+    assert str(UPath(url, volume="data")) == f"tidefs://{root}"
+
+
+def test_rsync_goes_in_across_and_out(url, fs, tmp_path):
+    (tmp_path / "in/run[2]/empty").mkdir(parents=True)
+    (tmp_path / "in/run[2]/a*").write_text("data")
+    fs.mkdir("a")
+    fs.put("a/extra", b"")
+    other = url.replace("127.0.0.1", "localhost")
+    stations = [f"{tmp_path}/in", f"{url}/a", f"{url}/b/", f"{other}/c", f"{tmp_path}/out"]
+    for source, target in pairwise(stations):
+        assert len(rsync(source, target, delete_missing=True, on_error="raise")) == 1
+        assert not rsync(source, target)
+    assert {one.name for one in (tmp_path / "out").rglob("*")} == {"run[2]", "empty", "a*"}
+    assert (tmp_path / "out/run[2]/a*").read_text() == "data"
+
+
+@pytest.fixture(scope="module")
+def volumes(live):
+    for name in ("one", "two"):
+        live.call("volume", "create", live.directory, name)
+        with tidefs.connect(live.directory, volume=name) as fs:
+            fs.put("file", name.encode())
+    return "one", "two"
+
+
+BY_PATH = pytest.mark.xfail(strict=True, reason="fsspec names a cached file by its path alone")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("storage", ["TMP", "{top}/{fsid}", pytest.param("{top}", marks=BY_PATH)])
+def test_a_cache_keeps_volumes_apart(storage, volumes, live, tmp_path):
+    url = f"tidefs://{address_of(live)}/file"
+    for name in volumes:
+        fsid = fsspec.url_to_fs(url, volume=name)[0].fsid
+        cache = {"cache_storage": storage.format(top=tmp_path, fsid=fsid)}
+        with fsspec.open(f"simplecache::{url}", tidefs={"volume": name}, simplecache=cache) as file:
+            assert file.read() == name.encode()
