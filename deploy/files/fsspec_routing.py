@@ -9,6 +9,11 @@ from . import fsspec_urls as urls
 from .fsspec_patterns import is_list
 from .pieces import sparse_pieces, write_pieces
 
+_NO_CLUSTER = (
+    "no cluster is named: write tidefs://host:port/path, or give the addresses or the cluster"
+    " directory as the storage option `source`"
+)
+
 
 def _routed(name: str) -> Callable[..., Any]:
     def method(self: "AnyCluster", path: str, *arguments: Any, **options: Any) -> Any:
@@ -23,13 +28,15 @@ class AnyCluster(AbstractFileSystem):  # type: ignore[misc]
     protocol = "tidefs"
     _connection = None  # fsspec caches it among the instances of ``TideFileSystem``
 
+    @property
+    def _fs_token(self) -> str:
+        """``fsspec.open`` asks for it, and comes here only with a URL that lacks an address."""
+        raise ValueError(_NO_CLUSTER)
+
     def of(self, url: str) -> Any:
         """The file system for a URL."""
         if not (named := urls.options_in(url)):
-            raise ValueError(
-                "no cluster is named: write tidefs://host:port/path, or give the addresses or the"
-                " cluster directory as the storage option `source`"
-            )
+            raise ValueError(_NO_CLUSTER)
         return filesystem(self.protocol, **self.storage_options | named)
 
     def _strip_protocol(self, path: str) -> Any:
