@@ -17,7 +17,7 @@ UNAVAILABLE = (
     " `tidefs disk adopt`, or remove those that are permanently lost, and check again"
 )
 SNAPSHOTS_SHOWN = 5
-_RELEASE = "`tidefs trash empty PATH`, `tidefs snapshot remove PATH NAME`"
+_RELEASE = "`tidefs trash empty PATH`, `tidefs snapshot remove PATH NAME`, `tidefs backup create`"
 
 
 class Names(NamedTuple):
@@ -41,12 +41,12 @@ class Names(NamedTuple):
         if self.paths:
             remedy = (
                 "Restore the file from a backup, write it again, or delete it. The finding remains"
-                " while the trash or a snapshot holds the chunk"
+                " while a metadata backup, the trash or a snapshot holds the chunk"
             )
         else:
             remedy = (
                 f"Its file (inode {self.inode}) is deleted, and the finding remains until the file"
-                " is closed and neither the trash nor a snapshot holds it"
+                " is closed and neither a backup, the trash nor a snapshot holds it"
             )
         return f"{remedy} ({_RELEASE}){self.snapshots()}"
 

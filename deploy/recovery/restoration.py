@@ -166,7 +166,8 @@ def _check_directory(backup: Backup, cluster: Cluster, address: str) -> None:
                 f"{member.name} in {directory} still has its data, which may be newer than the"
                 " backup: use `tidefs up` or `tidefs cluster recover`. If the data is unusable, or"
                 f" is from an older backup: run `tidefs down {directory} --force`, move"
-                f" {local_members.data_of(cluster, member)} away, and repeat this command",
+                f" the contents of {local_members.data_of(cluster, member)} away, and"
+                " repeat this command",
             )
     if (backup.tables.accesses.authority() is not None) != file.secured:
         raise Failure(

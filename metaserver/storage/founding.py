@@ -104,7 +104,7 @@ def check_vacant(disk: Disk, directory: str) -> None:
         raise TideError(
             Code.FOREIGN_FOLDER,
             f"{directory} has the data of a metaserver, which may be newer than the backup: use"
-            " `tidefs cluster recover`, or move that directory away first",
+            " `tidefs cluster recover`, or move its contents away first",
         )
     own = (SCRATCH, checkpoint.DIRECTORY, *hard_state.NAMES) if disk.exists(SCRATCH) else ()
     if unexpected := unexpected_names(disk, own):

@@ -69,7 +69,8 @@ def check_lost(leader: Leader) -> Iterator[Alert]:
             "if a removed disk is still readable, mount it and run `tidefs disk adopt`."
             " Otherwise write these files again, or delete them. Then purge them from the trash"
             " (`tidefs trash empty PATH`), and remove the snapshots that hold the chunks; `tidefs"
-            " fsck SOURCE` names the files and their snapshots",
+            " fsck SOURCE` names the files and their snapshots. If a metadata backup pins the"
+            " chunks, create a new one",
         )
 
 
