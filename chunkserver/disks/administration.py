@@ -22,6 +22,7 @@ from ...fs.messages.disks import (
     ApplyToDisk,
     Disks,
 )
+from ...fs.ports.ballast import BALLAST
 from ...fs.ports.directories import Directories
 from ...fs.ports.disk import Disk
 from ...fs.process.identity import IDENTITY, LOCK, write_identity_file
@@ -345,7 +346,7 @@ class DiskAdministration:
         """Empty the directory of a removed disk. After an interruption, it can be added again."""
         disk = self._disks.disk_at(record.path)
         try:
-            files = TABLE, TERM, FLOOR, BOOT, RECEIPTS, IDENTITY
+            files = BALLAST, TABLE, TERM, FLOOR, BOOT, RECEIPTS, IDENTITY
             for name in (*files, JOURNAL, INCOMING, CHUNKS, LOCK):
                 if disk.exists(name):
                     await disk.remove_large(name)

@@ -5,6 +5,7 @@ import shlex
 
 import pytest
 import tidefs
+from tidefs.tests.deploy.test_recovery import kill
 from tidefs.tests.guest.disks import HOST, TREE
 from tidefs.tests.guest.machine import as_ann, python
 
@@ -111,7 +112,10 @@ def test_unreachable_servers(guest, servers, wait_until):
     set_up(guest, REMOTE_FSTAB.replace("10min", "150s"), SERVICE.replace("5min", "1min"))
     guest.root("systemctl start srv-files.mount shared")
     guest.ann(f"tidefs mount {SOURCE} hand")
-    guest.root(f"{SLOW_UPLINK.replace('2mbit', '200kbit')}; {copies(points, 'lost')}")
+    guest.root(copies(points, "lost", "conv=fsync"))
+    kill(servers, "chunk-1")
+    paths = (f"{point}/{directory(point, 'lost')}/large" for point in points)
+    guest.ann("; ".join(f"echo new | dd of={one} conv=notrunc" for one in paths))
     servers.down("--force")
     guest.reboot()
     wait_until(lambda: "trying again" in guest.root("journalctl -b -u srv-files.mount"))
