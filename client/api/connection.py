@@ -193,6 +193,9 @@ def _close_at_worker_exit(pid: int) -> None:
 
 
 def _close_all(ending: BaseException | None = None) -> None:
+    for reference in reversed(logging._handlerList) if _files else ():  # type: ignore[attr-defined]
+        with suppress(Exception):  # as in ``logging.shutdown``, which would find closed files
+            reference().flush()
     for function in before_exit:
         function(ending if is_error(ending) else uncaught_error())
     for connection in list(_connections):

@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 import stat
+import warnings
 from datetime import UTC, datetime
 from hashlib import sha256
 from typing import IO, Any
@@ -28,7 +29,7 @@ from .fsspec_connections import (
     connection_for,
     forget_connections,
 )
-from .fsspec_files import NewFile, NewTextFile, ReadFile, WholeFiles
+from .fsspec_files import NewFile, NewTextFile, ReadFile, WholeFiles, open_at
 from .fsspec_info import MISSING, info_of, listing_of, stat_or_none
 from .fsspec_mapper import Mapper
 from .fsspec_routing import AnyCluster
@@ -228,6 +229,11 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if maxdepth is not None:
             raise ValueError("mv takes no maxdepth: a directory moves with all its contents")
         for old, new in patterns.moves(self, path1, path2):
+            if open_at(self, old):
+                message = (
+                    f"tidefs: the new {old} is still open, so it does not move: close it first"
+                )
+                warnings.warn(message, RuntimeWarning, stacklevel=2)
             found = self.connection.lstat(old)
             if found.is_dir() and os.path.normpath(new).startswith(os.path.normpath(old) + "/"):
                 raise OSError(errno.EINVAL, "a directory cannot move into itself", old, None, new)

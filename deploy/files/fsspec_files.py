@@ -6,6 +6,7 @@ import enum
 import errno
 import gc
 import io
+import itertools
 import logging
 import os
 import sys
@@ -25,7 +26,7 @@ from ...client.api.connection import before_exit, uncaught_error
 from ...client.api.errors import is_error
 from ...client.api.file_system import FileSystem
 from ...fs.limits import API_READ_BUFFER_BYTES
-from .fsspec_wrappers import adapt_wrappers, leaving
+from .fsspec_wrappers import adapt_wrappers, close_writers, leaving
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -34,7 +35,8 @@ LINE_STEP_BYTES = 1024
 
 log = logging.getLogger(__name__)
 
-_new_files: weakref.WeakSet[NewFile] = weakref.WeakSet()
+_new_files: weakref.WeakValueDictionary[int, NewFile] = weakref.WeakValueDictionary()
+_moments = itertools.count()
 _collected: list[NewFile] = []
 """The files that the running garbage collection has found. It may still flush their wrappers."""
 
@@ -110,6 +112,9 @@ class NewFile(io.BufferedIOBase):
         self._earlier_errors = id(sys.exception()), id(uncaught_error())
         """Only ids are stored, because the traceback of an error may refer to this file."""
         self._error_at_write = id(None)
+        self._is_written = False
+        self._opened_at = self._changed_at = next(_moments)
+        self._is_superseded = False
         self._register()
         adapt_wrappers()
 
@@ -117,7 +122,7 @@ class NewFile(io.BufferedIOBase):
         layers: list[Any] = [self, self._sink, self._staged, self._staged._raw]
         self._staged._connection.add_file(*layers)
         self._reference = weakref.ref(self)
-        _new_files.add(self)
+        _new_files[self._opened_at] = self
 
     @property
     def is_ended(self) -> bool:
@@ -156,6 +161,7 @@ class NewFile(io.BufferedIOBase):
         """Do nothing, because no reader can see the data before the commit."""
 
     def _changing(self, method: Callable[..., object], *arguments: object) -> None:
+        self._is_written, self._is_superseded, self._changed_at = True, False, next(_moments)
         try:
             method(*arguments)
         except BaseException:
@@ -175,7 +181,7 @@ class NewFile(io.BufferedIOBase):
             return
         if self.is_ended:
             self.discard()
-        elif _interrupts(error := leaving.get()) and not self.closed:
+        elif _interrupts(error := leaving.get() or self._error_before_data()) and not self.closed:
             self.discard()
             log.warning("tidefs: %r ended the writing of %s: discarded", error, self.path)
         elif self._loop.is_current_thread:
@@ -184,6 +190,11 @@ class NewFile(io.BufferedIOBase):
             self.commit()
         else:
             self._finish()
+
+    def _error_before_data(self) -> BaseException | None:
+        """The error that is being handled, if it is newer than the file and nothing was written."""
+        error = sys.exception()
+        return None if self._is_written or id(error) in self._earlier_errors else error
 
     def _finish(self) -> None:
         try:
@@ -201,10 +212,13 @@ class NewFile(io.BufferedIOBase):
                 if self._state is _State.FAILED:
                     reason = "a write has failed, so the file was discarded"
                     raise OSError(errno.EIO, reason, self.path)
-                if self._state is _State.OPEN:
+                if self._state is _State.OPEN and not self._is_superseded:
                     self._finish()
                     self._staged.commit()
                     self._state = _State.PUBLISHED
+                    for other in open_at(self.fs, self.path):  # as O_TRUNC would have emptied them
+                        if other._changed_at < self._opened_at and "w" in other.mode:
+                            other._is_superseded = True
             finally:
                 self.discard()
 
@@ -247,6 +261,8 @@ class NewFile(io.BufferedIOBase):
             reason = f"closed after {error!r}"
         elif exits and self._opener is not threading.main_thread() and self._opener.is_alive():
             reason = "closed by its daemon thread"
+        elif not self._is_written and not exits:
+            reason = "written or closed"
         else:
             return
         self.discard()
@@ -313,6 +329,18 @@ class WholeFiles(Transaction):  # type: ignore[misc]
             raise ValueError(f"this transaction already writes {path}: only mode w can follow")
 
 
+def _open_files() -> list[NewFile]:
+    files = (reference() for reference in _new_files.valuerefs())  # an atomic copy
+    return [one for one in files if one is not None and not one.is_ended]
+
+
+def open_at(fs: Any, path: str) -> list[NewFile]:
+    """The files of this connection that are yet to be published at a path."""
+    path = os.path.normpath(path)
+    same = (one for one in _open_files() if os.path.normpath(one.path) == path)
+    return [one for one in same if one.fs.connection is fs.connection]
+
+
 def _interrupts(ending: BaseException | None) -> bool:
     """Closing a generator is the normal end of one that receives the data."""
     return is_error(ending) and not isinstance(ending, GeneratorExit)
@@ -325,11 +353,12 @@ def _close_collected(*_: object) -> None:
 
 
 def _abandon_incomplete(error: BaseException | None) -> None:
-    for file in list(_new_files):
+    for file in _open_files():
         try:
             file._abandon_if_incomplete(error, exits=True)
         except RuntimeWarning as warning:  # with -W error; the other files must still be closed
             log.error("%s", warning)
+    close_writers(_open_files())
 
 
 before_exit.append(_abandon_incomplete)

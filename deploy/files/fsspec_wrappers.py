@@ -4,8 +4,10 @@ These classes call only ``close`` on their file, whatever ends their ``with``. A
 a complete file in an exception handler makes the same call, so the file cannot tell them apart.
 """
 
+import gc
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, wraps
 from typing import Any
@@ -25,6 +27,18 @@ def adapt_wrappers() -> None:
     for module, name in _WRAPPERS.items():
         if (kind := getattr(sys.modules.get(module), name, None)) is not None:
             _adapt(kind)
+
+
+def close_writers(files: list[Any]) -> None:
+    """At exit, have pyarrow write the footers of these files. Its finalizer would come too late."""
+    module = sys.modules.get("pyarrow.parquet.core")
+    if module is None or not files:
+        return
+    for writer in [one for one in gc.get_objects() if issubclass(type(one), module.ParquetWriter)]:
+        where = getattr(writer, "where", "")
+        if any(where is one or str(where).endswith(one.path.lstrip("/")) for one in files):
+            with suppress(OSError, ValueError):  # closing the file reports the failure
+                writer.close()
 
 
 @cache
