@@ -272,6 +272,12 @@ GROUPS = (
                 "Run `tidefs backup run`, or read the log of the service that runs it",
             ),
             Check(
+                "RESTORE_UNFINISHED",
+                WARNING,
+                "`tidefs backup restore-files` is running, or has failed",
+                "Wait for the command, or repeat it",
+            ),
+            Check(
                 "RECOVERY_HOLD",
                 WARNING,
                 "Garbage collection is suspended, because a recovery or a restore has not been"

@@ -116,7 +116,7 @@ def release(source: str) -> None:
     A restore of that backup can then lose files over 16 KiB that have changed since the backup.
     """
     target = Target(source)
-    click.echo(f"{target.name}: no backup pins chunks; {backups.release(target)} become free")
+    click.echo(f"{target.name}: released all pins, which held {backups.release(target)}")
 
 
 @backup.command(short_help="Check that a backup is intact")

@@ -322,7 +322,10 @@ class Cluster:
         )
         if len(self.file.of(METASERVER)) > 1 or self.has_remote():
             return f"{lost} `tidefs cluster replace {self.directory} {member.name}`"
-        return f"{lost} restore the directory from a backup; no other metaserver has the metadata"
+        return (
+            f"{lost} restore the directory from a backup with `tidefs backup restore FILE"
+            f" {self.directory}`; no other metaserver has the metadata"
+        )
 
     def fenced_message(self, member: Member) -> str:
         """Return the error and remedy for a metaserver whose group was replaced."""

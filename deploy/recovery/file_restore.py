@@ -55,7 +55,8 @@ class FileRestore:
             raise Failure(
                 Exit.FAILURE,
                 f"the restore is incomplete; these volumes failed: {some(failed)}. Remove the cause"
-                " and repeat the command, which skips the other volumes",
+                " and repeat the command, which skips the other volumes. If the program refuses"
+                " to overwrite files, first delete them in `tidefs mount SOURCE DIR --volume NAME`",
             )
         echo("restoring paths, quotas and schedules")
         for one in saved:
@@ -66,6 +67,12 @@ class FileRestore:
             await self._configure(self._volumes[one.name].root, one)
         for one in saved:
             await self._call(meta.RemoveXattr(self._volumes[one.name].root, RESTORE_XATTR))
+        for name, volume in (await living_volumes(self._leader)).items():
+            if 0 < volume.bytes_max < volume.stored_bytes:
+                echo(
+                    f"warning: volume {name} exceeds its quota, perhaps because the program has"
+                    " filled sparse files: raise the quota with `tidefs volume set`"
+                )
         if self._is_partial:
             raise Failure(
                 Exit.PARTIAL,

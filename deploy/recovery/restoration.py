@@ -198,12 +198,10 @@ def _consequences(backup: Backup) -> list[str]:
     lines = [
         f"The metadata returns to the backup of {backup.describe()}.",
         f"- All changes since {time_of_day(created_ns)} are lost: newer files disappear, and files"
-        " that were deleted or replaced since then return, possibly without their content.",
-        "- The backup has no chunks. Files that were modified in place get their old size, and keep"
-        " their new data. If a snapshot contained such a file, the file has its old data instead,"
-        " or is unreadable if that snapshot was removed.",
-        "- Snapshots that were removed since then return, possibly with changed or unreadable"
-        " files.",
+        " and snapshots that were deleted since then return.",
+        "- The backup has no chunks. If it is the newest one, and its pin has not ended, all files"
+        " are exactly as they were. Otherwise, files over 16 KiB that have changed since can be"
+        " unreadable, or have their old size and their new data.",
         f"- {CODA_MOUNTS}",
         "- Access that was removed since then is valid again, and newer access is unknown.",
         "- All former metaservers are fenced, and can never return. All sessions end.",

@@ -1,6 +1,7 @@
 """Runs the change feeds under one leader: starts, trims and stops them, and tells the clients."""
 
 import logging
+import math
 from collections.abc import Iterable
 
 import trio
@@ -40,7 +41,7 @@ class FeedKeeper:
         """The volumes that were read since the last check."""
         self._reporting: set[Peer] = set()
         """The connections of clients that report closes."""
-        self._began_s = trio.current_time()
+        self._began_s = math.inf
         self._changers: dict[Peer, float] = {}
         """The last two connections that have sent a change, and when. One may be a watcher's."""
         self._unrecorded: dict[int, dict[Peer, float]] = {}
@@ -141,7 +142,7 @@ class FeedKeeper:
 
     def maintain_in(self, nursery: trio.Nursery) -> None:
         """Renew, trim and stop feeds, in a task that exists only while there are any."""
-        self._nursery = nursery
+        self._nursery, self._began_s = nursery, trio.current_time()
         self._maintain_if_needed()
 
     def _maintain_if_needed(self) -> None:

@@ -1,7 +1,7 @@
 """Backups and the fence, with metaservers in this process."""
 
 import pytest
-from tidefs.fs.attributes import BACKUP_XATTR
+from tidefs.fs.attributes import BACKUP_XATTR, RESTORE_XATTR
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages import meta
@@ -143,3 +143,5 @@ async def test_a_file_backup_ages_apart_from_the_metadata_backup(tmp_path, nurse
     await client.change(meta.SetXattr(ROOT, BACKUP_XATTR, b"%d" % changed.attributes.ctime_ns, 0))
     assert "FILE_BACKUP_OLD" not in await alerts(peer)
     assert (await peer.call(meta.ListXattrs(ROOT))).names == []
+    await client.change(meta.SetXattr(ROOT, RESTORE_XATTR, b"run begun", 0))
+    assert "RESTORE_UNFINISHED" in await alerts(peer)
