@@ -25,6 +25,7 @@ pytestmark = [pytest.mark.mount, needs_fuse]
 
 MODES = ["strict", "afs", "nfs"]
 READS = {
+    "ReadLink",
     *("Lookup", "GetAttributes", "GetXattr", "ReadDirectory", "KeepAlive"),
     *("ListVolumes", "OpenFeed", "ReadFeed"),
 }
