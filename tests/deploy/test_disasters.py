@@ -161,6 +161,7 @@ def replace_the_disks_of_a_machine(site):
     alpha, beta, _ = site.servers
     alpha.lose_disks()
     site.work.advance()
+    wait_until(lambda: {"METASERVER_DOWN", "CHUNKSERVER_DOWN"} <= site.alerts(beta))
     site.join(alpha, beta)
     alpha.command("cluster", "replace", "DIR", "meta-1")
     site.forget_lost_chunkservers(alpha, 1)
