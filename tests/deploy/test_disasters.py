@@ -176,6 +176,8 @@ def lose_two_metaservers(site):
     for server in (alpha, beta):
         site.work.advance()
         server.lose_metaserver()
+    # A leader steps down only after the election timeout and `election_patience`.
+    wait_until(lambda: "--yes" in gamma.command("cluster", "recover", "DIR", check=False))
     regroup(site, gamma, gamma.command("cluster", "recover", "DIR", "--yes"))
 
 
