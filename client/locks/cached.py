@@ -6,13 +6,14 @@ on the file, the write lease is recalled, and the mount reports which locks it r
 process that locks and unlocks a file repeatedly, as SQLite does in each transaction, sends no
 requests.
 
-This applies to locks that were granted under a write lease which has lasted since. A client that
+This applies to ranges that were granted under a write lease which has lasted since. A client that
 began to wait before the write lease is served when the release is reported.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from ...fs.limits import LOCK_END
+from ..cache.intervals import IntervalSet
 from .table import Holder, LockTable, Piece
 
 WriteLease = Callable[[int, int], int]
@@ -30,8 +31,8 @@ class CachedLocks:
         self._write_lease = write_lease
         self.pids: dict[Holder, int] = {}
         """The process that the servers record for each holder."""
-        self._under: dict[Holder, int] = {}
-        """The write lease under which all locks of a holder were granted."""
+        self._under: dict[Holder, tuple[int, IntervalSet]] = {}
+        """By holder, a write lease and the ranges that were granted under it."""
 
     # --- replies of the servers
 
@@ -40,10 +41,9 @@ class CachedLocks:
     ) -> None:
         """Record a granted lock. ``write_lease``: the write lease that has lasted since the
         grant, or 0."""
-        if write_lease and (not self.known.holds(holder) or self._under.get(holder) == write_lease):
-            self._under[holder] = write_lease
-        else:
-            self._under.pop(holder, None)
+        if holder not in self._under or self._under[holder][0] != write_lease:
+            self._under[holder] = write_lease, IntervalSet()
+        self._under[holder][1].add(piece.start, piece.end)
         self.known.granted(holder, piece, token, handle)
 
     def unlocked(self, holder: Holder, start: int, end: int) -> None:
@@ -52,6 +52,8 @@ class CachedLocks:
         if not self.known.holds(holder):
             self._under.pop(holder, None)
             self.pids.pop(holder, None)
+        elif holder in self._under:
+            self._under[holder][1].remove(start, end)
 
     def clear(self) -> None:
         """Drop all locks, because the session has expired."""
@@ -63,21 +65,25 @@ class CachedLocks:
 
     def lock(self, holder: Holder, piece: Piece, handle: int) -> bool:
         """Reacquire a lock whose release was not reported. Return whether that was possible."""
-        if not (self._is_exclusive(holder) and self.known.covers(holder, piece)):
+        if not (self._is_cached(holder, [piece]) and self.known.covers(holder, piece)):
             return False
         self._held.granted(holder, piece, self.known.token_of(holder), handle)
         return True
 
     def unlock(self, holder: Holder, start: int, end: int) -> bool:
         """Release locks without reporting it. Return whether that was possible."""
-        if not self._is_exclusive(holder):
+        locked = (one for one in self.known.pieces(holder, start, end) if one.exclusive is not None)
+        if not self._is_cached(holder, locked):
             return False
         self._held.unlocked(holder, start, end)
         return True
 
-    def _is_exclusive(self, holder: Holder) -> bool:
-        write_lease = self._under.get(holder)
-        return write_lease is not None and write_lease == self._write_lease(holder.inode, 0)
+    def _is_cached(self, holder: Holder, pieces: Iterable[Piece]) -> bool:
+        if holder not in self._under:
+            return False
+        write_lease, ranges = self._under[holder]
+        has_lasted = 0 < write_lease == self._write_lease(holder.inode, 0)
+        return has_lasted and all(ranges.covers(one.start, one.end) for one in pieces)
 
     # --- unreported releases
 

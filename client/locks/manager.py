@@ -585,7 +585,7 @@ class LockManager:
         pid = self.cached.pids.get(holder, 0)
         request = SetLock(*holder, False, start, end, wait=False, pid=pid)
         answer = await self._meta.call(request, session=self.session)
-        self.cached.granted(holder, Piece(start, end, False), answer.token, 0, 0)
+        self.cached.known.granted(holder, Piece(start, end, False), answer.token, 0)
         return answer.token
 
     async def _unlock(self, holder: Holder, start: int, end: int) -> None:

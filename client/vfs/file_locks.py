@@ -39,6 +39,8 @@ class FileLocks:
         self._revalidation = core.revalidation
         self._files = core.files
         self._writer = core.writer
+        self._write_leases = core.write_leases
+        self._caches_locks = core.mode.leases and not core.mode.sessions
         self._buffers = core.backend.buffers
 
     # --- requests of applications
@@ -121,7 +123,9 @@ class FileLocks:
                 await self._revalidation.run()
             await self._contents.lock_granted(opened, answer, is_first=is_first)
 
-        await self._manager.acquire(wanted, prepare)
+        has_waited = await self._manager.acquire(wanted, prepare)
+        if self._caches_locks:
+            self._write_leases.was_locked(opened.file.inode, has_waited=has_waited)
         opened.check_not_lost()
         if self._manager.held.holds(wanted.holder):  # another thread may have released the lock
             self._processes.acquired(Acquired(wanted.holder, wanted.handle, wanted.pid))

@@ -3,6 +3,7 @@
 A write lease on a directory is acquired at the second change in it, and then on every inode in it
 that no other client uses. After that, further unused directories are acquired before their first
 change. For the removal of a tree, `removal_leases.py` acquires the leases of many directories.
+A file that is locked repeatedly gets a write lease too, so that its locks can be cached.
 """
 
 from __future__ import annotations
@@ -30,6 +31,8 @@ REACQUIRE_NS = WRITE_LEASE_BACKOFF_MS * 10**6
 WANTED_MAX = 1_024
 UNCONTENDED_NS = 10**9
 """If a directory was uncontended this recently, the next one probably is too."""
+LOCKS_BEFORE_LEASE = 12
+"""The number of lock grants in a row, without a wait or a recall, that suggest an unshared file."""
 ACQUIRED_FIRST_MAX = 64
 """The most write leases that are acquired while a change waits."""
 
@@ -61,11 +64,14 @@ class WriteLeases:
         contents."""
         self._uncontended_until_ns = 0
         """Until this time, the next inodes to be changed are assumed to be uncontended."""
+        self._locked: dict[int, int] = {}
+        """By file, the count towards LOCKS_BEFORE_LEASE."""
         self._removals = RemovalLeases(clock, nursery, metadata, self._acquire_uncontended)
 
     def recalled(self, inode: int) -> None:
         """Delay the next request for a write lease on an inode that another client uses."""
         self._removals.recalled(inode)
+        self._locked.pop(inode, None)
         if inode in self._wanted:
             self._wanted[inode] = self._clock.monotonic_ns() + REACQUIRE_NS
             self._uncontended_until_ns = 0
@@ -115,6 +121,22 @@ class WriteLeases:
         elif since_ns <= now_ns:
             self._wanted[directory] = now_ns + REACQUIRE_NS
             self._nursery.start_soon(self._acquire_directory, directory)
+
+    def was_locked(self, inode: int, *, has_waited: bool) -> None:
+        """Record that the servers have granted a lock."""
+        count = self._locked.pop(inode, 0) + 1
+        if has_waited or self._attributes.has_write_lease(inode):
+            return
+        if count == LOCKS_BEFORE_LEASE:
+            self._nursery.start_soon(self._acquire_file, inode)
+            return
+        if len(self._locked) >= WANTED_MAX:
+            self._locked.clear()
+        self._locked[inode] = count
+
+    async def _acquire_file(self, inode: int) -> None:
+        with suppress(TideError):
+            await self._acquire_uncontended([inode])
 
     async def _acquire_directory(self, inode: int) -> None:
         with suppress(TideError):

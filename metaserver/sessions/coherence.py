@@ -426,14 +426,17 @@ class Coherence:
             self._arbiter.for_write_lease(session, inode)
             or self._leases.awaiting_write_lease.by_others(session, inode)
             or self._state.is_limited(inode, scoped=scoped)
-            or self._is_appended_by_others(session, inode)
+            or self._is_locked_by_others(session, inode)
             or self._appends.is_requested(inode)
         )
 
-    def _is_appended_by_others(self, session: int, inode: int) -> bool:
-        """Whether another session holds the append lock. That session appends at the end of file
-        that it knows, so no session may truncate the file without the lock."""
+    def _is_locked_by_others(self, session: int, inode: int) -> bool:
+        """Whether another session holds or awaits a lock. Cached locks would delay that session,
+        and no session may truncate a file without its append lock."""
         locks = self._state.tables.locks
-        return locks.count_held(inode, LockKind.APPEND) > 0 and any(
-            lock.session != session for lock in locks.held(inode, LockKind.APPEND)
+        return self._state.totals.locks_held > 0 and any(
+            lock.session != session
+            for kind in LockKind
+            if locks.count_held(inode, kind)
+            for lock in (*locks.held(inode, kind), *locks.waiting(inode, kind))
         )
