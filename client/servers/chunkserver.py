@@ -18,6 +18,7 @@ from typing import TypeVar
 
 import trio
 from msgspec.structs import replace
+from xxhash import xxh3_64_intdigest
 
 from ...fs.codec import Buffer
 from ...fs.errors import TABLE, Code, ErrorData, TideError
@@ -235,16 +236,15 @@ class ChunkClient:
         peer.post(request, timeout_ms=CALL_TIMEOUT_MS, done=located)
 
     def _in_order(self, location: ChunkLocation) -> list[ServerAddress]:
-        """The replicas in the order to try them: local first, the others rotated by chunk, and
-        suspect servers last."""
-        now_ns = self._ports.clock.monotonic_ns()
-        shift = location.handle % len(location.replicas) if location.replicas else 0
-        rotated = [*location.replicas[shift:], *location.replicas[:shift]]
+        """The replicas in the order to try them: local first, suspect servers last, and otherwise
+        by rendezvous hashing (Thaler and Ravishankar 1998), which spreads chunks and clients."""
+        now_ns, session = self._ports.clock.monotonic_ns(), self._metaservers.session
         return sorted(
-            rotated,
+            location.replicas,
             key=lambda replica: (
                 self._suspect_until_ns.get(replica.server, now_ns) > now_ns,
                 replica.host != self._host,
+                xxh3_64_intdigest(b"%d %d %d" % (session, location.handle, replica.server)),
             ),
         )
 

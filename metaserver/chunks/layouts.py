@@ -171,8 +171,7 @@ class Layouts:
                 return None
             if not good and self._chunks.grants.is_lost(chunk.handle):
                 unready.append(chunk.handle)
-            rotation = chunk.handle % max(1, len(good))
-            servers = [server.address for server in good[rotation:] + good[:rotation]]
+            servers = [server.address for server in good]
             locations.append(_location(chunk, chunk.version, servers))
         return _Draft(locations, unready)
 
