@@ -90,6 +90,7 @@ class Chunk:
         # The error of a failed sync, after which the content of the file is unknown.
         self.failure: TideError | None = None
         self.metadata_unsynced = False  # the file's name or header may not be durable
+        self.name_synced = False  # with ``metadata_unsynced``: only the header remains
 
         self.sums = sums
         self.blocks = sum(1 for found in sums if found)

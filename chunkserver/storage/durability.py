@@ -7,6 +7,7 @@ it is written in place. It is then written in place, and one sync makes header a
 """
 
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from functools import partial
 
@@ -66,6 +67,7 @@ class Checkpointer:
         self._table = table
         self._on_damage = on_damage
         self._with_overlay: dict[int, Chunk] = {}
+        self._unsynced_names = defaultdict[str, set[Chunk]](set)
         self._overlay_begun = WakeupEvent()
         self._is_timed = False
         """Whether a timer is running that applies the overlay within APPLY_AFTER_S."""
@@ -151,6 +153,7 @@ class Checkpointer:
         self.overlay_bytes -= chunk.overlay_bytes
         self._with_overlay.pop(chunk.handle, None)
         self._warned.discard(chunk.handle)
+        self._unsynced_names[chunk_directory(chunk.handle)].discard(chunk)
         chunk.deleted = True
         chunk.overlay.clear()
         chunk.overlay_bytes = 0
@@ -210,14 +213,26 @@ class Checkpointer:
         try:
             with self._table.files.using(chunk.handle) as file:
                 await file.sync()
-                if chunk.metadata_unsynced:
-                    await self._disk.sync_directory(chunk_directory(chunk.handle))
+                await self._sync_name(chunk)
         except TideError as error:
             # The content of the file is unknown now, and a second sync would not report the error
             # again. The records of the chunk stay in the journal until the chunk is replaced.
             chunk.failure = error
             self._on_damage(DamagedError(chunk.handle, chunk.version, 0))
             raise
+
+    def created(self, chunk: Chunk) -> None:
+        """Record that the file of a chunk exists, under a name that may not be durable."""
+        self._unsynced_names[chunk_directory(chunk.handle)].add(chunk)
+
+    async def _sync_name(self, chunk: Chunk) -> None:
+        """One sync of a directory covers all files that were created before it began."""
+        if chunk.metadata_unsynced and not chunk.name_synced:
+            directory = chunk_directory(chunk.handle)
+            covered = [chunk, *self._unsynced_names.pop(directory, ())]
+            await self._disk.sync_directory(directory)
+            for one in covered:
+                one.name_synced = True
 
     async def drain(self, chunk: Chunk) -> None:
         """Write the whole overlay to the file. Requires the lock and no writers. Raises

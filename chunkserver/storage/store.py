@@ -241,6 +241,7 @@ class Store:
             self._disk.remove(chunk_path(handle))
             raise
         chunk = Chunk.created(handle, version, sequence)
+        self.checkpointer.created(chunk)
         chunk.written_ns = self._clock.monotonic_ns()
         self.table.activate(chunk)
 
