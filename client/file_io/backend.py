@@ -65,7 +65,11 @@ async def fetch_layout(
     """Fetch the locations of chunks: see GetLayout."""
     volume = backend.reintegrator.volume_of_new(inode)
     request = GetLayout(inode, first, count, write, volume, grows_to)
-    reply = await backend.meta.call(request, session=session)
+    reply = None
+    if write and session is None and backend.reintegrator.is_new(inode):
+        reply = await backend.reintegrator.staging.layout(request)
+    if reply is None:
+        reply = await backend.meta.call(request, session=session)
     if reply.capabilities:
         backend.chunks.learn(reply, write=write)
     return reply

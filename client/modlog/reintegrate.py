@@ -170,7 +170,7 @@ class Reintegrator:
         self._is_exclusive = True
         """Whether no other client can have changed an inode in the log."""
         self._batches = SingleFlight(nursery)
-        self._staging = Staging()
+        self.staging = Staging(meta)
         self._only_whole_files = only_whole_files
         self._sent = 0
         """How many changes may already have been applied as the next batch."""
@@ -408,7 +408,7 @@ class Reintegrator:
         """Whether the log must be sent before this request."""
         if not self._log.count or isinstance(request, _NEVER_WAIT) or request in _ABOUT_SPACE:
             return False
-        if isinstance(request, GetLayout | Claim) and request.inode in self._staging.inodes:
+        if isinstance(request, GetLayout | Claim) and request.inode in self.staging.inodes:
             return False
         if isinstance(request, GetLayout) and request.write and not self._log.is_new(request.inode):
             return False  # for data that is written before the log is sent
@@ -660,7 +660,7 @@ class Reintegrator:
         def is_exclusive(inode: int) -> bool:
             return self._is_exclusive or self._log.is_new(inode)
 
-        found = await self._staging.run(self.stage, batch, is_exclusive, again=again)
+        found = await self.staging.run(self.stage, batch, is_exclusive, again=again)
         needs_space = any(record.request is None for record in batch)
         if needs_space and self._clock.monotonic_ns() >= self._free_until_ns:
             await self._query_free_space()

@@ -3,19 +3,61 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 import trio
 from msgspec.structs import replace
 
 from ...fs.errors import TideError
+from ...fs.limits import COMPOUND_STEPS_MAX
+from ...fs.messages.base import from_wire, to_wire
+from ...fs.messages.meta import Compound, GetLayout, Layout, Outcome, Step
+from ..servers.interface import MetaServers
 from .log import Record, Stage, Staged
+
+
+class _Layouts:
+    """Layout requests that share one round trip."""
+
+    def __init__(self) -> None:
+        self.steps: list[Step] = []
+        self.outcomes: list[Outcome] = []
+        self.done = trio.Event()
 
 
 class Staging:
     """Stages all files of a batch at the same time. ``inodes``: those being staged."""
 
-    def __init__(self) -> None:
+    def __init__(self, meta: MetaServers) -> None:
         self.inodes: set[int] = set()
+        self._meta = meta
+        self._collecting: _Layouts | None = None
+
+    async def layout(self, request: GetLayout) -> Layout | None:
+        """Fetch the layout of a new file together with those of the other files of the batch.
+        None: the caller must send the request itself."""
+        if len(self.inodes) < 2 or request.inode not in self.inodes or request.grows_to:
+            return None
+        group = self._collecting
+        if group is None or len(group.steps) == COMPOUND_STEPS_MAX:
+            group = self._collecting = _Layouts()
+        at = len(group.steps)
+        group.steps.append(Step(request.METHOD, list(to_wire(request))))
+        if at:
+            await group.done.wait()
+        else:
+            await self._fetch(group)
+        return from_wire(Layout, group.outcomes[at].fields) if at < len(group.outcomes) else None
+
+    async def _fetch(self, group: _Layouts) -> None:
+        try:
+            await trio.lowlevel.cancel_shielded_checkpoint()  # the other tasks add their requests
+            if self._collecting is group:
+                self._collecting = None
+            with suppress(TideError):
+                group.outcomes = (await self._meta.call(Compound(group.steps))).outcomes
+        finally:
+            group.done.set()
 
     async def run(
         self,
