@@ -115,6 +115,9 @@ class Timing(NamedTuple):
     """A fixed margin that is also subtracted from the leader lease."""
     patience_ns: int = 0
     """The most that `patience.py` adds to the wait for a leader, or for a majority."""
+    spare_records: int = 0
+    """How many records a busy leader may collect, until its next heartbeat, for a follower that its
+    majority does not need."""
 
 
 class Progress(NamedTuple):

@@ -42,6 +42,7 @@ class Leadership:
         self._log = log
         self._membership = membership
         self._outbox = outbox
+        self._spare_records = timing.spare_records
         self._followers = followers = dict[int, Follower]()
         """All other members, and removed members until they have learnt of their removal."""
         self._heartbeats = Heartbeats(server, followers, membership, timing, now_ns)
@@ -89,10 +90,27 @@ class Leadership:
         last_index = log.stable_index if sole else log.last_index
         last_round = self._heartbeats.last_round
         for server, follower in self._followers.items():
-            if follower.is_fully_sent(last_index):
+            if follower.is_fully_sent(last_index) or self._may_wait(server, follower):
                 continue
             for append in follower.appends(self._term, last_index, last_round):
                 self._outbox.send_early(server, append)
+
+    def _may_wait(self, server: int, follower: Follower) -> bool:
+        """Whether the follower gets its records with the next heartbeat, which saves it a sync per
+        record. If a follower ahead of it stalls, the two change places at that heartbeat."""
+        if (
+            follower.sent_round != self._heartbeats.last_round
+            or self._log.last_index - follower.next_index >= self._spare_records
+            or follower.reads_index >= follower.next_index
+            or self._transfer.successor
+            or self._membership.index > follower.match_index
+        ):
+            return False
+        rank = follower.match_index, server
+        ahead = [one for one, other in self._followers.items() if (other.match_index, one) > rank]
+        return server in self._membership.voters and self._membership.is_majority(
+            [self._server, *ahead]
+        )
 
     def append_answered(self, sender: int, reply: AppendReply, now_ns: int) -> None:
         """Handle a follower's reply to an Append."""

@@ -41,6 +41,7 @@ class Follower:
         "reads_index",
         "round",
         "sent_commit_index",
+        "sent_round",
         "since_ns",
         "vote_timeout_ns",
     )
@@ -76,6 +77,8 @@ class Follower:
         """When the leader began to send to the follower."""
         self.sent_commit_index = 0
         """The highest commit index that was sent to the follower."""
+        self.sent_round = 0
+        """The heartbeat round in which records were last sent while replicating."""
         self.reads_index = 0
         """A read on the follower waits until the follower learns that this index is committed."""
 
@@ -101,6 +104,7 @@ class Follower:
                     return
                 append = self._append(self.next_index - 1, term, last_index)
                 self.next_index += append.count
+                self.sent_round = round_
                 self._in_flight.append(self.next_index - 1)
                 yield append
         elif self._flow is Flow.PROBE:
@@ -180,6 +184,7 @@ class Follower:
         self.next_index = max(next_index, self.match_index + 1)
         self._flow = Flow.PROBE
         self._probing = False
+        self.sent_round = 0
         self._in_flight.clear()
 
     def heartbeat_answered(self, reply: HeartbeatReply) -> bool:

@@ -28,6 +28,11 @@ class ReadIndex:
         self._known: list[tuple[int, ReadRound]] = []
         """Rounds whose index must be applied first."""
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a read waits for entries to be applied."""
+        return bool(self._known)
+
     def join(self) -> ReadRound:
         """Join the round that begins in the next iteration of the loop."""
         if self._next is None:

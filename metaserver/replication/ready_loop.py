@@ -39,6 +39,9 @@ from .proposals import Proposal, Proposals
 from .read_index import ReadIndex, ReadRound
 
 RETRY_HARD_STATE_MS = 1_000
+FOLLOWER_BATCH_ENTRIES = 32
+"""A follower applies at the next heartbeat, or after this many entries: in a batch, the code stays
+in the processor's caches."""
 
 log = logging.getLogger(__name__)
 
@@ -261,9 +264,12 @@ class ReadyLoop:
                 return
         if ready.messages:
             self._post(ready.messages)
-        self.applier.committed(ready.committed_index)
         self._read_index.learn(ready.reads)
-        await self._apply()
+        backlog = ready.committed_index - self.applier.applied_index
+        is_awaited = self.leading_term or self._read_index.is_waiting
+        if is_awaited or not ready.records or backlog >= FOLLOWER_BATCH_ENTRIES:
+            self.applier.committed(ready.committed_index)
+            await self._apply()
         self._core.advance(ready, elapsed_ns(self._clock))
 
     def _post(self, envelopes: Sequence[Envelope]) -> None:

@@ -18,6 +18,7 @@ from .driver import Driver
 log = logging.getLogger(__name__)
 
 MS_NS = 10**6
+SPARE_RECORDS = 64
 
 
 async def start_driver(
@@ -97,5 +98,6 @@ def timing_of(config: MetaserverConfig) -> Timing:
         election_min_ns=config.election_timeout * MS_NS,
         drift_parts=CLOCK_DRIFT_PARTS,
         drift_ns=CLOCK_DRIFT_MS * MS_NS,
+        spare_records=SPARE_RECORDS,
         patience_ns=config.election_patience * MS_NS,
     )

@@ -18,7 +18,7 @@ from tidefs.metaserver.raft.core import Member
 from .fake_log import Checkpoint
 from .harness import MS, TIMING, Server, World
 
-WILD = TIMING._replace(drift_parts=4)
+WILD = TIMING._replace(drift_parts=4, spare_records=3)
 """Clocks differ by a quarter, so that code which ignores drift grants overlong leases."""
 
 VOTERS = (1, 2, 3)
