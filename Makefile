@@ -85,8 +85,8 @@ reference: $(READY_TO_TEST)
 
 csi-spec: | .venv/bin/python
 	$(BIN)/pip install -q grpcio-tools==1.86.0
-	$(BIN)/python -m grpc_tools.protoc --proto_path=deploy/csi/spec \
-	    --descriptor_set_out=deploy/csi/spec/csi.binpb csi.proto
+	$(BIN)/python -m grpc_tools.protoc --proto_path=deploy/kubernetes/csi/spec \
+	    --descriptor_set_out=deploy/kubernetes/csi/spec/csi.binpb csi.proto
 
 simulate: $(READY_TO_TEST)
 	$(BIN)/python tests/sim/run.py --seeds $(SEEDS)

@@ -6,9 +6,6 @@
 
 import logging
 
-from .deploy.admin.api.asynchronous import AsyncAdmin
-from .deploy.admin.api.blocking import Admin, connect, with_source
-from .deploy.admin.api.connecting import connect_async
 from .deploy.admin.results import (
     Alert,
     ClientSession,
@@ -29,6 +26,9 @@ from .deploy.admin.results import (
     TrashRestore,
     Volume,
 )
+from .deploy.api.admin.asynchronous import AsyncAdmin
+from .deploy.api.admin.blocking import Admin, connect, with_source
+from .deploy.api.admin.connecting import connect_async
 
 __all__ = [
     "Admin",

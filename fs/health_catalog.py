@@ -1,7 +1,8 @@
 """The name, cause and remedy of every health check. Pure.
 
 docs/reference/health-checks.md is generated from this catalog. The checks themselves are in
-`metaserver/service/health/` and `deploy/admin/cluster_report.py`; a test compares the names.
+`metaserver/service/health/` and `deploy/admin/reports/cluster_report.py`; a test compares the
+names.
 """
 
 from typing import NamedTuple

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from hypothesis import HealthCheck, settings
-from tidefs.deploy.admin.target import Target
+from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.commands.status import build_report, json_of
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create

@@ -10,7 +10,7 @@ import re
 import tempfile
 
 import pytest
-from tidefs.deploy.stress.testbed.process import tracebacks_in
+from tidefs.deploy.fstest.testbed.process import tracebacks_in
 from tidefs.fs.internal_errors import COPY_VARIABLE
 from tidefs.fs.log import OneLine
 from tidefs.tests import tiers

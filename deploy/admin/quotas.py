@@ -7,7 +7,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.quotas import ListQuotas, OwnerKind, Quota, SetQuota
 from ..exits import Exit, Failure
 from . import results
-from .batching import RequestSender
+from .leader.batching import RequestSender
 from .volumes import named
 
 ID_END = (1 << 32) - 1

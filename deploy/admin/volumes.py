@@ -17,8 +17,8 @@ from ...fs.messages.volumes import (
 from ..console import count
 from ..exits import Exit, Failure
 from . import results
-from .batching import RequestSender
-from .paths import NO_SUCH_PATH, Directories, inode_at, shown
+from .leader.batching import RequestSender
+from .leader.paths import NO_SUCH_PATH, Directories, inode_at, shown
 
 ROOT_MODE = 0o755
 """The default mode of the root directory of a new volume. Its owner is the user who creates it."""

@@ -18,12 +18,12 @@ from ...fs.messages.meta import GetAttributes
 from ...fs.messages.names import GetNames
 from ...fs.messages.volumes import ListVolumes
 from ...fs.snapshot_inodes import is_in_snapshot
-from ..admin.enrolment import authorise, check_secured, public_source, with_leader
-from ..admin.identities import issue_identities
-from ..admin.paths import NO_SUCH_PATH, directory_path, inode_at
-from ..admin.rpc_client import run_with_client
-from ..admin.session import Session
-from ..admin.target import Target, connection_settings_of, observer_of
+from ..admin.access.enrolment import authorise, check_secured, public_source, with_leader
+from ..admin.access.identities import issue_identities
+from ..admin.leader.paths import NO_SUCH_PATH, directory_path, inode_at
+from ..admin.leader.rpc_client import run_with_client
+from ..admin.leader.session import Session
+from ..admin.leader.target import Target, connection_settings_of, observer_of
 from ..admin.volumes import named
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure

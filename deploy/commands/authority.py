@@ -6,9 +6,9 @@ import click
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.authority import KEY_ID_BYTES, Readmit, Replacement
-from ..admin.authority_replacement import describe, explained, finish, survey
-from ..admin.enrolment import check_secured, with_leader
-from ..admin.target import Target
+from ..admin.access.authority_replacement import describe, explained, finish, survey
+from ..admin.access.enrolment import check_secured, with_leader
+from ..admin.leader.target import Target
 from ..confirmation import confirm
 from ..console import count, on_one_line, table
 from ..exits import Exit, Failure

@@ -10,11 +10,11 @@ from ...client.mount.status_file import log_name, runtime_directory
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus
 from ...fs.messages.recovery import RECOVERY_HOLD, AcceptRecovery
-from ..admin.leader_client import LeaderClient
-from ..admin.rpc_client import run_with_client
-from ..admin.session import Session, in_session
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..admin.leader.leader_client import LeaderClient
+from ..admin.leader.rpc_client import run_with_client
+from ..admin.leader.session import Session, in_session
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
 from ..confirmation import confirm
 from ..console import count
 from ..local_cluster.access import check_own_address

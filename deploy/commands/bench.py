@@ -12,14 +12,14 @@ import click
 from ...fs.errors import TideError
 from ...fs.ports.clock import RealClock
 from ...fs.process.quantities import parse_duration
-from ..bench import report
-from ..bench.caches import DROP_CACHES, Caches
-from ..bench.cases import CASES
-from ..bench.place import Place
-from ..bench.rounds import Plan, run_rounds
-from ..bench.sizes import LONG, QUICK, STANDARD
 from ..console import echo
 from ..exits import Exit, Failure
+from ..fstest.bench import report
+from ..fstest.bench.caches import DROP_CACHES, Caches
+from ..fstest.bench.cases import CASES
+from ..fstest.bench.place import Place
+from ..fstest.bench.rounds import Plan, run_rounds
+from ..fstest.bench.sizes import LONG, QUICK, STANDARD
 from ..interruption import interruption
 
 DURATION_S = 60

@@ -5,6 +5,7 @@ import stat
 
 import click
 
+from ..api.files.pieces import read_pieces
 from ..files.file_command import (
     URL_HELP,
     cluster_options,
@@ -13,7 +14,6 @@ from ..files.file_command import (
     parse_url,
     write_output,
 )
-from ..files.pieces import read_pieces
 
 
 @click.command(

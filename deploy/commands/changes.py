@@ -7,11 +7,11 @@ import sys
 import click
 
 from ...fs.messages.snapshots import Snapshot
-from ..admin import snapshots
-from ..admin.changes import ChangeKind, PathChange, find_changes, to_copy
-from ..admin.paths import shown
-from ..admin.session import Session
-from ..admin.snapshot_requests import new_name
+from ..admin.leader.paths import shown
+from ..admin.leader.session import Session
+from ..admin.snapshots import mounted as snapshots
+from ..admin.snapshots.changes import ChangeKind, PathChange, find_changes, to_copy
+from ..admin.snapshots.requests import new_name
 from ..console import echo, on_one_line
 from ..exits import Exit, Failure
 

@@ -5,10 +5,10 @@ import json
 import click
 
 from ...fs.process.quantities import format_size
-from ..admin import chunkserver_commands as commands
-from ..admin.chunkserver_view import ChunkserverReport, reports
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
+from ..admin.servers import chunkserver_commands as commands
+from ..admin.servers.chunkserver_view import ChunkserverReport, reports
 from ..console import table
 from ..exits import Exit, Failure
 

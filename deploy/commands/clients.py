@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 import click
 
-from ..admin.api.commands import as_json_fields, without_session
-from ..admin.client_sessions import LOSS
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
+from ..admin.reports.client_sessions import LOSS
 from ..admin.results import ClientSession
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..api.admin.commands import as_json_fields, without_session
 from ..confirmation import confirm
 from ..console import count, echo, on_one_line, table
 

@@ -9,11 +9,11 @@ import click
 from ...fs.errors import TideError
 from ...fs.ports.clock import RealClock
 from ...fs.process.quantities import parse_duration
-from ..admin import membership_commands, readdressing
-from ..admin.group_status import GroupReport, MemberReport, fetch_report
-from ..admin.rpc_client import run_with_client
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..admin.leader.rpc_client import run_with_client
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
+from ..admin.reports.group_status import GroupReport, MemberReport, fetch_report
+from ..admin.servers import membership_commands, readdressing
 from ..console import table
 from ..exits import Exit, Failure
 from .cluster_set import set_

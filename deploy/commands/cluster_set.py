@@ -4,8 +4,8 @@ import click
 
 from ...fs.limits import REPLICAS_MAX
 from ...fs.messages.replica_count import ReplicaCountSet, SetReplicaCount
-from ..admin.chunkserver_view import call_leader
-from ..admin.target import Target
+from ..admin.leader.target import Target
+from ..admin.servers.chunkserver_view import call_leader
 from ..confirmation import confirm
 from ..console import count, echo
 

@@ -1,7 +1,8 @@
 """``tidefs conflicts``: list and resolve conflicts between offline changes and remote changes.
 
 The remote version of a file keeps the name, and the local version is stored beside it. The mount
-maintains the list and locates the versions; `deploy/admin/conflict_resolution.py` resolves them.
+maintains the list and locates the versions; `deploy/admin/offline/conflict_resolution.py` resolves
+them.
 """
 
 import json
@@ -16,12 +17,12 @@ from msgspec.structs import asdict
 from ...client.coda.disconnected.conflicts import Kind
 from ...fs.errors import TideError
 from ...fs.messages.mount import ConflictEntry, ConflictState, GetConnection, Located
-from ..admin.conflict_files import ConflictFiles
-from ..admin.conflict_list import changed_at, conflict_lines, conflicts_after
-from ..admin.conflict_resolution import BOTH, OURS, THEIRS, Resolution, shown
-from ..admin.connection_format import describe_pause
-from ..admin.mount_client import MountClient, with_mount
-from ..admin.reintegration import retry_paused, send_unpaused
+from ..admin.mounts.client import MountClient, with_mount
+from ..admin.offline.conflict_files import ConflictFiles
+from ..admin.offline.conflict_list import changed_at, conflict_lines, conflicts_after
+from ..admin.offline.conflict_resolution import BOTH, OURS, THEIRS, Resolution, shown
+from ..admin.offline.connection_format import describe_pause
+from ..admin.offline.reintegration import retry_paused, send_unpaused
 from ..console import on_one_line
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument

@@ -17,11 +17,11 @@ from ...fs.messages.mount import (
     PlannedChange,
 )
 from ...fs.process.quantities import format_size
-from ..admin import unsent_work
-from ..admin.conflict_list import conflict_lines, conflicts_after
-from ..admin.connection_format import describe_backlog, describe_connection, describe_pause
-from ..admin.mount_client import MountClient, with_mount
-from ..admin.reintegration import send_unpaused
+from ..admin.mounts.client import MountClient, with_mount
+from ..admin.offline import unsent_work
+from ..admin.offline.conflict_list import conflict_lines, conflicts_after
+from ..admin.offline.connection_format import describe_backlog, describe_connection, describe_pause
+from ..admin.offline.reintegration import send_unpaused
 from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument

@@ -5,12 +5,12 @@ import re
 import click
 
 from ...fs.process.quantities import format_size
+from ..api.connect.urls import is_url
 from ..console import count, echo
 from ..exits import Exit, Failure
 from ..files.copying import Copier
 from ..files.file_command import URL_HELP, cluster_options, file_command, parse_url
 from ..files.stores import STANDARD_INPUT, LocalStore, Place
-from ..library.urls import is_url
 
 _LIKE_A_URL = re.compile(r"tidefs:|\w+://", re.IGNORECASE)
 

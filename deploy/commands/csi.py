@@ -17,11 +17,11 @@ from ...client.wholefile.cache_dir import default_directory
 from ...fs.errors import TideError
 from ...fs.log import LEVELS, set_up
 from ...fs.process.quantities import parse_duration
-from ..admin.sources import HELP
-from ..csi import roster
-from ..csi.init_process import supervise
-from ..csi.settings import DRIVER_NAME, Role, Settings
+from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
+from ..kubernetes.csi import roster
+from ..kubernetes.csi.init_process import supervise
+from ..kubernetes.csi.settings import DRIVER_NAME, Role, Settings
 from ..local_cluster.cluster_directory import os_failures
 
 NODE_ID_MAX_BYTES = 256
@@ -153,7 +153,7 @@ def _driver() -> ModuleType:
     """Import the modules that need gRPC. A process cannot fork once it has used gRPC."""
     # The fork handlers of gRPC are unnecessary before exec, and log a line for each command.
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
-    return import_module("..csi.driver", __package__)
+    return import_module("..kubernetes.csi.driver", __package__)
 
 
 def _is_installed(module: str) -> bool:

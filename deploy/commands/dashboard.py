@@ -6,8 +6,8 @@ from importlib.util import find_spec
 import click
 import trio
 
+from ..admin.leader.sources import HELP
 from ..admin.library_errors import command_errors
-from ..admin.sources import HELP
 from ..console import echo
 from ..exits import Exit, Failure
 

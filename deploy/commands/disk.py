@@ -7,9 +7,9 @@ import msgspec
 
 from ...fs.messages.disks import ADOPT
 from ...fs.process.quantities import format_size
-from ..admin.disks import DiskCommands, DiskReport, reports
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
+from ..admin.servers.disks import DiskCommands, DiskReport, reports
 from ..confirmation import confirm
 from ..console import on_one_line, table
 

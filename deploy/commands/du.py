@@ -11,7 +11,7 @@ import click
 
 from ...fs.attributes import SECTOR_BYTES
 from ...fs.process.quantities import format_size
-from ..admin.mount_call import mount_of
+from ..admin.mounts.call import mount_of
 from ..console import echo, on_one_line, table
 from ..exits import Exit, Failure
 

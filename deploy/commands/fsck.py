@@ -7,9 +7,9 @@ import msgspec
 
 from ...fs.errors import Code, TideError
 from ...fs.process.quantities import format_size
-from ..admin.rpc_client import RpcClient, run_with_client
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..admin.leader.rpc_client import RpcClient, run_with_client
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
 from ..console import count, echo
 from ..exits import Exit, Failure
 from ..fsck.report import Report

@@ -19,9 +19,9 @@ from ...fs.messages.mount import (
     Walk,
 )
 from ...fs.process.quantities import format_size
-from ..admin.connection_format import duration
-from ..admin.mount_call import mount_of
-from ..admin.mount_client import MountClient, with_mount
+from ..admin.mounts.call import mount_of
+from ..admin.mounts.client import MountClient, with_mount
+from ..admin.offline.connection_format import duration
 from ..console import count, echo, table
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument

@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from ..admin.target import Target
+from ..admin.leader.target import Target
 from ..exits import Exit, Failure
 from ..local_cluster.cluster_directory import os_failures
 from ..local_cluster.systemd_service import (

@@ -7,12 +7,18 @@ import click
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import Access
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
-from ..admin.enrolment import UPGRADE_FIRST, authorise, lost_members, public_source, with_leader
-from ..admin.joining import join_servers, split_token
-from ..admin.membership_commands import how_to_add
-from ..admin.session import Session
-from ..admin.sources import parse_directory, parse_source
-from ..admin.target import Target
+from ..admin.access.enrolment import (
+    UPGRADE_FIRST,
+    authorise,
+    lost_members,
+    public_source,
+    with_leader,
+)
+from ..admin.access.joining import join_servers, split_token
+from ..admin.leader.session import Session
+from ..admin.leader.sources import parse_directory, parse_source
+from ..admin.leader.target import Target
+from ..admin.servers.membership_commands import how_to_add
 from ..console import count, echo
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address

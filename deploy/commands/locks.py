@@ -4,10 +4,10 @@ import json
 
 import click
 
-from ..admin.api.commands import as_json_fields, without_session
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
 from ..admin.results import Lock
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..api.admin.commands import as_json_fields, without_session
 from ..console import table
 
 

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 import click
 
-from ...client.api.file_system import FileSystem
-from ...client.api.results import NS_PER_S, Stat
-from ..admin.paths import shown
+from ..admin.leader.paths import shown
+from ..api.files.file_system import FileSystem
+from ..api.files.results import NS_PER_S, Stat
 from ..console import on_one_line, table
 from ..files.file_command import (
     URL_HELP,

@@ -8,9 +8,9 @@ from ...fs.errors import TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.maintenance import DURATION_MAX_MS, DURATION_MIN_MS, ServerWindow
 from ...fs.process.quantities import parse_duration
-from ..admin import maintenance as admin
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
+from ..admin.servers import maintenance as admin
 from ..console import on_one_line, table
 
 HEADING = ["ROLE", "NAME", "ID", "HOST", "STATE", "REMAINING"]

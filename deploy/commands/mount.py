@@ -27,14 +27,14 @@ from ...client.options import MountOptions, help_text, parse_options, split_word
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.errors import TideError
 from ...fs.process.process import set_up_diagnostics
-from ..admin.connection_format import describe_backlog, unresolved
-from ..admin.joining import join, split_token
-from ..admin.mount_attributes import warn_of_omitted_volumes
-from ..admin.mount_client import connection_of
-from ..admin.mount_volume import VolumeRoot, choose_volume
-from ..admin.remount import REMOUNT, remount
-from ..admin.sources import HELP, Source, parse_source
-from ..admin.unsent_work import caches, notices
+from ..admin.access.joining import join, split_token
+from ..admin.leader.sources import HELP, Source, parse_source
+from ..admin.mounts.attributes import warn_of_omitted_volumes
+from ..admin.mounts.client import connection_of
+from ..admin.mounts.remount import REMOUNT, remount
+from ..admin.mounts.volume import VolumeRoot, choose_volume
+from ..admin.offline.connection_format import describe_backlog, unresolved
+from ..admin.offline.unsent_work import caches, notices
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import is_cluster

@@ -2,7 +2,7 @@
 
 import click
 
-from ..admin.mount_call import mount_of
+from ..admin.mounts.call import mount_of
 
 
 def _mount_point(context: click.Context, parameter: click.Parameter, text: str) -> str:

@@ -24,8 +24,8 @@ from ...client.mount.snapshot_xattr import snapshot_shown
 from ...client.mount.unmount import until_unmounted
 from ...client.options import MountOptions, parse_options
 from ...fs.errors import TideError
-from ..admin.remount import REMOUNT, remount
-from ..admin.sources import Source, parse_source
+from ..admin.leader.sources import Source, parse_source
+from ..admin.mounts.remount import REMOUNT, remount
 from ..cli import tidefs
 from ..console import echo
 from ..exits import Exit, Failure, failure_of

@@ -13,8 +13,8 @@ from ...client.mount.request import MountRequest
 from ...client.mount.status_file import log_name, runtime_directory
 from ...client.options import MountOptions
 from ...fs.access.keyring import Keyring, keyring_directory
-from ..admin.sources import Source
-from ..admin.target import Target, readdressed
+from ..admin.leader.sources import Source
+from ..admin.leader.target import Target, readdressed
 from ..exits import Failure
 from ..local_cluster.cluster_directory import os_failures, other_owner
 from ..local_cluster.mount_refs import REFS_DIRECTORY, use_cluster

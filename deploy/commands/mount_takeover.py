@@ -11,7 +11,7 @@ from ...client.mount.takeover.successor import own_mount_on
 from ...client.options import MountOptions, given_fields
 from ...fs.errors import TideError
 from ...fs.process.process import set_up_diagnostics
-from ..admin.sources import Source
+from ..admin.leader.sources import Source
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster_directory import os_failures
 from .mount_process import log_of, note, request_for, say, serve_in_background, servers_of, shown

@@ -9,9 +9,9 @@ import click
 import msgspec
 
 from ...fs.access.keyring import keyring_directory
-from ..admin.server_names import ip_host
-from ..admin.sources import parse_addresses
-from ..admin.target import Target
+from ..admin.leader.server_names import ip_host
+from ..admin.leader.sources import parse_addresses
+from ..admin.leader.target import Target
 from ..exits import Exit, Failure
 from ..kubernetes import clients, servers
 from ..kubernetes.api import Secrets

@@ -7,10 +7,10 @@ import click
 from ...fs.messages.quotas import OwnerKind
 from ...fs.process.quantities import format_size
 from ..admin import quotas
-from ..admin.api.commands import as_json_fields, with_session
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
 from ..admin.results import Quota
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..api.admin.commands import as_json_fields, with_session
 from ..console import table
 from ..exits import Exit, Failure
 from .volume import NONE, bytes_or_none, number_or_none

@@ -11,10 +11,10 @@ from ...fs.messages.access import Access
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.process.config import load
 from ...metaserver.config import MetaserverConfig
-from ..admin.enrolment import authorise, public_source, with_leader
-from ..admin.joining import split_token
-from ..admin.sources import parse_addresses
-from ..admin.target import Target
+from ..admin.access.enrolment import authorise, public_source, with_leader
+from ..admin.access.joining import split_token
+from ..admin.leader.sources import parse_addresses
+from ..admin.leader.target import Target
 from ..local_cluster.cluster_file import new_server_id
 from ..recovery import recovering, rejoining
 

@@ -12,8 +12,8 @@ from ...client.fuse import mountinfo
 from ...client.mount.caches import Cache, survey
 from ...client.wholefile.cache_dir import all_directories, directories_in, is_cache
 from ...fs.process.quantities import format_size
-from ..admin import unsent_work
-from ..admin.cache_export import FILES, LIST, Export
+from ..admin.offline import unsent_work
+from ..admin.offline.cache_export import FILES, LIST, Export
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 

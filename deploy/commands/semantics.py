@@ -14,30 +14,30 @@ import click
 from ...client.modes import MODES
 from ...client.mount.point import check_machine
 from ...fs.ports.clock import RealClock
-from ..admin.group_view import STATUS_TIMEOUT_MS
-from ..admin.rpc_client import RpcClient, run_with_client
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..admin.leader.group_view import STATUS_TIMEOUT_MS
+from ..admin.leader.rpc_client import RpcClient, run_with_client
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
 from ..console import count, echo
 from ..exits import Exit, Failure
+from ..fstest.semantics import tables
+from ..fstest.semantics.as_json import as_json
+from ..fstest.semantics.catalogue import CATALOGUE
+from ..fstest.semantics.formatting import observed
+from ..fstest.semantics.guarantees import MODES as LEASED
+from ..fstest.semantics.leader_kills import LeaderKills, NoKills
+from ..fstest.semantics.model import Litmus, Result
+from ..fstest.semantics.mounts import mounted
+from ..fstest.semantics.overview import overview
+from ..fstest.semantics.page import Heading, page
+from ..fstest.semantics.plan import plan_of
+from ..fstest.semantics.run import Faults
+from ..fstest.semantics.runner import Runner
+from ..fstest.semantics.schedule import Schedule
 from ..interruption import interruption
 from ..local_cluster.cluster_directory import write_safely
 from ..local_cluster.mount_refs import use_cluster
 from ..report_file import check_writable
-from ..semantics import tables
-from ..semantics.as_json import as_json
-from ..semantics.catalogue import CATALOGUE
-from ..semantics.formatting import observed
-from ..semantics.guarantees import MODES as LEASED
-from ..semantics.leader_kills import LeaderKills, NoKills
-from ..semantics.model import Litmus, Result
-from ..semantics.mounts import mounted
-from ..semantics.overview import overview
-from ..semantics.page import Heading, page
-from ..semantics.plan import plan_of
-from ..semantics.run import Faults
-from ..semantics.runner import Runner
-from ..semantics.schedule import Schedule
 
 ROUNDS = 3
 NAME = "tidefs-semantics"

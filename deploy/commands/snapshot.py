@@ -9,14 +9,15 @@ import click
 
 from ...fs.process.quantities import format_size
 from ...fs.replicated_limits import SCHEDULED_MAX
-from ..admin import restore_steps, snapshots
-from ..admin.mount_attributes import warn_of_omitted_volumes
-from ..admin.mount_call import check_connected
-from ..admin.mount_files import MOUNT
+from ..admin.mounts.attributes import warn_of_omitted_volumes
+from ..admin.mounts.call import check_connected
+from ..admin.restores import steps as restore_steps
+from ..admin.restores.mount_files import MOUNT
+from ..admin.restores.snapshot_restore import SnapshotRestore
 from ..admin.results import Schedule, Snapshot
-from ..admin.snapshot_lists import schedule_of, snapshot_of
-from ..admin.snapshot_requests import new_name
-from ..admin.snapshot_restore import SnapshotRestore
+from ..admin.snapshots import mounted as snapshots
+from ..admin.snapshots.lists import schedule_of, snapshot_of
+from ..admin.snapshots.requests import new_name
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 
@@ -73,9 +74,9 @@ def list_(source: str, as_json: bool) -> None:
 
 
 def _of_cluster(source: str) -> tuple[list[Snapshot], list[Schedule]]:
-    from ..admin.api.asynchronous import AsyncAdmin  # noqa: PLC0415 - slow to import
-    from ..admin.api.commands import with_session  # noqa: PLC0415
-    from ..admin.target import Target  # noqa: PLC0415
+    from ..admin.leader.target import Target  # noqa: PLC0415
+    from ..api.admin.asynchronous import AsyncAdmin  # noqa: PLC0415 - slow to import
+    from ..api.admin.commands import with_session  # noqa: PLC0415
 
     async def work(admin: AsyncAdmin) -> tuple[list[Snapshot], list[Schedule]]:
         return await admin.list_snapshots(), await admin.list_schedules()

@@ -10,8 +10,8 @@ import trio
 
 from ...fs.errors import TideError
 from ...fs.process.quantities import parse_duration
-from ..admin.connection_format import connection_lines
-from ..admin.mount_attributes import STATS, read_json
+from ..admin.mounts.attributes import STATS, read_json
+from ..admin.offline.connection_format import connection_lines
 from ..console import table
 from ..exits import Exit, Failure
 

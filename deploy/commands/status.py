@@ -7,15 +7,16 @@ import click
 
 from ...fs.messages.health import ERROR, NOTICE
 from ...fs.process.quantities import format_size
-from ..admin import metrics, unsent_work
-from ..admin.api.commands import as_json_fields
-from ..admin.connection_format import describe_connection
-from ..admin.enrolment import authority_of
+from ..admin.access.enrolment import authority_of
+from ..admin.leader.rpc_client import run_with_client
+from ..admin.leader.sources import HELP
+from ..admin.leader.status import query_status
+from ..admin.leader.target import Target
+from ..admin.offline import unsent_work
+from ..admin.offline.connection_format import describe_connection
+from ..admin.reports import metrics
 from ..admin.results import Mount, Server, Status
-from ..admin.rpc_client import run_with_client
-from ..admin.sources import HELP
-from ..admin.status import query_status
-from ..admin.target import Target
+from ..api.admin.commands import as_json_fields
 from ..console import count, table
 from ..exits import Exit, failure_of
 

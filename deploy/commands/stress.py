@@ -17,20 +17,20 @@ from ...client.mount.point import check_machine
 from ...fs.errors import TideError
 from ...fs.ports.randomness import RealRandomness
 from ...fs.process.quantities import parse_duration
-from ..admin.sources import HELP
+from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
+from ..fstest.stress import session
+from ..fstest.stress.model import Plan, Verdict
+from ..fstest.stress.outcome import Outcome
+from ..fstest.stress.report.as_json import as_json
+from ..fstest.stress.report.page import page
+from ..fstest.stress.report.text import lines
+from ..fstest.stress.workloads import catalogue
+from ..fstest.stress.workloads.reference import syntax
+from ..fstest.testbed import faults
 from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import os_failures, write_safely
 from ..report_file import check_writable
-from ..stress import session
-from ..stress.model import Plan, Verdict
-from ..stress.outcome import Outcome
-from ..stress.report.as_json import as_json
-from ..stress.report.page import page
-from ..stress.report.text import lines
-from ..stress.testbed import faults
-from ..stress.workloads import catalogue
-from ..stress.workloads.reference import syntax
 
 ALL, NONE = "all", "none"
 MOUNTS = 3

@@ -13,12 +13,12 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.messages.monitoring import Activity, GetActivity
 from ...fs.process.quantities import format_size, parse_duration
-from ..admin.activity import ActivityWatch, Interval
-from ..admin.group_view import RETRYABLE
-from ..admin.leader_client import LeaderClient
-from ..admin.rpc_client import RpcClient, run_with_client
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..admin.leader.group_view import RETRYABLE
+from ..admin.leader.leader_client import LeaderClient
+from ..admin.leader.rpc_client import RpcClient, run_with_client
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
+from ..admin.reports.activity import ActivityWatch, Interval
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 

@@ -12,10 +12,10 @@ import click
 
 from ...fs.errors import TideError
 from ...fs.process.quantities import format_size, parse_duration
-from ..admin.mount_files import MOUNT
+from ..admin.restores.mount_files import MOUNT
+from ..admin.restores.trash import Found, listing, purge, resolved, search
+from ..admin.restores.trash_restore import Selection, plan, some
 from ..admin.results import TrashEntry
-from ..admin.trash import Found, listing, purge, resolved, search
-from ..admin.trash_restore import Selection, plan, some
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 

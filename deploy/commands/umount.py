@@ -9,8 +9,8 @@ from ...client.fuse import mountinfo
 from ...client.mount.status_file import Status
 from ...client.mount.unmount import unmount
 from ...fs.errors import Code, TideError
-from ..admin.connection_format import unresolved
-from ..admin.unsent_work import caches, notices
+from ..admin.offline.connection_format import unresolved
+from ..admin.offline.unsent_work import caches, notices
 from ..console import count, echo
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster

@@ -9,11 +9,11 @@ import click
 from ...client.modes import DEFAULT_MODE, MODES
 from ...fs.errors import TideError
 from ...fs.process.quantities import format_size, parse_duration, parse_size
-from ..admin.api.commands import as_json_fields, with_session
-from ..admin.connection_format import DAY_S, HOUR_S, MINUTE_S
+from ..admin.leader.sources import HELP
+from ..admin.leader.target import Target
+from ..admin.offline.connection_format import DAY_S, HOUR_S, MINUTE_S
 from ..admin.results import Volume
-from ..admin.sources import HELP
-from ..admin.target import Target
+from ..api.admin.commands import as_json_fields, with_session
 from ..console import count, table
 from ..exits import Exit, Failure
 

@@ -13,12 +13,12 @@ import trio
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages.feed import Event, EventKind
-from ..admin.paths import shown
-from ..admin.watching import Wanted, Watch, watch_mounted, watch_source
+from ..admin.leader.paths import shown
+from ..admin.mounts.watching import Wanted, Watch, watch_mounted, watch_source
+from ..api.connect.urls import is_url
 from ..console import echo, on_one_line
 from ..exits import Exit, Failure
 from ..files.file_command import cluster_option, parse_url
-from ..library.urls import is_url
 
 STDOUT = 1
 PIPE_CHECK_S = 0.5

@@ -6,7 +6,7 @@ from typing import Any
 import click
 
 from ...client.modes import mode_named
-from ..admin.mount_attributes import WHY, read_json
+from ..admin.mounts.attributes import WHY, read_json
 from ..console import count
 
 

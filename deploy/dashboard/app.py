@@ -12,7 +12,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from ... import __version__
-from ..semantics.style import TIMELINE
+from ..fstest.semantics.style import TIMELINE
 from . import clients, overview, semantics, volumes
 from .context import Context
 from .files.routes import routes as file_routes

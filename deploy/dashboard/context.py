@@ -4,8 +4,8 @@ from dataclasses import dataclass
 
 import trio
 
-from ..admin.api.asynchronous import AsyncAdmin
-from ..admin.api.connection import Connection
+from ..api.admin.asynchronous import AsyncAdmin
+from ..api.admin.connection import Connection
 from .feeds import Feeds
 
 

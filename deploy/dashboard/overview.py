@@ -13,12 +13,12 @@ from ...fs.messages.chunkservers import Chunkservers, ListChunkservers
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.monitoring import Activity, GetActivity
 from ...fs.ports.clock import RealClock
-from ..admin.activity import POLL_MAX_S, ActivityWatch
-from ..admin.chunkserver_view import state_of
-from ..admin.group_status import group_report
-from ..admin.group_view import ACCESS_REFUSALS, GroupView
+from ..admin.leader.group_view import ACCESS_REFUSALS, GroupView
+from ..admin.leader.status import observe_status
+from ..admin.reports.activity import POLL_MAX_S, ActivityWatch
+from ..admin.reports.group_status import group_report
 from ..admin.results import Status
-from ..admin.status import observe_status
+from ..admin.servers.chunkserver_view import state_of
 from ..exits import failure_of
 from .context import Context
 from .feeds import REFUSED_RETRY_S, Feed

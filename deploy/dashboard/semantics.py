@@ -12,12 +12,12 @@ from starlette.requests import Request
 from starlette.routing import Route
 
 from ..admin.library_errors import library_errors
-from ..semantics.as_json import run_of
-from ..semantics.catalogue import CATALOGUE
-from ..semantics.guarantees import MEANING
-from ..semantics.model import Litmus
-from ..semantics.svg import drawn
-from ..semantics.timeline import lay_out
+from ..fstest.semantics.as_json import run_of
+from ..fstest.semantics.catalogue import CATALOGUE
+from ..fstest.semantics.guarantees import MEANING
+from ..fstest.semantics.model import Litmus
+from ..fstest.semantics.svg import drawn
+from ..fstest.semantics.timeline import lay_out
 from .context import Context
 from .feeds import Feed
 from .litmus import run_litmus

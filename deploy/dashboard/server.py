@@ -15,9 +15,9 @@ from hypercorn.trio import serve
 
 from ...fs.ports.clock import RealClock
 from ...fs.ports.randomness import RealRandomness
-from ..admin.api.asynchronous import AsyncAdmin
-from ..admin.api.connecting import open_connection
-from ..admin.rpc_client import background
+from ..admin.leader.rpc_client import background
+from ..api.admin.asynchronous import AsyncAdmin
+from ..api.admin.connecting import open_connection
 from ..exits import Exit, Failure
 from ..interruption import SIGNALS
 from .app import application

@@ -1,1 +1,1 @@
-"""Files without a mount, through the Python API: fsspec, and ``tidefs ls``, ``cat`` and ``cp``."""
+"""The parts of ``tidefs ls``, ``cat`` and ``cp``."""

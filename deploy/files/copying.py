@@ -6,11 +6,11 @@ import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from ...client.api.file_system import FileSystem
-from ...client.api.permissions import current_caller
+from ..api.files.file_system import FileSystem
+from ..api.files.permissions import current_caller
+from ..api.files.pieces import read_pieces, sparse_pieces, write_pieces
 from ..exits import Exit, Failure
 from .file_command import FileCommand
-from .pieces import read_pieces, sparse_pieces, write_pieces
 from .stores import STANDARD_INPUT, Place, Status, replacing
 
 PERMISSIONS = 0o777

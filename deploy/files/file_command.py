@@ -10,14 +10,14 @@ from typing import TypeVar
 
 import click
 
-from ...client.api.file_system import FileSystem
 from ...fs.log import set_up
+from ..admin.leader.sources import HELP
 from ..admin.library_errors import command_errors
-from ..admin.sources import HELP
+from ..api.connect.connecting import connect
+from ..api.connect.urls import SCHEME, is_url, split_file_url
+from ..api.files.file_system import FileSystem
 from ..exits import Exit, Failure
 from ..interruption import interruption
-from ..library.connecting import connect
-from ..library.urls import SCHEME, is_url, split_file_url
 from .progress import Progress
 from .stores import Place
 

@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import BinaryIO, NamedTuple, TypeAlias
 
-from ...client.api.file_system import FileSystem
-from ...client.api.results import Stat
 from ...fs.acl import ACCESS
 from ...fs.ports.randomness import RealRandomness
-from ..admin.paths import shown
+from ..admin.leader.paths import shown
+from ..api.files.file_system import FileSystem
+from ..api.files.results import Stat
 from ..console import on_one_line
 
 Status: TypeAlias = Stat | os.stat_result

@@ -8,7 +8,7 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.messages.check import ChunkReplicas, ListDamage, ReadCopies
 from ...fs.process.quantities import format_size
-from ..admin.leader_client import LeaderClient
+from ..admin.leader.leader_client import LeaderClient
 from .progress import Progress
 
 READ_TIMEOUT_MS = 60_000

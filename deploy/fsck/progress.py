@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import trio
 
-from ..admin.connection_format import duration
+from ..admin.offline.connection_format import duration
 
 PROGRESS_EVERY_S = 5.0
 

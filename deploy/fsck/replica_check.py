@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 import trio
 
 from ...fs.messages.check import CheckCopies, ChunkReplicas, ReplicasChecked
-from ..admin.leader_client import LeaderClient
+from ..admin.leader.leader_client import LeaderClient
 from ..console import count
 from .progress import Progress
 

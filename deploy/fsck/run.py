@@ -9,9 +9,9 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.check import CheckCopies, ChunkReplicas
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus, ServerStatus
-from ..admin.group_view import GroupObserver, MemberView
-from ..admin.leader_client import LeaderClient
-from ..admin.paths import paths_of
+from ..admin.leader.group_view import GroupObserver, MemberView
+from ..admin.leader.leader_client import LeaderClient
+from ..admin.leader.paths import paths_of
 from ..console import count
 from . import messages
 from .checksum_check import ChecksumCheck, Replica, why_not_read

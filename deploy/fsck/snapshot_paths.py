@@ -7,8 +7,8 @@ import trio
 
 from ...fs.errors import TideError
 from ...fs.messages.snapshots import ListSnapshots
-from ..admin.leader_client import LeaderClient
-from ..admin.paths import Directories, directory_path, shown
+from ..admin.leader.leader_client import LeaderClient
+from ..admin.leader.paths import Directories, directory_path, shown
 
 TIMEOUT_S = 30.0
 """A snapshot without back references needs a scan of all directory entries."""

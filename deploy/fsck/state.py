@@ -8,7 +8,7 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.check import CheckState, RepairState, StateFinding
-from ..admin.group_view import (
+from ..admin.leader.group_view import (
     LEADER,
     NOT_IN_GROUP,
     RETRYABLE,

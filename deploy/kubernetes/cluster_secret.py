@@ -20,7 +20,7 @@ from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
 from ...fs.messages.locations import ServerAddress
 from ...fs.tls.certificates import Authority
 from ...fs.tls.signatures import is_key_of
-from ..admin.server_names import ip_host
+from ..admin.leader.server_names import ip_host
 from ..exits import Exit, Failure
 from .api import Secret, Secrets
 from .patience import not_yet

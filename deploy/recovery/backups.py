@@ -22,10 +22,10 @@ from ...metaserver.state import keys
 from ...metaserver.state.kv_memory import MemoryKeyValue
 from ...metaserver.state.tables.catalog import Tables
 from ...metaserver.storage.backup_file import MAGIC, BackupHeader, BackupReader, BackupWriter
-from ..admin.group_view import RETRYABLE, GroupObserver
-from ..admin.leader_client import LeaderClient
-from ..admin.rpc_client import RpcClient, run_with_client
-from ..admin.target import Target
+from ..admin.leader.group_view import RETRYABLE, GroupObserver
+from ..admin.leader.leader_client import LeaderClient
+from ..admin.leader.rpc_client import RpcClient, run_with_client
+from ..admin.leader.target import Target
 from ..console import count, echo
 from ..exits import Exit, Failure, failure_of
 from ..fsck.progress import Progress

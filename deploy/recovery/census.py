@@ -23,8 +23,13 @@ from ...fs.messages.recovery import GetLogEnd, LogEnd
 from ...fs.ports.network import Principal
 from ...fs.tls.certificates import Authority, issue, new_key, public_key_of
 from ...fs.tls.network import Credentials, TlsNetwork
-from ..admin.group_view import NOT_IN_GROUP
-from ..admin.rpc_client import REQUEST_TIMEOUT_MS, ConnectionSettings, RpcClient, run_with_client
+from ..admin.leader.group_view import NOT_IN_GROUP
+from ..admin.leader.rpc_client import (
+    REQUEST_TIMEOUT_MS,
+    ConnectionSettings,
+    RpcClient,
+    run_with_client,
+)
 from ..exits import Exit, Failure
 from ..local_cluster.access import real_ports, store_identity, write_secrets
 

@@ -14,11 +14,12 @@ from ...fs.messages.meta import GetAttributes, GetXattr, ListXattrs, SetXattr
 from ...fs.messages.snapshots import ListSnapshots, RemoveSnapshot, Snapshot
 from ...fs.messages.volumes import ListVolumes, Volume
 from ...fs.snapshot_inodes import inode_in
-from ..admin import quotas, snapshot_requests
-from ..admin.batching import RequestSender
-from ..admin.paths import Directories
+from ..admin import quotas
+from ..admin.leader.batching import RequestSender
+from ..admin.leader.paths import Directories
 from ..admin.results import Schedule
-from ..admin.snapshot_lists import all_schedules
+from ..admin.snapshots import requests as snapshot_requests
+from ..admin.snapshots.lists import all_schedules
 from ..console import count, echo
 from ..exits import Exit, Failure
 from .backup_program import BackupProgram, with_progress

@@ -17,9 +17,9 @@ from ...fs.messages import meta
 from ...fs.messages.quotas import OwnerKind, SetQuota
 from ...fs.messages.snapshots import SetSchedule, SetTrash
 from ...fs.messages.volumes import CreateVolume, MountVolume, Settings, SetVolume, Volume
-from ..admin.batching import RequestSender
-from ..admin.paths import NO_SUCH_PATH, inode_at
-from ..admin.snapshot_requests import some
+from ..admin.leader.batching import RequestSender
+from ..admin.leader.paths import NO_SUCH_PATH, inode_at
+from ..admin.snapshots.requests import some
 from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
 from .backup_program import BackupProgram, with_progress

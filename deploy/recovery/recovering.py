@@ -12,7 +12,7 @@ from ...fs.messages.locations import ServerAddress
 from ...metaserver.config import MetaserverConfig
 from ...metaserver.state.new_history import FIRST_TERM
 from ...metaserver.storage import fence_mark
-from ..admin.target import connection_settings_of
+from ..admin.leader.target import connection_settings_of
 from ..confirmation import confirm
 from ..console import echo
 from ..exits import Exit, Failure

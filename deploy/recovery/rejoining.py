@@ -19,9 +19,9 @@ from ...fs.messages.raft import MemberStatus
 from ...fs.tls.certificates import fingerprint
 from ...fs.tls.signatures import is_key_of
 from ...metaserver.state.new_history import FIRST_TERM
-from ..admin.group_view import GroupObserver
-from ..admin.rpc_client import ConnectionSettings, RpcClient, run_with_client
-from ..admin.target import connection_settings_of
+from ..admin.leader.group_view import GroupObserver
+from ..admin.leader.rpc_client import ConnectionSettings, RpcClient, run_with_client
+from ..admin.leader.target import connection_settings_of
 from ..confirmation import confirm
 from ..console import count, echo
 from ..exits import Exit, Failure

@@ -97,7 +97,7 @@ class Guard:
             raise TideError(Code.WRONG_ROLE, f"this is not the identity of {server:016x}")
         access = self._access(principal)
         if access is None:
-            # Commands match the text before the colon (`deploy/admin/reintegration.py`).
+            # Commands match the text before the colon (`deploy/admin/offline/reintegration.py`).
             raise TideError(
                 Code.ACCESS_DENIED,
                 "this machine has no access any more: create a new token with `tidefs access add`",

@@ -4,7 +4,7 @@ import uuid
 
 import pytest
 import tidefs
-from tidefs.deploy.files.fsspec_file_system import TideFileSystem
+from tidefs.deploy.api.fsspec.file_system import TideFileSystem
 from tidefs.tests.api.urls import address_of
 from tidefs.tests.conftest import LiveCluster, Stage
 

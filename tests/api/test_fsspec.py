@@ -17,7 +17,7 @@ from functools import partial
 import fsspec
 import pytest
 import tidefs
-from tidefs.deploy.files.fsspec_file_system import TideFileSystem
+from tidefs.deploy.api.fsspec.file_system import TideFileSystem
 from tidefs.tests.api.urls import address_of
 from tidefs.tests.waiting import wait_until
 

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from tidefs.client.api import running_clock
-from tidefs.client.api.loop import Loop
+from tidefs.deploy.api.files import running_clock
+from tidefs.deploy.api.files.loop import Loop
 
 
 @asynccontextmanager

@@ -5,8 +5,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tidefs.deploy.bench.library import library_files, pack
-from tidefs.deploy.bench.sizes import LONG
+from tidefs.deploy.fstest.bench.library import library_files, pack
+from tidefs.deploy.fstest.bench.sizes import LONG
 
 
 def library_archive(*, quick: bool = False) -> Path:

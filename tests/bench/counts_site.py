@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
+from tidefs.deploy.fstest.testbed import relay_process
 from tidefs.deploy.local_cluster.cluster import open_cluster
-from tidefs.deploy.stress.testbed import relay_process
 from tidefs.tests.campaign.stage import TIDEFS, CampaignError, run, wait_until
 
 CLIENT = Path(__file__).with_name("counts_client.py")

@@ -15,8 +15,8 @@ from pathlib import Path
 import click
 import tidefs
 import trio
-from tidefs.deploy.admin.session import in_session
-from tidefs.deploy.admin.target import Target
+from tidefs.deploy.admin.leader.session import in_session
+from tidefs.deploy.admin.leader.target import Target
 from tidefs.fs.attributes import Kind
 from tidefs.fs.messages.meta import Create
 from tidefs.tests.conftest import LiveCluster, Stage

@@ -11,7 +11,7 @@ import time
 
 import click
 import trio
-from tidefs.deploy.admin.snapshot_lists import all_schedules, all_snapshots
+from tidefs.deploy.admin.snapshots.lists import all_schedules, all_snapshots
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.own_snapshots import SetOwnSchedule
 from tidefs.metaserver.service import snapshot_schedule

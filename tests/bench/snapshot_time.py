@@ -22,8 +22,8 @@ from collections.abc import Callable, Iterator
 from operator import methodcaller
 from pathlib import Path
 
-from tidefs.deploy.admin import snapshots
-from tidefs.deploy.bench.contents import expect
+from tidefs.deploy.admin.snapshots import mounted as snapshots
+from tidefs.deploy.fstest.bench.contents import expect
 from tidefs.tests.bench.archive import library_archive
 from tidefs.tests.campaign.stage import run, stage, tidefs
 

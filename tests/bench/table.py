@@ -7,8 +7,8 @@ import os
 import sys
 import tempfile
 
-from tidefs.deploy.bench.caches import DROP_CACHES
 from tidefs.deploy.cli import tidefs
+from tidefs.deploy.fstest.bench.caches import DROP_CACHES
 
 if __name__ == "__main__":
     given = sys.argv[1:]

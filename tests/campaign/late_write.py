@@ -13,7 +13,7 @@ from tidefs.client.client import Identity, open_client
 from tidefs.client.options import MountOptions
 from tidefs.client.servers.chunkserver import ChunkClient
 from tidefs.client.servers.connection_pool import Connections
-from tidefs.deploy.admin.target import Target
+from tidefs.deploy.admin.leader.target import Target
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.hello import METASERVER
 from tidefs.fs.messages.meta import GetLayout

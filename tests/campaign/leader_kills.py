@@ -13,9 +13,9 @@ from typing import NamedTuple, Never
 import trio
 from load import PROGRAMS, Load
 from stage import CampaignError, Stage, alive, say
-from tidefs.deploy.admin.group_view import LEADER
-from tidefs.deploy.admin.rpc_client import RpcClient, run_with_client
-from tidefs.deploy.admin.target import Target
+from tidefs.deploy.admin.leader.group_view import LEADER
+from tidefs.deploy.admin.leader.rpc_client import RpcClient, run_with_client
+from tidefs.deploy.admin.leader.target import Target
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.hello import METASERVER
 from tidefs.fs.messages.raft import GetMember, MemberStatus

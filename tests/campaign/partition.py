@@ -21,9 +21,9 @@ from typing import NamedTuple
 
 from registry import campaign
 from stage import TIDEFS, CampaignError, run, say, wait_until
-from tidefs.deploy.stress.checkers.counterexample import explain
-from tidefs.deploy.stress.checkers.linearizability import Operation, Verdict, check
-from tidefs.deploy.stress.checkers.register import OK, UNIQUE_VALUES, Read, Write
+from tidefs.deploy.fstest.stress.checkers.counterexample import explain
+from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, Verdict, check
+from tidefs.deploy.fstest.stress.checkers.register import OK, UNIQUE_VALUES, Read, Write
 from tidefs.tests.namespaces import Net
 
 ROUNDS = 3

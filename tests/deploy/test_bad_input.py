@@ -8,8 +8,8 @@ import pytest
 from click.testing import CliRunner
 from tidefs.chunkserver.config import ChunkserverConfig
 from tidefs.client.mount import point
-from tidefs.deploy.admin.joining import split_token
-from tidefs.deploy.admin.sources import parse_directory, parse_source
+from tidefs.deploy.admin.access.joining import split_token
+from tidefs.deploy.admin.leader.sources import parse_directory, parse_source
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.commands import mount_helper
 from tidefs.deploy.exits import Exit

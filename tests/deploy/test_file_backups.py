@@ -19,8 +19,8 @@ from pathlib import Path
 import pytest
 from tidefs import admin
 from tidefs.client.mount.status_file import runtime_directory
-from tidefs.deploy.admin.session import in_session
-from tidefs.deploy.admin.target import Target
+from tidefs.deploy.admin.leader.session import in_session
+from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.recovery import backup_lock, manifest
 from tidefs.deploy.recovery.file_backup import PREFIX, living_volumes

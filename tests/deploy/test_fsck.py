@@ -9,8 +9,8 @@ import threading
 from hashlib import sha256
 
 import pytest
-from tidefs.deploy.admin.rpc_client import run_with_client
-from tidefs.deploy.admin.target import Target
+from tidefs.deploy.admin.leader.rpc_client import run_with_client
+from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.fsck.report import Report
 from tidefs.deploy.fsck.run import Options, Run

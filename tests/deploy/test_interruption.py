@@ -5,10 +5,10 @@ import signal
 import tempfile
 
 import pytest
+from tidefs.deploy.fstest.semantics.mounts import mounted
+from tidefs.deploy.fstest.semantics.of_data import OWN_WRITE
+from tidefs.deploy.fstest.semantics.plan import plan_of
 from tidefs.deploy.interruption import SIGNALS, Interruption, interruption
-from tidefs.deploy.semantics.mounts import mounted
-from tidefs.deploy.semantics.of_data import OWN_WRITE
-from tidefs.deploy.semantics.plan import plan_of
 
 
 def interrupt_in_a_destructor(number):

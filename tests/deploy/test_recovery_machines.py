@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 import pytest
 import trio
-from tidefs.deploy.admin.rpc_client import RpcClient
-from tidefs.deploy.admin.target import connection_settings_of
+from tidefs.deploy.admin.leader.rpc_client import RpcClient
+from tidefs.deploy.admin.leader.target import connection_settings_of
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import access
 from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster

@@ -5,8 +5,8 @@ import socket
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.admin.sources import Source
-from tidefs.deploy.admin.target import Target
+from tidefs.deploy.admin.leader.sources import Source
+from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.commands.mount_process import log_of
 from tidefs.deploy.exits import Exit, Failure

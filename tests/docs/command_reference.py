@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import click
 from tidefs.client.options import help_text
-from tidefs.deploy.admin.sources import HELP
+from tidefs.deploy.admin.leader.sources import HELP
 from tidefs.deploy.cli import COMMANDS, tidefs
 from tidefs.tests.docs.markdown_text import code_block, inline, table
 

@@ -19,8 +19,8 @@ LITMUS_TESTS = (
 )
 COMPARE = """
 import pathlib, random, tempfile
-from tidefs.deploy.stress.workloads.reference.comparison import Comparer, Site, View
-from tidefs.deploy.stress.workloads.reference.generation import random_program
+from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View
+from tidefs.deploy.fstest.stress.workloads.reference.generation import random_program
 comparer = Comparer(pathlib.Path(tempfile.mkdtemp()), None)
 site = Site([View("mount", pathlib.Path(tempfile.mkdtemp(dir="/home/ann/m")))])
 for first in range(0, 100, 20):

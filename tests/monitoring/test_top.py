@@ -3,7 +3,7 @@
 import pytest
 import trio
 from click.testing import CliRunner
-from tidefs.deploy.admin.activity import ActivityWatch, Interval
+from tidefs.deploy.admin.reports.activity import ActivityWatch, Interval
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.commands.top import lines
 from tidefs.deploy.exits import Exit

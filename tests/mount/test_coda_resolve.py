@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.admin import conflict_files
-from tidefs.deploy.admin.conflict_files import ConflictFiles
+from tidefs.deploy.admin.offline import conflict_files
+from tidefs.deploy.admin.offline.conflict_files import ConflictFiles
 from tidefs.deploy.cli import tidefs
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.mount import ChangeNames, NameChange

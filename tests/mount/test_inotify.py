@@ -14,7 +14,7 @@ import pytest
 import tidefs
 from tidefs.client.fuse import mountinfo
 from tidefs.client.mount import status_file
-from tidefs.deploy.stress.workloads.file_calls import sync_directory
+from tidefs.deploy.fstest.stress.workloads.file_calls import sync_directory
 from tidefs.fs.linux import rename_exchange
 from tidefs.tests.conftest import call
 from tidefs.tests.mount.drivers import needs_fuse

@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from tidefs.deploy.stress.workloads.file_calls import sync_directory
+from tidefs.deploy.fstest.stress.workloads.file_calls import sync_directory
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.watching import until_reported
 from tidefs.tests.waiting import wait_until

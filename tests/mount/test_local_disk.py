@@ -4,7 +4,7 @@ from itertools import product
 
 import pytest
 from tidefs.client.modes import MODES
-from tidefs.deploy.stress.workloads.reference.syntax import EVENTS
+from tidefs.deploy.fstest.stress.workloads.reference.syntax import EVENTS
 from tidefs.tests.deploy.stress.reference_sites import (
     all_sequences,
     open_sites,

@@ -7,7 +7,7 @@ from mmap import PAGESIZE
 
 import pytest
 from tidefs.client.fuse.protocol.negotiation import BACKGROUND_MAX
-from tidefs.deploy.stress.workloads.file_calls import PUNCH_HOLE, read_mapped
+from tidefs.deploy.fstest.stress.workloads.file_calls import PUNCH_HOLE, read_mapped
 from tidefs.fs.linux import fallocate
 
 pytestmark = pytest.mark.mount

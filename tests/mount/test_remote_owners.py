@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.stress.workloads.mixed.users import acting_as
+from tidefs.deploy.fstest.stress.workloads.mixed.users import acting_as
 from tidefs.fs import acl, linux
 
 pytestmark = [pytest.mark.mount, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]

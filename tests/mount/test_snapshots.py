@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.client.mount import status_file
-from tidefs.deploy.admin import snapshots
+from tidefs.deploy.admin.snapshots import mounted as snapshots
 from tidefs.fs.errors import Code, TideError
 
 from .posix import a_list

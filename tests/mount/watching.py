@@ -4,8 +4,8 @@ import json
 import os
 from pathlib import Path
 
-from tidefs.deploy.stress.workloads.file_calls import sync_directory
-from tidefs.deploy.stress.workloads.inotify_calls import Inotify, Mask
+from tidefs.deploy.fstest.stress.workloads.file_calls import sync_directory
+from tidefs.deploy.fstest.stress.workloads.inotify_calls import Inotify, Mask
 from tidefs.tests.waiting import wait_until
 
 

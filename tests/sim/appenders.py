@@ -1,6 +1,6 @@
 """Applications on several machines that append records to one file with O_APPEND.
 
-``deploy/stress/checkers/appended.py`` checks the file. Some applications truncate the file
+``deploy/fstest/stress/checkers/appended.py`` checks the file. Some applications truncate the file
 meanwhile, as in log rotation by copy and truncate: the next record is then the first in the file.
 """
 
@@ -12,9 +12,9 @@ from functools import partial
 from math import inf
 
 from tidefs.client.vfs.interface import FileSystem
-from tidefs.deploy.stress.checkers.appended import Append, AppendChecker, Contents, record
-from tidefs.deploy.stress.checkers.exposure import Change, Exposure
-from tidefs.deploy.stress.model import Mount
+from tidefs.deploy.fstest.stress.checkers.appended import Append, AppendChecker, Contents, record
+from tidefs.deploy.fstest.stress.checkers.exposure import Change, Exposure
+from tidefs.deploy.fstest.stress.model import Mount
 
 from .cluster import Cluster
 from .conditions import ViolationError

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from tidefs.client.vfs.interface import NewAttributes
-from tidefs.deploy.stress.checkers.register import EXISTS, NO_ATTRIBUTE, Clear, Read, Write
+from tidefs.deploy.fstest.stress.checkers.register import EXISTS, NO_ATTRIBUTE, Clear, Read, Write
 from tidefs.fs.attributes import Attributes
 from tidefs.fs.messages.meta import XattrFlags
 

@@ -11,7 +11,7 @@ one object, whose state is the tuple of its tags. Otherwise each unit is a separ
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, TypeAlias
 
-from tidefs.deploy.stress.checkers.linearizability import NEVER, Operation
+from tidefs.deploy.fstest.stress.checkers.linearizability import NEVER, Operation
 
 OK = "ok"
 SPLIT = 1e-4

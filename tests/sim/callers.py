@@ -12,7 +12,14 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 import trio
-from tidefs.deploy.stress.checkers.register import EXISTS, NO_ATTRIBUTE, OK, Clear, Read, Write
+from tidefs.deploy.fstest.stress.checkers.register import (
+    EXISTS,
+    NO_ATTRIBUTE,
+    OK,
+    Clear,
+    Read,
+    Write,
+)
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta

@@ -10,7 +10,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from json import dumps, loads
 
 import click
-from tidefs.deploy.stress.checkers.excuses import Usage, summed
+from tidefs.deploy.fstest.stress.checkers.excuses import Usage, summed
 
 from .simulation import Outcome, excuses_in_words
 

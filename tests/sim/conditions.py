@@ -5,10 +5,10 @@ from dataclasses import astuple, dataclass, field
 from math import inf
 
 import trio
-from tidefs.deploy.stress.checkers.excused import EXPIRED, LATE_ERROR, NOT_CACHED
-from tidefs.deploy.stress.checkers.excuses import Excuse, ExcuseLedger, Scope
-from tidefs.deploy.stress.checkers.exposure import Exposure
-from tidefs.deploy.stress.model import Fault
+from tidefs.deploy.fstest.stress.checkers.excused import EXPIRED, LATE_ERROR, NOT_CACHED
+from tidefs.deploy.fstest.stress.checkers.excuses import Excuse, ExcuseLedger, Scope
+from tidefs.deploy.fstest.stress.checkers.exposure import Exposure
+from tidefs.deploy.fstest.stress.model import Fault
 from tidefs.fs.errors import Code, TideError
 
 from .calls import call_of

@@ -1,7 +1,7 @@
 """The excuses that only the simulator has. ``docs/design/simulator.md`` lists them. The others are
-in ``deploy/stress/checkers/excused.py``. Pure."""
+in ``deploy/fstest/stress/checkers/excused.py``. Pure."""
 
-from tidefs.deploy.stress.checkers.excuses import Excuse
+from tidefs.deploy.fstest.stress.checkers.excuses import Excuse
 
 LACK_OF_SPACE = Excuse(
     "no-space",

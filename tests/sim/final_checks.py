@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import trio
-from tidefs.deploy.stress.checkers.excuses import Scope
+from tidefs.deploy.fstest.stress.checkers.excuses import Scope
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX

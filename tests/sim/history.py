@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tidefs.deploy.stress.checkers.linearizability import NEVER, Operation
+from tidefs.deploy.fstest.stress.checkers.linearizability import NEVER, Operation
 
 from .byte_objects import needs_chunks
 from .lives import Lives

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 import trio
-from tidefs.deploy.stress.checkers.exposure import RECOVERY_S
+from tidefs.deploy.fstest.stress.checkers.exposure import RECOVERY_S
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT

@@ -15,7 +15,7 @@ changes. Also as on a local disk, a close may report that there was no space for
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
 from math import inf
 
-from tidefs.deploy.stress.checkers.linearizability import NEVER, Operation, Verdict
+from tidefs.deploy.fstest.stress.checkers.linearizability import NEVER, Operation, Verdict
 
 Judge = Callable[[Sequence[Operation]], Verdict]
 DONE = "ok"

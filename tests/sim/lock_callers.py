@@ -5,7 +5,7 @@ These callers never block; ``lockers.py`` covers blocking requests.
 
 from typing import Any
 
-from tidefs.deploy.stress.checkers.register import Read
+from tidefs.deploy.fstest.stress.checkers.register import Read
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import locks

@@ -16,7 +16,7 @@ from mmap import PAGESIZE
 from typing import NamedTuple, TypeVar
 
 from tidefs.client.modes import Mode
-from tidefs.deploy.stress.checkers.close_to_open import RecordedWrite
+from tidefs.deploy.fstest.stress.checkers.close_to_open import RecordedWrite
 from tidefs.fs.limits import CHUNK_BYTES
 
 from .byte_witness import SharedFile

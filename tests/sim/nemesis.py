@@ -60,7 +60,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import trio
-from tidefs.deploy.stress.checkers.exposure import RECOVERY_S
+from tidefs.deploy.fstest.stress.checkers.exposure import RECOVERY_S
 from tidefs.fs.limits import SESSION_LEASE_MS
 
 from .cluster import DISK_LATENCY_S, handle_of

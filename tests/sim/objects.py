@@ -2,7 +2,7 @@
 
 This module has directory entries. ``lock_objects.py``, ``byte_objects.py`` and
 ``attribute_objects.py`` have the locks, data and attributes of files. Extended attributes are the
-registers of ``deploy/stress/checkers/register.py``.
+registers of ``deploy/fstest/stress/checkers/register.py``.
 
 Each file is identified by a unique tag (its owner id), so that a result identifies the file
 regardless of its inode number.
@@ -10,9 +10,9 @@ regardless of its inode number.
 
 from typing import Any, NamedTuple, TypeAlias
 
-from tidefs.deploy.stress.checkers import register
-from tidefs.deploy.stress.checkers.linearizability import NEVER, Model
-from tidefs.deploy.stress.checkers.register import EXISTS, OK, Read
+from tidefs.deploy.fstest.stress.checkers import register
+from tidefs.deploy.fstest.stress.checkers.linearizability import NEVER, Model
+from tidefs.deploy.fstest.stress.checkers.register import EXISTS, OK, Read
 from tidefs.fs.errors import Code
 
 from . import attribute_objects, byte_objects, lock_objects

@@ -16,9 +16,9 @@ from typing import Any
 
 import trio
 from tidefs.client.modes import mode_named
-from tidefs.deploy.stress.checkers.counterexample import explain
-from tidefs.deploy.stress.checkers.excuses import ExcuseLedger
-from tidefs.deploy.stress.checkers.linearizability import Known, Operation, Verdict, check
+from tidefs.deploy.fstest.stress.checkers.counterexample import explain
+from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseLedger
+from tidefs.deploy.fstest.stress.checkers.linearizability import Known, Operation, Verdict, check
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.fs.messages.meta import MakeDirectory

@@ -9,8 +9,8 @@ from typing import IO, Any, NamedTuple
 
 import msgspec
 from tidefs.client.modes import mode_named
-from tidefs.deploy.stress import model
-from tidefs.deploy.stress.checkers.excuses import Usage
+from tidefs.deploy.fstest.stress import model
+from tidefs.deploy.fstest.stress.checkers.excuses import Usage
 
 from . import determinism
 from .cluster import ErrorLog

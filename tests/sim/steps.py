@@ -3,7 +3,7 @@
 from math import inf, nextafter
 
 import trio
-from tidefs.deploy.stress.model import Step
+from tidefs.deploy.fstest.stress.model import Step
 
 
 class Steps:

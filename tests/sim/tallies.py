@@ -1,7 +1,7 @@
 """Counter files that several applications increment by read-modify-write under a lock.
 
 A file has one counter for each application, and their sum, so that an increment in doubt cannot
-hide the loss of another. ``deploy/stress/checkers/locked_counter.py`` checks each counter.
+hide the loss of another. ``deploy/fstest/stress/checkers/locked_counter.py`` checks each counter.
 """
 
 import struct
@@ -9,10 +9,10 @@ from dataclasses import replace
 from functools import partial
 
 from tidefs.client.vfs.interface import LockRange
-from tidefs.deploy.stress.checkers.excuses import ExcuseLedger
-from tidefs.deploy.stress.checkers.exposure import Change, Exposure
-from tidefs.deploy.stress.checkers.locked_counter import Increment, check_counter
-from tidefs.deploy.stress.model import Mount
+from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseLedger
+from tidefs.deploy.fstest.stress.checkers.exposure import Change, Exposure
+from tidefs.deploy.fstest.stress.checkers.locked_counter import Increment, check_counter
+from tidefs.deploy.fstest.stress.model import Mount
 from tidefs.fs.limits import INLINE_MAX_BYTES, LOCK_END
 
 from .cluster import Cluster

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from tidefs.deploy.stress.checkers.excuses import Excuse
+from tidefs.deploy.fstest.stress.checkers.excuses import Excuse
 from tidefs.fs.errors import Code, TideError
 from tidefs.tests.docs.test_pages import anchors_of
 

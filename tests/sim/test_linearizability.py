@@ -6,9 +6,22 @@ from itertools import permutations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tidefs.deploy.stress.checkers.counterexample import explain
-from tidefs.deploy.stress.checkers.linearizability import NEVER, PERHAPS, Operation, Verdict, check
-from tidefs.deploy.stress.checkers.register import EXISTS, NO_ATTRIBUTE, OK, Clear, Read, Write
+from tidefs.deploy.fstest.stress.checkers.counterexample import explain
+from tidefs.deploy.fstest.stress.checkers.linearizability import (
+    NEVER,
+    PERHAPS,
+    Operation,
+    Verdict,
+    check,
+)
+from tidefs.deploy.fstest.stress.checkers.register import (
+    EXISTS,
+    NO_ATTRIBUTE,
+    OK,
+    Clear,
+    Read,
+    Write,
+)
 from tidefs.tests.depth import deep
 from tidefs.tests.sim.objects import NO_ENTRY, Create, List, Look, Rename, Unlink, do, tree
 

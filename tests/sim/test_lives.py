@@ -1,7 +1,7 @@
 """A client that died may have lost a suffix of its changes, and nothing else."""
 
-from tidefs.deploy.stress.checkers.linearizability import Operation, Verdict, check
-from tidefs.deploy.stress.checkers.register import NO_ATTRIBUTE, OK, Read, Write
+from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, Verdict, check
+from tidefs.deploy.fstest.stress.checkers.register import NO_ATTRIBUTE, OK, Read, Write
 from tidefs.tests.sim.lives import Lives
 from tidefs.tests.sim.objects import only_looks, tree
 

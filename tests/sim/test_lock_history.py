@@ -1,6 +1,6 @@
 """Tests of the lock model, on histories known to be valid or invalid."""
 
-from tidefs.deploy.stress.checkers.linearizability import Operation, Verdict, check
+from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, Verdict, check
 from tidefs.tests.sim.history import History
 from tidefs.tests.sim.lock_objects import BLOCKED, OK, Ended, Free, Holder, Holders, TryLock
 from tidefs.tests.sim.objects import tree

@@ -13,8 +13,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.stress.checkers.appended import COMPLETE, INTACT
-from tidefs.deploy.stress.checkers.locked_counter import NO_LOST_UPDATE
+from tidefs.deploy.fstest.stress.checkers.appended import COMPLETE, INTACT
+from tidefs.deploy.fstest.stress.checkers.locked_counter import NO_LOST_UPDATE
 from tidefs.tests.sim.mutations import MUTATIONS
 
 RUN = Path(__file__).with_name("run.py")

@@ -2,9 +2,9 @@
 stress`` as violations."""
 
 import pytest
-from tidefs.deploy.stress.checkers.excuses import ExcuseLedger
-from tidefs.deploy.stress.checkers.exposure import Exposure
-from tidefs.deploy.stress.model import Fault, ViolationError
+from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseLedger
+from tidefs.deploy.fstest.stress.checkers.exposure import Exposure
+from tidefs.deploy.fstest.stress.model import Fault, ViolationError
 from tidefs.tests.sim import conditions
 from tidefs.tests.sim.appenders import Journal
 from tidefs.tests.sim.tallies import Tally

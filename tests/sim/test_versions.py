@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.client.coda.disconnected.connectivity import State
-from tidefs.deploy.stress.checkers.excuses import ExcuseLedger
+from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseLedger
 
 from .conditions import Period, Periods
 from .timeline import Timeline

@@ -5,8 +5,8 @@ import random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tidefs.deploy.stress.checkers.linearizability import Operation, Verdict, check
-from tidefs.deploy.stress.checkers.register import EXISTS, OK
+from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, Verdict, check
+from tidefs.deploy.fstest.stress.checkers.register import EXISTS, OK
 from tidefs.tests.depth import deep
 from tidefs.tests.sim.attribute_objects import SetAttributes, Show, Shown
 from tidefs.tests.sim.byte_objects import Append, Cut, Get, Put, Size, do, unit_by_unit

@@ -20,9 +20,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 
-from tidefs.deploy.stress.checkers.excused import LOST_CHANGE, UNLOCKED_EDIT
-from tidefs.deploy.stress.checkers.excuses import ExcuseLedger, Scope
-from tidefs.deploy.stress.checkers.survival import Loss, lost_versions
+from tidefs.deploy.fstest.stress.checkers.excused import LOST_CHANGE, UNLOCKED_EDIT
+from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseLedger, Scope
+from tidefs.deploy.fstest.stress.checkers.survival import Loss, lost_versions
 
 from .timeline import SETTLED_S, Timeline
 

@@ -25,9 +25,9 @@ from typing import NamedTuple
 
 from tidefs.client.coda.disconnected.conflicts import Kind
 from tidefs.client.coda.disconnected.connectivity import State
-from tidefs.deploy.stress.checkers.excused import LOST_CHANGE, UNLOCKED_EDIT
-from tidefs.deploy.stress.checkers.excuses import Excuse, ExcuseLedger, Scope
-from tidefs.deploy.stress.checkers.survival import Loss, lost_versions
+from tidefs.deploy.fstest.stress.checkers.excused import LOST_CHANGE, UNLOCKED_EDIT
+from tidefs.deploy.fstest.stress.checkers.excuses import Excuse, ExcuseLedger, Scope
+from tidefs.deploy.fstest.stress.checkers.survival import Loss, lost_versions
 
 from .excused import INTERRUPTED_SAVE, LACK_OF_SPACE, RETAINED_CHANGE
 from .timeline import SETTLED_S, Span, Timeline

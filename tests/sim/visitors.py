@@ -14,7 +14,7 @@ from typing import TypeVar
 
 import trio
 from tidefs.client.vfs.interface import FileSystem, NewAttributes
-from tidefs.deploy.stress.checkers.close_to_open import CloseToOpenHistory
+from tidefs.deploy.fstest.stress.checkers.close_to_open import CloseToOpenHistory
 from tidefs.fs.errors import Code, TideError
 
 from .byte_witness import SharedFile, shared_files

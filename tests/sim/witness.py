@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from tidefs.deploy.stress.checkers.register import EXISTS, NO_ATTRIBUTE, OK
+from tidefs.deploy.fstest.stress.checkers.register import EXISTS, NO_ATTRIBUTE, OK
 from tidefs.fs.errors import Code, TideError
 
 from .cluster import Cluster

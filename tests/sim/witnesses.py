@@ -4,7 +4,7 @@ history."""
 from collections.abc import Iterable, Iterator
 
 from tidefs.client.modes import mode_named
-from tidefs.deploy.stress.checkers.linearizability import Operation
+from tidefs.deploy.fstest.stress.checkers.linearizability import Operation
 
 from .attribute_witness import AttributeWitness
 from .byte_objects import unit_by_unit

@@ -14,7 +14,7 @@ READERS = re.compile(
 ALLOWED = {
     "metaserver/storage/kv_lmdb.py": "the errors of the LMDB binding have no errno",
     "client/servers/leader_link.py": "layout of a message: an address is not printed twice",
-    "deploy/admin/cluster_report.py": "layout of a message: a remedy is not printed twice",
+    "deploy/admin/reports/cluster_report.py": "layout of a message: a remedy is not printed twice",
 }
 
 

@@ -13,9 +13,9 @@ from typing import Any
 import trio
 from starlette.requests import Request
 
-from ....client.api.async_file_system import AsyncFileSystem
-from ....client.api.results import DirEntry, Stat
 from ....fs.limits import CHUNK_BYTES
+from ...api.files.async_file_system import AsyncFileSystem
+from ...api.files.results import DirEntry, Stat
 from ..context import Context
 from ..web import message_of
 from .places import Place, connected, number, origin_of, tree_of

@@ -11,9 +11,9 @@ import msgspec
 import trio
 from starlette.requests import Request
 
-from ...admin.api.asynchronous import AsyncAdmin
-from ...admin.api.connecting import connect_async
-from ...library.connecting import TIMEOUT_S
+from ...api.admin.asynchronous import AsyncAdmin
+from ...api.admin.connecting import connect_async
+from ...api.connect.connecting import TIMEOUT_S
 from ..context import Context
 from ..web import body, message_of
 

@@ -1,8 +1,8 @@
 """Fixed results for the tests of the litmus reports."""
 
 from hypothesis import strategies as st
-from tidefs.deploy.semantics.catalogue import CATALOGUE
-from tidefs.deploy.semantics.model import Event, Result, Run
+from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.fstest.semantics.model import Event, Result, Run
 
 STALE = Run(
     "old",

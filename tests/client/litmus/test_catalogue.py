@@ -4,10 +4,17 @@ import re
 
 import pytest
 from tidefs.client.modes import MODES as BUILT
-from tidefs.deploy.semantics.catalogue import CATALOGUE
-from tidefs.deploy.semantics.guarantees import MODES, SENTENCES
-from tidefs.deploy.semantics.model import ERROR_PREFIX, FAILED, UNFORESEEN, Result, Run, outcome_of
-from tidefs.deploy.semantics.steps import (
+from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.fstest.semantics.guarantees import MODES, SENTENCES
+from tidefs.deploy.fstest.semantics.model import (
+    ERROR_PREFIX,
+    FAILED,
+    UNFORESEEN,
+    Result,
+    Run,
+    outcome_of,
+)
+from tidefs.deploy.fstest.semantics.steps import (
     NAMES,
     Disconnect,
     KillLeader,
@@ -133,4 +140,6 @@ def test_guarantees_appear_in_the_documentation(mode):
     pages = [(ROOT / f"docs/reference/{name}.md").read_text() for name in names]
     text = re.sub(r"\s+", " ", " ".join(pages).replace("**", ""))
     missing = [words for words in SENTENCES[mode].values() if words not in text]
-    assert not missing, "docs/reference/ and deploy/semantics/guarantees.py say different things"
+    assert not missing, (
+        "docs/reference/ and deploy/fstest/semantics/guarantees.py say different things"
+    )

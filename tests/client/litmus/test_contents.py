@@ -3,10 +3,10 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tidefs.deploy.semantics.contents import block, counted, described, record, words_of
-from tidefs.deploy.semantics.model import UNFORESEEN, outcome_of
-from tidefs.deploy.semantics.of_data import MAPPED, REWRITE_IN_PLACE
-from tidefs.deploy.semantics.of_races import IRIW
+from tidefs.deploy.fstest.semantics.contents import block, counted, described, record, words_of
+from tidefs.deploy.fstest.semantics.model import UNFORESEEN, outcome_of
+from tidefs.deploy.fstest.semantics.of_data import MAPPED, REWRITE_IN_PLACE
+from tidefs.deploy.fstest.semantics.of_races import IRIW
 
 SIZE = 64
 OLD, NEW = block("old", SIZE), block("new", SIZE)

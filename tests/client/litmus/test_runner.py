@@ -4,13 +4,23 @@ import os
 import threading
 
 import pytest
-from tidefs.deploy.semantics.catalogue import CATALOGUE
-from tidefs.deploy.semantics.lanes import Lane, at_once
-from tidefs.deploy.semantics.model import FAILED, Result
-from tidefs.deploy.semantics.run import LEADER_DIES, head_start_ms
-from tidefs.deploy.semantics.runner import Mounts, Runner
-from tidefs.deploy.semantics.stats import between
-from tidefs.deploy.semantics.steps import A, B, KillLeader, Lookup, Open, Race, Read, Step, Until
+from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.fstest.semantics.lanes import Lane, at_once
+from tidefs.deploy.fstest.semantics.model import FAILED, Result
+from tidefs.deploy.fstest.semantics.run import LEADER_DIES, head_start_ms
+from tidefs.deploy.fstest.semantics.runner import Mounts, Runner
+from tidefs.deploy.fstest.semantics.stats import between
+from tidefs.deploy.fstest.semantics.steps import (
+    A,
+    B,
+    KillLeader,
+    Lookup,
+    Open,
+    Race,
+    Read,
+    Step,
+    Until,
+)
 from tidefs.fs.ports.clock import RealClock
 
 LOCAL_DISKS_MAY = {"rewrite-in-place": {"split"}, "rewrite-read-whole": {"split"}}

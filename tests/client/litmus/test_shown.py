@@ -5,14 +5,14 @@ import re
 from html.parser import HTMLParser
 
 import pytest
-from tidefs.deploy.semantics import tables
-from tidefs.deploy.semantics.as_json import as_json
-from tidefs.deploy.semantics.catalogue import CATALOGUE
-from tidefs.deploy.semantics.formatting import number_of, staleness, time_of, verdict
-from tidefs.deploy.semantics.guarantees import MEANING, MODES
-from tidefs.deploy.semantics.model import FAILED, UNFORESEEN, Result, Run
-from tidefs.deploy.semantics.page import Heading, page
-from tidefs.deploy.semantics.style import SHEET
+from tidefs.deploy.fstest.semantics import tables
+from tidefs.deploy.fstest.semantics.as_json import as_json
+from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.fstest.semantics.formatting import number_of, staleness, time_of, verdict
+from tidefs.deploy.fstest.semantics.guarantees import MEANING, MODES
+from tidefs.deploy.fstest.semantics.model import FAILED, UNFORESEEN, Result, Run
+from tidefs.deploy.fstest.semantics.page import Heading, page
+from tidefs.deploy.fstest.semantics.style import SHEET
 from tidefs.tests.client.litmus.results import ALL, BUFFERING, OPEN, RACE, STALE, UNMEASURED
 
 HEADING = Heading("/a & b", "2026-01-02 03:04 UTC", 3)

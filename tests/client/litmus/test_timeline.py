@@ -5,10 +5,10 @@ from xml.etree import ElementTree
 
 import pytest
 from hypothesis import given
-from tidefs.deploy.semantics.model import Event, Run
-from tidefs.deploy.semantics.steps import Disconnect, Reconnect
-from tidefs.deploy.semantics.svg import drawn
-from tidefs.deploy.semantics.timeline import (
+from tidefs.deploy.fstest.semantics.model import Event, Run
+from tidefs.deploy.fstest.semantics.steps import Disconnect, Reconnect
+from tidefs.deploy.fstest.semantics.svg import drawn
+from tidefs.deploy.fstest.semantics.timeline import (
     GAP,
     LABEL_CHARACTERS,
     LABEL_WIDTH,

@@ -2,9 +2,9 @@
 
 import pytest
 import trio
-from tidefs.deploy.admin import paths
-from tidefs.deploy.admin.changes import ChangeKind, find_changes
-from tidefs.deploy.admin.paths import Directories
+from tidefs.deploy.admin.leader import paths
+from tidefs.deploy.admin.leader.paths import Directories
+from tidefs.deploy.admin.snapshots.changes import ChangeKind, find_changes
 from tidefs.fs.codec import convert, pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import Compound, Link, Rename, SetAttributes

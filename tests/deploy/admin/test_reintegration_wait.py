@@ -9,7 +9,7 @@ from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order, State
 from tidefs.client.coda.disconnected.overview import Overview
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.mount.control import Control
-from tidefs.deploy.admin.reintegration import send_all, send_for_snapshot
+from tidefs.deploy.admin.offline.reintegration import send_all, send_for_snapshot
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.fs.errors import Code, TideError
 from tidefs.tests.client.conftest import TrioClock

@@ -1,7 +1,7 @@
 """Names of servers on several machines."""
 
 import pytest
-from tidefs.deploy.admin.server_names import ServerNames
+from tidefs.deploy.admin.leader.server_names import ServerNames
 from tidefs.deploy.exits import Failure
 from tidefs.fs.messages.locations import ServerAddress
 

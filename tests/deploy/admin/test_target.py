@@ -1,7 +1,7 @@
 """The metaservers that commands and programs remember."""
 
 import trio
-from tidefs.deploy.admin.target import memory_in
+from tidefs.deploy.admin.leader.target import memory_in
 from tidefs.fs.discovery.members_file import read_known_members
 from tidefs.fs.messages.known_members import FILE, KnownMembers
 from tidefs.fs.messages.locations import ServerAddress

@@ -6,15 +6,15 @@ import os
 from dataclasses import replace
 
 import pytest
-from tidefs.deploy.bench import contents, of_data, of_names, of_processes, of_tree, report
-from tidefs.deploy.bench.caches import Caches, CacheState
-from tidefs.deploy.bench.cases import CASES
-from tidefs.deploy.bench.place import Place
-from tidefs.deploy.bench.rounds import Plan, run_case, run_rounds
-from tidefs.deploy.bench.sizes import QUICK, STANDARD
-from tidefs.deploy.bench.timer import Timer
-from tidefs.deploy.bench.trial import Missing, Sample
 from tidefs.deploy.exits import Exit, Failure
+from tidefs.deploy.fstest.bench import contents, of_data, of_names, of_processes, of_tree, report
+from tidefs.deploy.fstest.bench.caches import Caches, CacheState
+from tidefs.deploy.fstest.bench.cases import CASES
+from tidefs.deploy.fstest.bench.place import Place
+from tidefs.deploy.fstest.bench.rounds import Plan, run_case, run_rounds
+from tidefs.deploy.fstest.bench.sizes import QUICK, STANDARD
+from tidefs.deploy.fstest.bench.timer import Timer
+from tidefs.deploy.fstest.bench.trial import Missing, Sample
 from tidefs.fs.ports.clock import RealClock
 
 TINY = replace(QUICK, files=3, listed=3, tree_files=5, stream_mib=2, fsyncs=3, cycles=2)
@@ -34,7 +34,7 @@ class SteppingClock:
 @pytest.fixture(autouse=True)
 def _no_sync(monkeypatch):
     """Do not flush the disk, which other tests share."""
-    monkeypatch.setattr("tidefs.deploy.bench.caches.syncfs", lambda descriptor: None)
+    monkeypatch.setattr("tidefs.deploy.fstest.bench.caches.syncfs", lambda descriptor: None)
 
 
 @pytest.fixture

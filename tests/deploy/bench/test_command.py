@@ -9,9 +9,9 @@ import sys
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.bench.cases import CASES
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
+from tidefs.deploy.fstest.bench.cases import CASES
 from tidefs.tests.tiers import full
 
 TIDEFS = [sys.executable, "-m", "tidefs.deploy"]

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.admin.client_sessions import sessions_named
+from tidefs.deploy.admin.reports.client_sessions import sessions_named
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.tests.waiting import wait_until

@@ -9,9 +9,10 @@ import pytest
 import trio
 from click.testing import CliRunner
 from msgspec.structs import replace
-from tidefs.deploy.admin import group_view, membership, rpc_client, target
-from tidefs.deploy.admin.group_view import GroupObserver
-from tidefs.deploy.admin.rpc_client import ConnectionSettings, run_with_client
+from tidefs.deploy.admin.leader import group_view, rpc_client, target
+from tidefs.deploy.admin.leader.group_view import GroupObserver
+from tidefs.deploy.admin.leader.rpc_client import ConnectionSettings, run_with_client
+from tidefs.deploy.admin.servers import membership
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster import member_slots
@@ -263,7 +264,7 @@ class TestVerify:
         assert "the states differ after log entry 100" in report["problems"][0]
 
     def test_a_member_never_catches_up(self, group_of, monkeypatch):
-        monkeypatch.setattr("tidefs.deploy.admin.state_digests.VERIFY_PAUSE_MS", 0)
+        monkeypatch.setattr("tidefs.deploy.admin.servers.state_digests.VERIFY_PAUSE_MS", 0)
         group = group_of(3)
         group.members[2].applied = 99
         report, exit_code = report_of(group, "--verify")
@@ -272,7 +273,7 @@ class TestVerify:
         assert "could not be compared" in report["problems"][0]
 
     def test_a_member_catches_up_during_verification(self, group_of, monkeypatch):
-        monkeypatch.setattr("tidefs.deploy.admin.state_digests.VERIFY_PAUSE_MS", 0)
+        monkeypatch.setattr("tidefs.deploy.admin.servers.state_digests.VERIFY_PAUSE_MS", 0)
         group = group_of(3)
         late = group.members[2]
         late.applied = 97

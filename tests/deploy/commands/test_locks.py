@@ -4,8 +4,8 @@ import json
 
 import pytest
 import trio
-from tidefs.deploy.admin.locks import lock_reports
-from tidefs.deploy.admin.rpc_client import ConnectionSettings, run_with_client
+from tidefs.deploy.admin.leader.rpc_client import ConnectionSettings, run_with_client
+from tidefs.deploy.admin.reports.locks import lock_reports
 from tidefs.deploy.exits import Exit
 from tidefs.fs.attributes import Kind
 from tidefs.fs.limits import LOCK_END, NAMES_SCANNED_MAX

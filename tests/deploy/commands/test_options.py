@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 from click.testing import CliRunner
-from tidefs.deploy.admin.api import commands
+from tidefs.deploy.api.admin import commands
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.commands import stats
 from tidefs.deploy.exits import Exit

@@ -15,8 +15,8 @@ from tidefs.client.mount import point as point_module
 from tidefs.client.wholefile.cache_dir import ELSEWHERE
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
+from tidefs.deploy.fstest.semantics.mounts import DIRECTORY_PREFIX
 from tidefs.deploy.local_cluster.mount_refs import live_refs
-from tidefs.deploy.semantics.mounts import DIRECTORY_PREFIX
 from tidefs.tests.conftest import TIDEFS
 
 pytestmark = pytest.mark.timeout(400)

@@ -7,10 +7,10 @@ import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from tidefs.deploy.csi import driver, rpc, spec
-from tidefs.deploy.csi.errors import CallError
-from tidefs.deploy.csi.init_process import children
-from tidefs.deploy.csi.settings import DRIVER_NAME, Role, Settings
+from tidefs.deploy.kubernetes.csi import driver, rpc, spec
+from tidefs.deploy.kubernetes.csi.errors import CallError
+from tidefs.deploy.kubernetes.csi.init_process import children
+from tidefs.deploy.kubernetes.csi.settings import DRIVER_NAME, Role, Settings
 from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.inherited_mounts import without_foreign_mounts
 from tidefs.tests.waiting import wait_until

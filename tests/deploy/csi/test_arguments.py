@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 from tidefs import __version__
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.csi.settings import Role
 from tidefs.deploy.exits import Exit
+from tidefs.deploy.kubernetes.csi.settings import Role
 from tidefs.tests.deploy.csi.calls import capability, from_snapshot, in_process, sockets, status
 
 BAD_CAPABILITIES = [

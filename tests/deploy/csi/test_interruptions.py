@@ -7,11 +7,11 @@ from contextlib import ExitStack
 
 import pytest
 import tidefs
-from tidefs.deploy.csi import rpc
-from tidefs.deploy.csi.catalog import Catalog
-from tidefs.deploy.csi.controller import Controller
-from tidefs.deploy.csi.names import Names
-from tidefs.deploy.csi.settings import DRIVER_NAME
+from tidefs.deploy.kubernetes.csi import rpc
+from tidefs.deploy.kubernetes.csi.catalog import Catalog
+from tidefs.deploy.kubernetes.csi.controller import Controller
+from tidefs.deploy.kubernetes.csi.names import Names
+from tidefs.deploy.kubernetes.csi.settings import DRIVER_NAME
 from tidefs.tests.deploy.csi.calls import Caller, sockets, status, write
 from tidefs.tests.waiting import wait_until
 

@@ -3,8 +3,8 @@
 import threading
 
 import pytest
-from tidefs.deploy.csi.errors import CallError, invalid
-from tidefs.deploy.csi.jobs import Jobs
+from tidefs.deploy.kubernetes.csi.errors import CallError, invalid
+from tidefs.deploy.kubernetes.csi.jobs import Jobs
 from tidefs.tests.deploy.csi.calls import status
 from tidefs.tests.waiting import wait_until
 

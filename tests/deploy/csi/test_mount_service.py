@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 import tidefs
 from tidefs.client.fuse.mountinfo import TYPE, Mount, mount_at
-from tidefs.deploy.csi import mount_service, roster
-from tidefs.deploy.csi.init_process import children
+from tidefs.deploy.kubernetes.csi import mount_service, roster
+from tidefs.deploy.kubernetes.csi.init_process import children
 from tidefs.tests.conftest import clear
 from tidefs.tests.deploy.csi.calls import Caller, Container, sockets, status
 from tidefs.tests.deploy.verifying_writer import VerifyingWriter

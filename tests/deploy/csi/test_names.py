@@ -1,7 +1,13 @@
 """The names that record the origin of volumes and snapshots."""
 
 import pytest
-from tidefs.deploy.csi.names import Names, SnapshotId, VolumeName, next_generation, recipe_of
+from tidefs.deploy.kubernetes.csi.names import (
+    Names,
+    SnapshotId,
+    VolumeName,
+    next_generation,
+    recipe_of,
+)
 from tidefs.fs.replicated_limits import VOLUME_NAME_MAX
 
 NAMES = Names("csi.tidefs.io")

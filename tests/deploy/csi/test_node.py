@@ -12,7 +12,7 @@ import pytest
 import tidefs
 from tidefs.client.fuse.mountinfo import mount_at, mounts, options_of
 from tidefs.client.mount import status_file
-from tidefs.deploy.csi.init_process import children
+from tidefs.deploy.kubernetes.csi.init_process import children
 from tidefs.tests.deploy.csi.calls import MIB, Caller, Container, sockets, status
 from tidefs.tests.waiting import wait_until
 

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 from starlette.routing import Route
-from tidefs.deploy.admin.api.asynchronous import AsyncAdmin
-from tidefs.deploy.admin.api.connecting import open_connection
+from tidefs.deploy.api.admin.asynchronous import AsyncAdmin
+from tidefs.deploy.api.admin.connecting import open_connection
 from tidefs.deploy.dashboard import app, guard, server
 from tidefs.deploy.dashboard.context import Context
 from tidefs.deploy.dashboard.feeds import Feeds

@@ -8,7 +8,7 @@ import subprocess
 from contextlib import contextmanager
 
 import grpc
-from tidefs.deploy.csi import spec as csi
+from tidefs.deploy.kubernetes.csi import spec as csi
 from tidefs.tests.deploy.kubernetes.control_plane import CHART, IMAGE
 from tidefs.tests.deploy.kubernetes.kubelet import Pod, Site
 from tidefs.tests.waiting import wait_until

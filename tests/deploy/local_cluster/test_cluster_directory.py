@@ -7,7 +7,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.admin.sources import parse_source
+from tidefs.deploy.admin.leader.sources import parse_source
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import cluster as clusters
 from tidefs.deploy.local_cluster.cluster import (

@@ -5,8 +5,8 @@ import subprocess
 
 import pytest
 from tidefs.deploy.exits import Exit, Failure
-from tidefs.deploy.semantics import leader_kills
-from tidefs.deploy.semantics.leader_kills import KILL_EVERY_MS, LeaderKills
+from tidefs.deploy.fstest.semantics import leader_kills
+from tidefs.deploy.fstest.semantics.leader_kills import KILL_EVERY_MS, LeaderKills
 
 
 class Clock:

@@ -1,9 +1,9 @@
 """The table of tests by modes."""
 
-from tidefs.deploy.semantics.catalogue import CATALOGUE
-from tidefs.deploy.semantics.guarantees import MODES
-from tidefs.deploy.semantics.model import Result, Run
-from tidefs.deploy.semantics.overview import overview
+from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.fstest.semantics.guarantees import MODES
+from tidefs.deploy.fstest.semantics.model import Result, Run
+from tidefs.deploy.fstest.semantics.overview import overview
 from tidefs.tests.client.litmus.results import ALL
 
 

@@ -3,8 +3,8 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tidefs.deploy.semantics.catalogue import CATALOGUE
-from tidefs.deploy.semantics.plan import plan_of
+from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.fstest.semantics.plan import plan_of
 
 selections = st.lists(st.sampled_from(list(CATALOGUE)), min_size=1, unique=True)
 

@@ -4,15 +4,15 @@ import threading
 
 import pytest
 from tidefs.deploy.exits import Exit, Failure
-from tidefs.deploy.semantics import run
-from tidefs.deploy.semantics.catalogue import CATALOGUE
-from tidefs.deploy.semantics.leader_kills import NoKills
-from tidefs.deploy.semantics.model import Result
-from tidefs.deploy.semantics.mounts import Site
-from tidefs.deploy.semantics.plan import plan_of
-from tidefs.deploy.semantics.run import StoppedError
-from tidefs.deploy.semantics.schedule import Schedule
-from tidefs.deploy.semantics.steps import A, B, Lookup, Step, Until
+from tidefs.deploy.fstest.semantics import run
+from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.fstest.semantics.leader_kills import NoKills
+from tidefs.deploy.fstest.semantics.model import Result
+from tidefs.deploy.fstest.semantics.mounts import Site
+from tidefs.deploy.fstest.semantics.plan import plan_of
+from tidefs.deploy.fstest.semantics.run import StoppedError
+from tidefs.deploy.fstest.semantics.schedule import Schedule
+from tidefs.deploy.fstest.semantics.steps import A, B, Lookup, Step, Until
 from tidefs.fs.ports.clock import RealClock
 
 MODES = ("nfs", "afs")

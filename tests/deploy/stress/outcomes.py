@@ -4,12 +4,12 @@ import errno
 import random
 
 from msgspec.structs import replace
-from tidefs.deploy.stress.checkers.excuses import Excuse, Usage
-from tidefs.deploy.stress.latencies import Histogram
-from tidefs.deploy.stress.model import Check, Fault, Plan, Step, Verdict
-from tidefs.deploy.stress.outcome import Outcome
-from tidefs.deploy.stress.worker import NO_ERRORS
-from tidefs.deploy.stress.workloads.catalogue import REFERENCE, WORKLOADS
+from tidefs.deploy.fstest.stress.checkers.excuses import Excuse, Usage
+from tidefs.deploy.fstest.stress.latencies import Histogram
+from tidefs.deploy.fstest.stress.model import Check, Fault, Plan, Step, Verdict
+from tidefs.deploy.fstest.stress.outcome import Outcome
+from tidefs.deploy.fstest.stress.worker import NO_ERRORS
+from tidefs.deploy.fstest.stress.workloads.catalogue import REFERENCE, WORKLOADS
 
 START_S = 5000.0
 KINDS = [

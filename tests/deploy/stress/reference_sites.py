@@ -8,9 +8,9 @@ from contextlib import ExitStack, closing, contextmanager
 from itertools import product
 from pathlib import Path, PurePath
 
-from tidefs.deploy.stress.workloads.reference.comparison import Comparer, Site, View
-from tidefs.deploy.stress.workloads.reference.generation import OTHER_USER, random_program
-from tidefs.deploy.stress.workloads.reference.traveller import Traveller
+from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View
+from tidefs.deploy.fstest.stress.workloads.reference.generation import OTHER_USER, random_program
+from tidefs.deploy.fstest.stress.workloads.reference.traveller import Traveller
 from tidefs.tests.conftest import LiveCluster, Stage
 
 BATCH = 20

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.stress.testbed import disks
+from tidefs.deploy.fstest.testbed import disks
 from tidefs.tests.deploy.builds import copy_product
 from tidefs.tests.deploy.stress.browser import check_in_browser
 from tidefs.tests.deploy.stress.runs import stress, violations

@@ -1,11 +1,11 @@
 """What the command learns from a workload's process."""
 
 import trio
-from tidefs.deploy.stress.child import started
-from tidefs.deploy.stress.fault_log import FaultLog
-from tidefs.deploy.stress.messages import WORK
-from tidefs.deploy.stress.model import Fault, Mount, Plan, Setting
-from tidefs.deploy.stress.time_source import now_s
+from tidefs.deploy.fstest.stress.child import started
+from tidefs.deploy.fstest.stress.fault_log import FaultLog
+from tidefs.deploy.fstest.stress.messages import WORK
+from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting
+from tidefs.deploy.fstest.stress.time_source import now_s
 
 
 async def until(condition):

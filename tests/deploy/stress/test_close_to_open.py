@@ -1,8 +1,8 @@
 """Tests of the close-to-open checker, with valid and invalid histories."""
 
 import pytest
-from tidefs.deploy.stress.checkers.close_to_open import CloseToOpenHistory
-from tidefs.deploy.stress.checkers.linearizability import Verdict, check
+from tidefs.deploy.fstest.stress.checkers.close_to_open import CloseToOpenHistory
+from tidefs.deploy.fstest.stress.checkers.linearizability import Verdict, check
 from tidefs.tests.sim.objects import tree
 
 MINE, YOURS, THEIRS = 1, 2, 3

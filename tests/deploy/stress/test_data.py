@@ -5,11 +5,11 @@ import os
 from contextlib import nullcontext
 
 import pytest
-from tidefs.deploy.stress.model import ViolationError
-from tidefs.deploy.stress.workloads import data_access, file_calls
-from tidefs.deploy.stress.workloads.data_access import READS, Access
-from tidefs.deploy.stress.workloads.data_model import FileModel
-from tidefs.deploy.stress.workloads.versions import contradiction
+from tidefs.deploy.fstest.stress.model import ViolationError
+from tidefs.deploy.fstest.stress.workloads import data_access, file_calls
+from tidefs.deploy.fstest.stress.workloads.data_access import READS, Access
+from tidefs.deploy.fstest.stress.workloads.data_model import FileModel
+from tidefs.deploy.fstest.stress.workloads.versions import contradiction
 from tidefs.tests.deploy.stress.local_round import local_round
 
 

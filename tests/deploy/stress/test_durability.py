@@ -3,9 +3,9 @@
 import errno
 
 import pytest
-from tidefs.deploy.stress.model import Step, ViolationError
-from tidefs.deploy.stress.workloads import durability
-from tidefs.deploy.stress.workloads.durability import GENUINE, SURVIVES, Record
+from tidefs.deploy.fstest.stress.model import Step, ViolationError
+from tidefs.deploy.fstest.stress.workloads import durability
+from tidefs.deploy.fstest.stress.workloads.durability import GENUINE, SURVIVES, Record
 from tidefs.tests.deploy.stress.local_round import local_round
 
 

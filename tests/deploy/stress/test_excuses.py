@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 import tidefs
-from tidefs.deploy.stress import agreement_process
-from tidefs.deploy.stress.checkers import excused
-from tidefs.deploy.stress.checkers.excuses import Excuse
-from tidefs.deploy.stress.model import Mount, Setting, Verdict
+from tidefs.deploy.fstest.stress import agreement_process
+from tidefs.deploy.fstest.stress.checkers import excused
+from tidefs.deploy.fstest.stress.checkers.excuses import Excuse
+from tidefs.deploy.fstest.stress.model import Mount, Setting, Verdict
 from tidefs.tests.deploy.stress.outcomes import PLAN
 from tidefs.tests.docs.test_pages import anchors_of
 

@@ -1,7 +1,7 @@
 """Histograms give close quantiles, and a series stays small however long a test runs."""
 
 import pytest
-from tidefs.deploy.stress.latencies import INTERVALS_MAX, Histogram, Series
+from tidefs.deploy.fstest.stress.latencies import INTERVALS_MAX, Histogram, Series
 
 
 def histogram_of(*seconds):

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 from tidefs.deploy.admin.own_commands import command
-from tidefs.deploy.stress.workloads.mixed.users import MADE_UP, acting_as
+from tidefs.deploy.fstest.stress.workloads.mixed.users import MADE_UP, acting_as
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount

@@ -3,17 +3,17 @@
 from math import inf
 
 import pytest
-from tidefs.deploy.stress.checkers.delivery import Delivery
-from tidefs.deploy.stress.checkers.file_states import FileStates, State
-from tidefs.deploy.stress.checkers.offline_edits import Action, Document, Edit
-from tidefs.deploy.stress.checkers.quota_usage import (
+from tidefs.deploy.fstest.stress.checkers.delivery import Delivery
+from tidefs.deploy.fstest.stress.checkers.file_states import FileStates, State
+from tidefs.deploy.fstest.stress.checkers.offline_edits import Action, Document, Edit
+from tidefs.deploy.fstest.stress.checkers.quota_usage import (
     Charge,
     Quota,
     check_limits,
     check_refusals,
     needs_excuse,
 )
-from tidefs.deploy.stress.model import Fault, Step, ViolationError
+from tidefs.deploy.fstest.stress.model import Fault, Step, ViolationError
 
 END = Step("m1", "read", 100)
 

@@ -5,12 +5,12 @@ import json
 import os
 
 import pytest
-from tidefs.deploy.stress.connection import STATS
-from tidefs.deploy.stress.model import ViolationError
-from tidefs.deploy.stress.worker import InterruptedByFaultError
-from tidefs.deploy.stress.workloads.name_races import CONSERVED, ONE_WINNER, Races
-from tidefs.deploy.stress.workloads.private_tree import PREDICTED, PREFIX, PrivateTree
-from tidefs.deploy.stress.workloads.tree_model import Call
+from tidefs.deploy.fstest.stress.connection import STATS
+from tidefs.deploy.fstest.stress.model import ViolationError
+from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError
+from tidefs.deploy.fstest.stress.workloads.name_races import CONSERVED, ONE_WINNER, Races
+from tidefs.deploy.fstest.stress.workloads.private_tree import PREDICTED, PREFIX, PrivateTree
+from tidefs.deploy.fstest.stress.workloads.tree_model import Call
 from tidefs.tests.deploy.stress.local_round import local_round
 
 

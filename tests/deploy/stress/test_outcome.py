@@ -1,8 +1,8 @@
 """The verdict of a test is the worst of its checks, and nothing unchecked counts as passed."""
 
 import pytest
-from tidefs.deploy.stress.model import Check, Plan, Verdict
-from tidefs.deploy.stress.outcome import Outcome
+from tidefs.deploy.fstest.stress.model import Check, Plan, Verdict
+from tidefs.deploy.fstest.stress.outcome import Outcome
 
 PASSED, UNKNOWN, VIOLATED = Verdict
 

@@ -8,9 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.stress.model import CannotContinueError, Fault, ViolationError
-from tidefs.deploy.stress.workloads import jobs
-from tidefs.deploy.stress.workloads.programs import Fio, StressNg, anchored
+from tidefs.deploy.fstest.stress.model import CannotContinueError, Fault, ViolationError
+from tidefs.deploy.fstest.stress.workloads import jobs
+from tidefs.deploy.fstest.stress.workloads.programs import Fio, StressNg, anchored
 from tidefs.tests.deploy.stress.local_round import local_round
 from tidefs.tests.waiting import wait_until
 
@@ -136,7 +136,7 @@ def test_a_run_that_outlasts_the_round_is_terminated_with_its_children(tmp_path,
 
 def test_programs_end_when_the_workload_is_killed(tmp_path):
     script = (
-        "from tidefs.deploy.stress.process_group import running\n"
+        "from tidefs.deploy.fstest.stress.process_group import running\n"
         "with running(['sh', '-c', 'echo $$ > pid; exec sleep 1000'], '.', {}) as program:\n"
         "    program.wait(1000)"
     )

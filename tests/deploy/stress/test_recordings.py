@@ -4,12 +4,12 @@ import re
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.stress.model import Check, Plan, Step, Verdict
-from tidefs.deploy.stress.testbed import process
-from tidefs.deploy.stress.testbed.clients import Client
-from tidefs.deploy.stress.testbed.cluster_bed import NO_INTERNAL_ERROR, ClusterBed
-from tidefs.deploy.stress.testbed.janitor import employed
-from tidefs.deploy.stress.testbed.recordings import OF_FILES_MAX, RINGS, Recorded, around
+from tidefs.deploy.fstest.stress.model import Check, Plan, Step, Verdict
+from tidefs.deploy.fstest.testbed import process
+from tidefs.deploy.fstest.testbed.clients import Client
+from tidefs.deploy.fstest.testbed.cluster_bed import NO_INTERNAL_ERROR, ClusterBed
+from tidefs.deploy.fstest.testbed.janitor import employed
+from tidefs.deploy.fstest.testbed.recordings import OF_FILES_MAX, RINGS, Recorded, around
 from tidefs.fs.flight_recorder import NAMED, NO_INODE, Event
 from tidefs.tests.deploy.builds import changed_build
 from tidefs.tests.deploy.stress.runs import stress, violations

@@ -7,13 +7,13 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.stress.workloads.catalogue import REFERENCE, exclusion
-from tidefs.deploy.stress.workloads.reference.calls import Calls
-from tidefs.deploy.stress.workloads.reference.comparison import Comparer, Site, View
-from tidefs.deploy.stress.workloads.reference.descriptions import Times, describe_times
-from tidefs.deploy.stress.workloads.reference.omissions import Omission
-from tidefs.deploy.stress.workloads.reference.shrinking import shrink
-from tidefs.deploy.stress.workloads.reference.syntax import events_of, parse
+from tidefs.deploy.fstest.stress.workloads.catalogue import REFERENCE, exclusion
+from tidefs.deploy.fstest.stress.workloads.reference.calls import Calls
+from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View
+from tidefs.deploy.fstest.stress.workloads.reference.descriptions import Times, describe_times
+from tidefs.deploy.fstest.stress.workloads.reference.omissions import Omission
+from tidefs.deploy.fstest.stress.workloads.reference.shrinking import shrink
+from tidefs.deploy.fstest.stress.workloads.reference.syntax import events_of, parse
 from tidefs.tests.deploy.stress.outcomes import empty
 from tidefs.tests.deploy.stress.reference_sites import program, random_programs
 from tidefs.tests.deploy.stress.runs import stress, violations

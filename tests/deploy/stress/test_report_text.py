@@ -9,14 +9,14 @@ import pytest
 import tidefs
 from click.testing import CliRunner
 from tidefs.deploy.commands.stress import stress
-from tidefs.deploy.stress import session
-from tidefs.deploy.stress.checkers.excuses import Scope, Usage
-from tidefs.deploy.stress.model import Check, Verdict
-from tidefs.deploy.stress.outcome import Outcome
-from tidefs.deploy.stress.report.as_json import as_json
-from tidefs.deploy.stress.report.invocation import command_line
-from tidefs.deploy.stress.report.page import page
-from tidefs.deploy.stress.report.text import lines
+from tidefs.deploy.fstest.stress import session
+from tidefs.deploy.fstest.stress.checkers.excuses import Scope, Usage
+from tidefs.deploy.fstest.stress.model import Check, Verdict
+from tidefs.deploy.fstest.stress.outcome import Outcome
+from tidefs.deploy.fstest.stress.report.as_json import as_json
+from tidefs.deploy.fstest.stress.report.invocation import command_line
+from tidefs.deploy.fstest.stress.report.page import page
+from tidefs.deploy.fstest.stress.report.text import lines
 from tidefs.tests.deploy.stress.outcomes import (
     BUG,
     CONTROLS,

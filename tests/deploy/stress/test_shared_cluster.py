@@ -7,11 +7,11 @@ import shlex
 
 import pytest
 import trio
-from tidefs.deploy.admin.target import Target
+from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.stress.model import Verdict
-from tidefs.deploy.stress.testbed.cluster_bed import RECOVERS, STAYS_UP
-from tidefs.deploy.stress.testbed.health import METADATA_IS_CLEAN, Health
+from tidefs.deploy.fstest.stress.model import Verdict
+from tidefs.deploy.fstest.testbed.cluster_bed import RECOVERS, STAYS_UP
+from tidefs.deploy.fstest.testbed.health import METADATA_IS_CLEAN, Health
 from tidefs.fs.limits import MIB
 from tidefs.tests.deploy.stress.runs import TIDEFS, stress
 from tidefs.tests.mount.drivers import needs_fuse

@@ -4,18 +4,18 @@ import random
 from math import inf
 
 import pytest
-from tidefs.deploy.stress.checkers.counterexample import counterexample
-from tidefs.deploy.stress.checkers.exposure import Change, Exposure
-from tidefs.deploy.stress.checkers.linearizability import Model, Operation, Verdict, check
-from tidefs.deploy.stress.checkers.register import OK, UNIQUE_VALUES, Read, Write
-from tidefs.deploy.stress.checkers.shared_register import (
+from tidefs.deploy.fstest.stress.checkers.counterexample import counterexample
+from tidefs.deploy.fstest.stress.checkers.exposure import Change, Exposure
+from tidefs.deploy.fstest.stress.checkers.linearizability import Model, Operation, Verdict, check
+from tidefs.deploy.fstest.stress.checkers.register import OK, UNIQUE_VALUES, Read, Write
+from tidefs.deploy.fstest.stress.checkers.shared_register import (
     OpenFile,
     ReadCall,
     Register,
     RegisterChecker,
     WriteCall,
 )
-from tidefs.deploy.stress.model import Fault, Mount, Step, ViolationError
+from tidefs.deploy.fstest.stress.model import Fault, Mount, Step, ViolationError
 
 
 class History:

@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tidefs.deploy.stress import connection
-from tidefs.deploy.stress.checkers import appended, locked_counter, shared_register
-from tidefs.deploy.stress.checkers.exposure import SESSION_EXPIRY_S, Change, Exposure
-from tidefs.deploy.stress.checkers.locked_counter import Increment, check_counter
-from tidefs.deploy.stress.model import Fault, Mount, Step, ViolationError
-from tidefs.deploy.stress.time_source import now_s
-from tidefs.deploy.stress.worker import InterruptedByFaultError
-from tidefs.deploy.stress.workloads import appends, counters, registers, transfers
+from tidefs.deploy.fstest.stress import connection
+from tidefs.deploy.fstest.stress.checkers import appended, locked_counter, shared_register
+from tidefs.deploy.fstest.stress.checkers.exposure import SESSION_EXPIRY_S, Change, Exposure
+from tidefs.deploy.fstest.stress.checkers.locked_counter import Increment, check_counter
+from tidefs.deploy.fstest.stress.model import Fault, Mount, Step, ViolationError
+from tidefs.deploy.fstest.stress.time_source import now_s
+from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError
+from tidefs.deploy.fstest.stress.workloads import appends, counters, registers, transfers
 from tidefs.tests.deploy.stress.local_round import local_round
 
 

@@ -19,11 +19,11 @@ from tidefs.client.fuse.mountinfo import mounts
 from tidefs.client.mount.status_file import began, runtime_directory
 from tidefs.deploy.admin.own_commands import command
 from tidefs.deploy.exits import Exit, Failure
+from tidefs.deploy.fstest.stress.model import Plan, Verdict
+from tidefs.deploy.fstest.testbed import bitflips, disks, effects
+from tidefs.deploy.fstest.testbed.network import CUT
+from tidefs.deploy.fstest.testbed.opening import open_testbed
 from tidefs.deploy.local_cluster.cluster import open_cluster
-from tidefs.deploy.stress.model import Plan, Verdict
-from tidefs.deploy.stress.testbed import bitflips, disks, effects
-from tidefs.deploy.stress.testbed.network import CUT
-from tidefs.deploy.stress.testbed.opening import open_testbed
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.tests.deploy.private_machine import Machine

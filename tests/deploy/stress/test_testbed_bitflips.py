@@ -4,7 +4,7 @@ import random
 from array import array
 
 from tidefs.chunkserver.storage.chunk_format import DATA_START, Header, chunk_path
-from tidefs.deploy.stress.testbed.bitflips import PAGE_BYTES, choose, flip
+from tidefs.deploy.fstest.testbed.bitflips import PAGE_BYTES, choose, flip
 from tidefs.fs.chunk_blocks import block_sum
 
 CONTENT = bytes(range(256)) * 40

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import trio
 from tidefs.client.coda.disconnected.connectivity import State
-from tidefs.deploy.stress.testbed.clients import reconnect_fully
+from tidefs.deploy.fstest.testbed.clients import reconnect_fully
 from trio.testing import MockClock
 
 

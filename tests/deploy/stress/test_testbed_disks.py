@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 import trio
-from tidefs.deploy.stress.testbed import disks
+from tidefs.deploy.fstest.testbed import disks
 
 from ...metaserver.live import until
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from tidefs.deploy.stress.testbed import relay_process
-from tidefs.deploy.stress.testbed.relay_process import QUEUE_MAX_BYTES, Routes
+from tidefs.deploy.fstest.testbed import relay_process
+from tidefs.deploy.fstest.testbed.relay_process import QUEUE_MAX_BYTES, Routes
 
 
 class Relay:

@@ -7,14 +7,14 @@ import threading
 from math import inf
 
 import pytest
-from tidefs.deploy.stress.checkers import excused
-from tidefs.deploy.stress.checkers.call_errors import Call, CallErrors
-from tidefs.deploy.stress.connection import STATS
-from tidefs.deploy.stress.fault_log import FaultLog
-from tidefs.deploy.stress.model import Fault, Mount, Plan, Setting, ViolationError
-from tidefs.deploy.stress.time_source import now_s
-from tidefs.deploy.stress.worker import InterruptedByFaultError, Meter, Worker
-from tidefs.deploy.stress.workloads.mixed.actor import Actor
+from tidefs.deploy.fstest.stress.checkers import excused
+from tidefs.deploy.fstest.stress.checkers.call_errors import Call, CallErrors
+from tidefs.deploy.fstest.stress.connection import STATS
+from tidefs.deploy.fstest.stress.fault_log import FaultLog
+from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting, ViolationError
+from tidefs.deploy.fstest.stress.time_source import now_s
+from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError, Meter, Worker
+from tidefs.deploy.fstest.stress.workloads.mixed.actor import Actor
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ import socket
 
 import pytest
 import trio
-from tidefs.deploy.admin.cluster_report import report_without_leader
-from tidefs.deploy.admin.group_view import GroupObserver, leader_status
-from tidefs.deploy.admin.rpc_client import ConnectionSettings, RpcClient
+from tidefs.deploy.admin.leader.group_view import GroupObserver, leader_status
+from tidefs.deploy.admin.leader.rpc_client import ConnectionSettings, RpcClient
+from tidefs.deploy.admin.reports.cluster_report import report_without_leader
 from tidefs.fs.limits import RESOLVE_AGAIN_TIMEOUT_MS, RESOLVE_TIMEOUT_MS
 from tidefs.fs.ports.network_real import wait_resolved
 from tidefs.fs.ports.resolver import connect_timeout, resolve

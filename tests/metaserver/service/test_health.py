@@ -5,7 +5,7 @@ import re
 
 import pytest
 from msgspec.structs import replace
-from tidefs.deploy.admin.cluster_report import report_of
+from tidefs.deploy.admin.reports.cluster_report import report_of
 from tidefs.deploy.commands.status import json_of
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.health_catalog import GROUPS
@@ -24,7 +24,7 @@ SOURCES = [
     *(ROOT / "metaserver/service/health").glob("*.py"),
     ROOT / "metaserver/service/group_status.py",
     ROOT / "fs/messages/health.py",
-    ROOT / "deploy/admin/cluster_report.py",
+    ROOT / "deploy/admin/reports/cluster_report.py",
     ROOT / "deploy/local_cluster/supervisor_state.py",
     ROOT / "fs/messages/recovery.py",
 ]

@@ -5,7 +5,7 @@ import os
 
 import pytest
 import trio
-from tidefs.deploy.admin.snapshot_lists import all_schedules, all_snapshots
+from tidefs.deploy.admin.snapshots.lists import all_schedules, all_snapshots
 from tidefs.fs.codec import pack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import XATTR_VALUE_MAX_BYTES

@@ -1,0 +1,1 @@
+"""Invitations, identities and the certificate authority."""

@@ -1,0 +1,96 @@
+"""Enrols this machine, as a client or with servers, from an invitation ``TOKEN@host:port``."""
+
+import re
+import socket
+from collections.abc import Sequence
+from pathlib import Path
+
+import trio
+
+from ....fs.access.keyring import Keyring, keyring_directory
+from ....fs.access.tokens import Token, enrol, parse_token
+from ....fs.errors import TideError
+from ....fs.messages.access import Enrolled
+from ....fs.messages.hello import CHUNKSERVER, METASERVER
+from ...console import echo
+from ...exits import Exit, Failure, failure_of
+from ...local_cluster import access, data_directories
+from ...local_cluster.cluster import Cluster, free_ports
+from ...local_cluster.cluster_file import compose_joined, write
+from ..leader.sources import Source, unwrapped
+
+_WITH_TOKEN = re.compile(r"([A-Za-z2-7]{20,})@(.*)", re.DOTALL)
+
+
+def split_token(text: str) -> tuple[Token | None, str]:
+    """Split a SOURCE into its token (None if absent) and the rest. Failure(USAGE) if the token is
+    incomplete."""
+    found = _WITH_TOKEN.fullmatch(unwrapped(text))
+    if found is None:
+        return None, text
+    try:
+        return parse_token(found[1]), found[2]
+    except TideError as error:
+        raise Failure(Exit.USAGE, error.detail) from None
+
+
+def check_takes_token(source: Source) -> None:
+    """Failure(USAGE) if the source is a cluster directory."""
+    if source.directory is not None:
+        raise Failure(
+            Exit.USAGE, f"{source.directory} is a directory, which needs no token: omit the token"
+        )
+
+
+def join(token: Token, source: Source) -> None:
+    """Exchange a token for an identity, which gives this user access to the cluster."""
+    check_takes_token(source)
+    directory = keyring_directory()
+    _enrol(source.addresses, token, directory)
+    echo(f"this machine has access now; its identity is stored in {directory}")
+
+
+def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: str) -> Cluster:
+    """Exchange a server token for an identity, and set up the servers in the empty ``directory``.
+    The servers are not started.
+
+    ``host``: the address at which other machines reach this one; empty: the local address of the
+    route to the metaservers.
+    """
+    enrolled = _enrol(addresses, token, directory / access.ACCESS)
+    if not enrolled.servers:
+        raise Failure(
+            Exit.USAGE, "this token is for `tidefs mount`; `tidefs invite` gives one for servers"
+        )
+    file = compose_joined(
+        enrolled.cluster,
+        enrolled.servers,
+        free_ports(len(dict(enrolled.servers))),
+        host or _own_address(addresses[0]),
+        list(addresses),
+    )
+    access.adopt_authority(directory, enrolled.cluster)
+    metaservers = [one.server for one in file.of(METASERVER)]
+    data_directories.format_new(directory, enrolled.cluster, metaservers, [])
+    data_directories.format_new_chunkservers(directory, enrolled.cluster, file.of(CHUNKSERVER))
+    write(directory, file)
+    data_directories.rename_new(directory, file.members)
+    return Cluster(directory, file)
+
+
+def _enrol(addresses: Sequence[str], token: Token, directory: Path) -> Enrolled:
+    try:
+        return trio.run(enrol, access.real_ports(), addresses, token, Keyring(directory))
+    except TideError as error:
+        raise failure_of(error) from None
+
+
+def _own_address(address: str) -> str:
+    """Return the local address of the route to ``address``. No packet is sent (udp(7))."""
+    host, _, port = address.removeprefix("tcp:").rpartition(":")
+    family, kind, _, _, remote = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_DGRAM)[
+        0
+    ]
+    with socket.socket(family, kind) as probe:
+        probe.connect(remote)
+        return str(probe.getsockname()[0])

@@ -1,0 +1,36 @@
+"""Batches small read requests to the leader into compounds, one round trip each."""
+
+from collections.abc import Sequence
+from typing import Protocol, TypeVar
+
+from ....fs.errors import Code, TideError
+from ....fs.limits import COMPOUND_STEPS_MAX
+from ....fs.messages.base import Message, Request, from_wire, reply_type, to_wire
+from ....fs.messages.meta import Compound, Step
+
+R = TypeVar("R", bound=Message)
+
+_NOT_FOUND = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY})
+
+
+class RequestSender(Protocol):
+    """Sends requests to the leader."""
+
+    async def call(self, request: Request[R]) -> R: ...
+
+
+async def call_each(leader_client: RequestSender, requests: Sequence[Request[R]]) -> list[R | None]:
+    """Return the reply to each read request, or None where its inode does not exist. TideError for
+    any other error."""
+    replies: list[R | None] = []
+    while part := requests[len(replies) : len(replies) + COMPOUND_STEPS_MAX]:
+        steps = [Step(one.METHOD, list(to_wire(one))) for one in part]
+        done = await leader_client.call(Compound(steps))
+        for request, outcome in zip(part, done.outcomes, strict=False):
+            kind = reply_type(type(request))
+            replies.append(from_wire(kind, outcome.fields))
+        if done.code in _NOT_FOUND:
+            replies.append(None)
+        elif done.code:
+            raise TideError(Code(done.code), done.detail)
+    return replies

@@ -1,0 +1,421 @@
+"""Discovers the members and the leader of the metaserver group, and sends requests to the leader.
+
+All information comes from GetMember. Every member answers that request immediately and includes the
+addresses of the other members, so one initial address is enough.
+"""
+
+import os
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import NamedTuple, TypeVar
+
+import trio
+
+from ....fs.discovery.members import UNIX
+from ....fs.errors import Code, TideError
+from ....fs.ids import ServerId, server_name
+from ....fs.limits import MIB
+from ....fs.messages.base import Message, Request
+from ....fs.messages.locations import ServerAddress
+from ....fs.messages.meta import GetStatus, Status
+from ....fs.messages.raft import Configuration, GetMember, MemberStatus
+from ....fs.ports.network import NotListeningError, UnresolvedError
+from .rpc_client import RpcClient
+
+R = TypeVar("R", bound=Message)
+
+LEADER = "leader"
+JOINING = "joining"
+REMOVED = "removed"
+NOT_IN_GROUP = frozenset({JOINING, REMOVED})
+"""The roles of members that belong to no group."""
+VIEW_INTERVAL_MS = 300
+VIEW_TIMEOUT_MS = 2_000
+POLL_MS = 50
+STATUS_TIMEOUT_MS = 5_000
+LEADER_TIMEOUT_MS = 20_000
+"""An election takes less than a second. A command fails if it finds no leader for this long."""
+PROGRESS_AFTER_MS = 2_000
+RETRYABLE = frozenset(
+    {Code.NOT_LEADER, Code.DISCONNECTED, Code.TIMED_OUT, Code.BUSY, Code.UNAVAILABLE}
+)
+"""Transient errors, which occur during an election or a membership change."""
+ACCESS_REFUSALS = frozenset({Code.ACCESS_DENIED, Code.WRONG_ROLE})
+"""The errors of a running metaserver for a request that this machine's access does not allow."""
+
+
+class MemberView(NamedTuple):
+    """The state of one member at one moment. ``server`` is 0 for an address that does not answer.
+
+    If ``status`` is None, ``error`` is the reason.
+    """
+
+    server: int
+    addresses: list[str]
+    status: MemberStatus | None
+    error: TideError | None
+
+    @property
+    def why(self) -> str:
+        """The error message; empty if the member answered."""
+        return "" if self.error is None else self.error.detail or str(self.error)
+
+    @property
+    def id(self) -> str:
+        """The id for output."""
+        return server_name(ServerId(self.server)) if self.server else "?"
+
+
+class GroupView(NamedTuple):
+    """All members at one moment."""
+
+    members: list[MemberView]
+
+    @property
+    def leader(self) -> MemberView | None:
+        """The leader with the highest term: a partitioned former leader may still claim the
+        role."""
+        leaders = [one for one in self.members if one.status and one.status.role == LEADER]
+        return max(leaders, key=lambda one: one.status.term if one.status else 0, default=None)
+
+    @property
+    def configuration(self) -> Configuration | None:
+        """The configuration of the group: that of the leader, otherwise the newest known one."""
+        leader = self.leader
+        if leader is not None and leader.status is not None:
+            return leader.status.configuration
+        known = [one.status for one in self.members if one.status]
+        known = [status for status in known if status.role not in NOT_IN_GROUP]
+        if not known:
+            return None
+        return max(known, key=lambda status: (status.term, status.commit_index)).configuration
+
+    def up(self) -> set[int]:
+        """The ids of the members that answer."""
+        return {one.server for one in self.members if one.status is not None}
+
+    def may_elect(self) -> bool:
+        """Whether a majority answers, so that there will be a leader soon."""
+        now = self.configuration
+        return now is not None and 2 * len(self.up() & {*now.voters}) > len(now.voters)
+
+    def refuses(self) -> bool:
+        """Whether all members fail with permanent errors, so that waiting is pointless."""
+        errors = [one.error for one in self.members]
+        return all(error is not None and error.code not in RETRYABLE for error in errors)
+
+    def unreached(self) -> list[MemberView]:
+        """The members that do not answer, although they may be running."""
+        silent = [one for one in self.members if one.error is not None]
+        return [one for one in silent if not isinstance(one.error, NotListeningError)]
+
+    def remedy(self) -> str:
+        """What to do about the members that do not answer."""
+        if any(isinstance(one.error, UnresolvedError) for one in self.members):
+            return "check the host names, /etc/hosts and the name servers in /etc/resolv.conf"
+        start = "start the others" if self.up() else "start a majority of the metaservers"
+        if self.unreached():
+            return f"check the addresses, the network and firewalls, and {start}"
+        return start if self.up() else f"check the address, and {start}"
+
+    def denial(self) -> TideError | None:
+        """The error of a member that denies this machine access, if no member accepts it."""
+        errors = [] if self.up() else [one.error for one in self.members if one.error is not None]
+        return next((error for error in errors if error.code is Code.ACCESS_DENIED), None)
+
+    def find(self, server: int) -> MemberView | None:
+        """The member with this id."""
+        return next((one for one in self.members if one.server == server), None)
+
+
+class GroupObserver:
+    """Queries the status of the members of one group, and remembers their addresses."""
+
+    def __init__(
+        self,
+        client: RpcClient,
+        known: Iterable[ServerAddress],
+        addresses: Sequence[str],
+        remembered: Sequence[str] = (),
+        *,
+        leader_only: bool = False,
+    ) -> None:
+        """``known``: the members in the cluster directory. ``addresses``: addresses of any members.
+
+        ``remembered`` addresses may be out of date, and are queried only if no leader is found
+        without them. ``leader_only``: return as soon as the leader is found, so that an
+        unresponsive member causes no delay.
+        """
+        self.client = client
+        self.on_configuration: Callable[[Configuration], Awaitable[None]] | None = None
+        """Called with the configuration of each view that has one."""
+        self.on_view: Callable[[GroupView], None] = lambda view: None
+        """Called with each view."""
+        self._known = {
+            server_address.server: list(server_address.addresses) for server_address in known
+        }
+        self._addresses = list(dict.fromkeys(addresses))
+        self.remembered = list(remembered)
+        self._leader_only = leader_only
+
+    async def observe(self) -> GroupView:
+        """Query all members in parallel, including those discovered from the replies."""
+        found: dict[int, MemberView] = {}
+        todo = [
+            MemberView(server, server_addresses, None, None)
+            for server, server_addresses in self._known.items()
+        ]
+        todo += [MemberView(0, [address], None, None) for address in self._addresses]
+        nameless = await self._explore(todo, found)
+        if GroupView([*found.values()]).leader is None:
+            tried = {address for one in (*found.values(), *nameless) for address in one.addresses}
+            todo = [MemberView(0, [one], None, None) for one in self.remembered if one not in tried]
+            silent = await self._explore(todo, found)
+            if GroupView([*found.values()]).configuration is None:
+                nameless += silent
+        claimed = {address for one in found.values() for address in one.addresses}
+        lost = [one for one in nameless if not claimed & set(one.addresses)]
+        view = GroupView([*found.values(), *lost])
+        if self.on_configuration is not None and view.configuration is not None:
+            await self.on_configuration(view.configuration)
+        self.on_view(view)
+        return view
+
+    async def _explore(
+        self, todo: list[MemberView], found: dict[int, MemberView]
+    ) -> list[MemberView]:
+        """Query ``todo`` and the members that their replies name. Returns the unresponsive
+        addresses."""
+        nameless: list[MemberView] = []
+        while todo:
+            answers: list[MemberView] = []
+            async with trio.open_nursery() as nursery:
+                for one in todo:
+                    nursery.start_soon(self._query, one, answers, nursery.cancel_scope)
+            for one in answers:
+                if one.server == 0:
+                    nameless.append(one)
+                elif one.status is not None or one.server not in found:
+                    found[one.server] = one
+            if self._leader_only and GroupView(answers).leader is not None:
+                break
+            todo = [
+                MemberView(server, addresses, None, None)
+                for server, addresses in _addresses_in(found.values()).items()
+                if server not in found
+            ]
+        return nameless
+
+    async def _query(
+        self, one: MemberView, answers: list[MemberView], asking: trio.CancelScope
+    ) -> None:
+        try:
+            status = await self.client.call(one.addresses, GetMember(), timeout_ms=VIEW_TIMEOUT_MS)
+        except TideError as error:
+            answers.append(one._replace(error=error))
+            return
+        if one.server not in (0, status.server):
+            if (
+                len(one.addresses) > 1
+                and one.addresses[0].startswith(UNIX)
+                and one.server not in self._known
+            ):
+                # Two machines with one host name have a socket at the same path.
+                await self._query(one._replace(addresses=one.addresses[1:]), answers, asking)
+                return
+            # The address now belongs to another server, so the member is unreachable.
+            other = server_name(ServerId(status.server))
+            message = f"{one.addresses[0]} is now the address of server {other}"
+            answers.append(one._replace(error=TideError(Code.DISCONNECTED, message)))
+        answers.append(MemberView(status.server, one.addresses, status, None))
+        if self._leader_only and status.role == LEADER:
+            asking.cancel()
+
+    async def wait_leader(self, timeout_ms: int = LEADER_TIMEOUT_MS) -> GroupView:
+        """Wait for a leader. NOT_LEADER has the reason when there is none in time."""
+        began = trio.current_time()
+        while True:
+            view = await self.observe()
+            if view.leader is not None:
+                return view
+            if view.refuses() or trio.current_time() - began >= timeout_ms / 1000:
+                raise no_leader_error(view)
+            await trio.sleep(POLL_MS / 1000)
+
+    async def call_leader(
+        self,
+        request: Request[R],
+        *,
+        timeout_ms: int,
+        echo: Callable[[str], None],
+        on_view: Callable[[GroupView], None] = lambda view: None,
+    ) -> R:
+        """Send a request to the leader, and again to the new one if the leader changes.
+
+        ``on_view`` is called with each view while the reply is awaited. TideError: the leader
+        refused; or the last error after LEADER_TIMEOUT_MS of attempts; or TIMED_OUT after
+        ``timeout_ms``.
+        """
+        with trio.move_on_after(timeout_ms / 1000):
+            timeout = _RetryTimer(echo)
+            while True:
+                view = await self.wait_leader()
+                leader = view.leader
+                assert leader is not None
+                try:
+                    return await self._call_while_leader(leader, request, timeout_ms, on_view)
+                except TideError as error:
+                    if error.code not in RETRYABLE:
+                        raise
+                    timeout.tried(error)
+                await trio.sleep(VIEW_INTERVAL_MS / 1000)
+        raise TideError(Code.TIMED_OUT, f"not done within {timeout_ms // 1000} s")
+
+    async def _call_while_leader(
+        self,
+        leader: MemberView,
+        request: Request[R],
+        timeout_ms: int,
+        on_view: Callable[[GroupView], None],
+    ) -> R:
+        """Send a request and wait for the reply. Raises NOT_LEADER as soon as another member
+        becomes leader, because a failed leader never replies."""
+        outcome: list[R | TideError] = []
+        async with trio.open_nursery() as nursery:
+
+            async def call() -> None:
+                try:
+                    outcome.append(
+                        await self.client.call(leader.addresses, request, timeout_ms=timeout_ms)
+                    )
+                except TideError as error:
+                    outcome.append(error)
+                nursery.cancel_scope.cancel()
+
+            async def watch() -> None:
+                while True:
+                    await trio.sleep(VIEW_INTERVAL_MS / 1000)
+                    view = await self.observe()
+                    on_view(view)
+                    if view.leader is not None and view.leader.server != leader.server:
+                        outcome.append(TideError(Code.NOT_LEADER, f"{view.leader.id} leads now"))
+                        nursery.cancel_scope.cancel()
+
+            nursery.start_soon(call)
+            nursery.start_soon(watch)
+        answer = outcome[0]
+        if isinstance(answer, TideError):
+            raise answer
+        return answer
+
+
+async def leader_status(observer: GroupObserver) -> tuple[Status | TideError, GroupView]:
+    """Return the leader's status of the cluster, or the error that prevented it, and the group
+    view.
+
+    Waits up to STATUS_TIMEOUT_MS for an election or a leadership transfer.
+    """
+    view = await observer.observe()
+    deadline = trio.current_time() + STATUS_TIMEOUT_MS / 1000
+    while view.leader is not None or view.may_elect():
+        failure = None
+        if view.leader is not None:
+            try:
+                return await observer.client.call(view.leader.addresses, GetStatus()), view
+            except TideError as error:
+                if error.code not in RETRYABLE:
+                    return error, view
+                failure = error
+        is_late = trio.current_time() >= deadline
+        await trio.sleep(POLL_MS / 1000)
+        # The leader may have detected meanwhile that it has lost its majority.
+        view = await observer.observe()
+        if is_late:
+            return (failure if failure and view.leader else no_leader_error(view)), view
+    return no_leader_error(view), view
+
+
+class _RetryTimer:
+    """Limits how long a request is retried, and reports the reason of the retries."""
+
+    def __init__(self, echo: Callable[[str], None]) -> None:
+        self._echo = echo
+        self._last_message = ""
+        self._began = trio.current_time()
+        self._last = self._began
+
+    def tried(self, error: TideError) -> None:
+        """Record a failed attempt. Raises the error once attempts have failed for too long."""
+        now = trio.current_time()
+        if now - self._last > PROGRESS_AFTER_MS / 1000:
+            self._began = now  # the previous attempt was making progress
+        self._last = now
+        if now - self._began > LEADER_TIMEOUT_MS / 1000:
+            raise error
+        message = error.detail or str(error)
+        if now - self._began > PROGRESS_AFTER_MS / 1000 and message != self._last_message:
+            self._last_message = message
+            self._echo(f"trying again: {message}")
+
+
+def no_leader_error(view: GroupView) -> TideError:
+    """Return an error that explains why the group has no leader."""
+    if (denial := view.denial()) is not None:
+        return denial
+    up = view.up()
+    configuration = view.configuration
+    if configuration is None:
+        failed = [one for one in view.members if one.error is not None]
+        whys = "; ".join(dict.fromkeys(one.why for one in failed))
+        codes = [one.error.code for one in failed if one.error is not None]
+        return TideError(
+            next(iter(codes), Code.DISCONNECTED), whys or "no member of a group answers"
+        )
+    voters = set(configuration.voters)
+    majority = len(voters) // 2 + 1
+    if len(voters & up) >= majority:
+        followed = {one.status.leader for one in view.members if one.status is not None}
+        silent = [one for one in view.members if one.server and {one.server} == followed - up]
+        if silent and len(followed) == 1:
+            return TideError(
+                Code.NOT_LEADER,
+                f"the leader, metaserver {silent[0].id}, does not answer ({silent[0].why}); if its"
+                " address has changed, run `tidefs cluster readdress` on its machine",
+            )
+        return TideError(
+            Code.NOT_LEADER, "no metaserver leads at the moment, although enough are up"
+        )
+    causes = "".join(f"; {one.why}" for one in view.unreached())
+    return TideError(
+        Code.NOT_LEADER,
+        f"no metaserver can lead: {len(voters & up)} of {len(voters)} answer, and a majority is"
+        f" {majority}{causes}; {view.remedy()}",
+    )
+
+
+def full_disk(name: str, status: MemberStatus) -> list[str]:
+    """Return a list with one message if the disk of a member is full, else an empty list."""
+    if status.spare_bytes >= 0:
+        return []
+    missing_mib = -(status.spare_bytes // MIB)
+    return [f"the disk with the metadata of {name} is full: free {missing_mib} MiB on it"]
+
+
+def _addresses_in(found: Iterable[MemberView]) -> dict[int, list[str]]:
+    """Return the member addresses from the reported configurations; the newest takes precedence."""
+    return {
+        server_address.server: _usable(server_address)
+        for one in sorted(found, key=lambda one: one.status.commit_index if one.status else 0)
+        if one.status is not None
+        for server_address in one.status.configuration.places
+    }
+
+
+def _usable(server_address: ServerAddress) -> list[str]:
+    """Drop the Unix sockets of a remote server: the same path may belong to another server
+    locally."""
+    remote = [address for address in server_address.addresses if not address.startswith(UNIX)]
+    return (
+        remote
+        if remote and server_address.host != os.uname().nodename
+        else list(server_address.addresses)
+    )

@@ -1,0 +1,130 @@
+"""RPC requests to metaservers from a command."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+import trio
+
+from ....fs.access.keyring import client_network
+from ....fs.errors import Code, TideError
+from ....fs.messages.base import Message, Request
+from ....fs.messages.hello import ANY_CLUSTER, CLIENT, METASERVER
+from ....fs.ports import Ports
+from ....fs.ports.clock import RealClock
+from ....fs.ports.disk_real import RealDisk
+from ....fs.ports.network_real import RealNetwork
+from ....fs.ports.randomness import RealRandomness
+from ....fs.ports.resolver import connect_timeout
+from ....fs.rpc.handshake import Identity
+from ....fs.rpc.peer import Peer, connect, no_requests
+
+REQUEST_TIMEOUT_MS = 3_000
+
+R = TypeVar("R", bound=Message)
+T = TypeVar("T")
+
+
+class ConnectionSettings(NamedTuple):
+    """The parameters for connecting to a cluster: its id, and the identity directory for TLS. If
+    ``identity`` is None, the user's own identity is used, if any."""
+
+    cluster: str = ANY_CLUSTER
+    identity: Path | None = None
+
+
+class RpcClient:
+    """Connections to the metaservers of one cluster, opened on first use and then reused."""
+
+    def __init__(self, nursery: trio.Nursery, settings: ConnectionSettings) -> None:
+        self._nursery = nursery
+        self.cluster = settings.cluster
+        """The id that new connections expect."""
+        ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+        self.network = client_network(ports, settings.identity)
+        self._ports = ports._replace(network=self.network)
+        self._peers: dict[str, Peer] = {}
+
+    async def call(
+        self, addresses: Sequence[str], request: Request[R], *, timeout_ms: int = REQUEST_TIMEOUT_MS
+    ) -> R:
+        """Send a request to one server, at the first of its addresses that is reachable.
+
+        TideError: the server's refusal, or the error of the last address if none is reachable.
+        """
+        peer = await self._reach(addresses, min(timeout_ms, REQUEST_TIMEOUT_MS))
+        return await peer.call(request, timeout_ms=timeout_ms)
+
+    async def exchange(self, addresses: Sequence[str], request: Request[R]) -> tuple[R, memoryview]:
+        """Like ``call``; also returns the payload of the reply."""
+        peer = await self._reach(addresses, REQUEST_TIMEOUT_MS)
+        return await peer.exchange(request, timeout_ms=REQUEST_TIMEOUT_MS)
+
+    async def _reach(self, addresses: Sequence[str], timeout_ms: int) -> Peer:
+        failure = TideError(Code.DISCONNECTED, "no address of a metaserver is known")
+        with connect_timeout(timeout_ms):
+            for address in addresses:
+                failure = TideError(
+                    Code.TIMED_OUT, f"{address} does not answer within {timeout_ms} ms"
+                )
+                try:
+                    return await self._peer(address)
+                except TideError as error:
+                    failure = error
+        raise failure
+
+    async def _peer(self, address: str) -> Peer:
+        if peer := self._open_peer(address):
+            return peer
+        hello = Identity(self.cluster, CLIENT, 0).hello()
+        new = await connect(
+            self._ports, address, hello, no_requests, self._nursery, expected_role=METASERVER
+        )
+        if peer := self._open_peer(address):
+            new.close("another task has connected meanwhile")
+            return peer
+        self._peers[address] = new
+        return new
+
+    def _open_peer(self, address: str) -> Peer | None:
+        peer = self._peers.get(address)
+        return None if peer is None or peer.closed else peer
+
+
+def run_with_client(settings: ConnectionSettings, work: Callable[[RpcClient], Awaitable[T]]) -> T:
+    """Run ``work`` with an RpcClient for a cluster (ANY_CLUSTER: whichever answers); returns its
+    result.
+
+    TideErrors and KeyboardInterrupt are raised as they are, not in a group.
+    """
+    try:
+        return trio.run(with_client, settings, work)
+    except BaseExceptionGroup as group:
+        if group.subgroup(KeyboardInterrupt):
+            raise KeyboardInterrupt from None
+        raise
+
+
+async def with_client(settings: ConnectionSettings, work: Callable[[RpcClient], Awaitable[T]]) -> T:
+    """Like ``run_with_client``, within a running event loop."""
+    async with background() as nursery:
+        return await work(RpcClient(nursery, settings))
+
+
+@asynccontextmanager
+async def background() -> AsyncIterator[trio.Nursery]:
+    """A nursery whose tasks are cancelled at the end of the block. A single error is raised as it
+    is, not in a group."""
+    try:
+        async with trio.open_nursery() as nursery:
+            yield nursery
+            nursery.cancel_scope.cancel()
+        return
+    except BaseExceptionGroup as group:
+        # A cancellation that is dropped here is raised again at the next checkpoint.
+        errors = [one for one in group.exceptions if not isinstance(one, trio.Cancelled)]
+        if len(errors) > 1:
+            raise
+        error = (errors or group.exceptions)[0]
+    raise error  # outside the handler, so that the error retains its context

@@ -1,0 +1,83 @@
+"""A client session without a mount, for requests that change the file system."""
+
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from typing import TypeVar
+
+import trio
+
+from ....client.servers.leader_link import SessionOwner
+from ....client.servers.metaserver import MetaClient
+from ....fs.access.keyring import ClientNetwork, client_network
+from ....fs.log import set_up
+from ....fs.messages.base import Message, Request
+from ....fs.ports import Ports
+from ....fs.ports.clock import RealClock
+from ....fs.ports.disk_real import RealDisk
+from ....fs.ports.network_real import RealNetwork
+from ....fs.ports.randomness import RealRandomness
+from .group_view import LEADER_TIMEOUT_MS
+from .rpc_client import background
+from .target import Target
+
+R = TypeVar("R", bound=Message)
+T = TypeVar("T")
+
+
+class Session:
+    """Sends requests, including mutations, to the current leader."""
+
+    def __init__(self, meta: MetaClient, network: ClientNetwork) -> None:
+        self.network = network
+        self.meta = meta
+
+    @property
+    def cluster(self) -> str:
+        """The id of the cluster that answered."""
+        return self.meta.cluster
+
+    async def call(self, request: Request[R]) -> R:
+        """Send a request and return the reply. TideError if the leader refuses, or if no leader
+        answers in time."""
+        return await self.meta.call(request)
+
+
+def in_session(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
+    """Run ``work`` in a new session, for a command; returns its result. Errors of ``work`` are
+    raised as they are.
+
+    Failure(UNREACHABLE) when the cluster in a directory does not run.
+    """
+
+    async def run() -> T:
+        async with open_session(target, target.metaserver_addresses()) as session:
+            return await work(session)
+
+    target.check_running()
+    set_up("error")
+    return trio.run(run)
+
+
+@asynccontextmanager
+async def open_session(
+    target: Target,
+    addresses: Sequence[str],
+    timeout_ms: int = LEADER_TIMEOUT_MS,
+    network: ClientNetwork | None = None,
+) -> AsyncIterator[Session]:
+    """Open a session with the leader, and close it at the end of the block. ``network`` is that
+    of a connection whose identity the session shares."""
+    ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+    network = network or client_network(ports, target.connection_settings.identity)
+    ports = ports._replace(network=network)
+    who = SessionOwner(os.uname().nodename, os.getpid(), timeout_ms)
+    meta = MetaClient(ports, addresses, who, memory=target.memory())
+    async with background() as nursery:
+        nursery.start_soon(meta.run)
+        try:
+            await meta.wait_linked(timeout_ms)
+            yield Session(meta, network)
+        finally:
+            with trio.CancelScope(shield=True):
+                await meta.close()

@@ -1,0 +1,203 @@
+"""Resolves the SOURCE of a command to a cluster, and names the servers of that cluster."""
+
+import itertools
+import logging
+import os
+import re
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+import trio
+
+from ....client.fuse import mountinfo
+from ....fs.access.keyring import Keyring, keyring_directory
+from ....fs.discovery.members import Readdress
+from ....fs.discovery.members_file import MembersFile, read_known_members
+from ....fs.ids import ServerId, server_name
+from ....fs.messages.hello import CHUNKSERVER, METASERVER
+from ....fs.messages.known_members import known_members_of
+from ....fs.messages.locations import ServerAddress
+from ....fs.messages.meta import Status
+from ....fs.messages.raft import Configuration
+from ....fs.ports.disk_real import RealDisk
+from ...exits import Exit, Failure
+from ...local_cluster.cluster import Cluster, open_cluster
+from ...local_cluster.cluster_directory import other_owner
+from .group_view import GroupObserver
+from .rpc_client import ConnectionSettings, RpcClient
+from .server_names import ServerNames
+from .sources import parse_source
+
+log = logging.getLogger(__name__)
+
+HOST = re.escape(os.uname().nodename)
+_writers = itertools.count()
+
+
+class Target:
+    """The SOURCE of a command. ``cluster`` is None when it consists of addresses."""
+
+    def __init__(self, text: str) -> None:
+        text = _source_of_mount(text) or text
+        source = parse_source(text)
+        self.cluster = None if source.directory is None else open_cluster(source.directory)
+        self.addresses: list[str] = source.addresses
+        self.name = text if self.cluster is None else str(self.cluster.directory)
+        self._identity = Keyring(keyring_directory()).directory_for(self.addresses)
+        self._server_addresses: dict[str, dict[int, ServerAddress]] = {
+            METASERVER: {},
+            CHUNKSERVER: {},
+        }
+        if self.cluster is not None:
+            self.cluster.restore_identity()
+            self.learn(METASERVER, self.cluster.remote_members())
+
+    def reopen(self) -> Cluster:
+        """Read the cluster file again, after its directory was locked."""
+        assert self.cluster is not None
+        self.cluster = open_cluster(self.cluster.directory)
+        return self.cluster
+
+    def check_running(self) -> None:
+        """Failure(UNREACHABLE) when the cluster in a directory does not run."""
+        if self.cluster is not None and not (self.cluster.running() or self.cluster.has_remote()):
+            raise Failure(
+                Exit.UNREACHABLE, f"{self.name} does not run: `tidefs up {self.name}` starts it"
+            )
+
+    @property
+    def source(self) -> str:
+        """SOURCE for other commands, which is valid in any working directory."""
+        return ",".join(self.addresses) if self.cluster is None else str(self.cluster.directory)
+
+    @property
+    def connection_settings(self) -> ConnectionSettings:
+        """The parameters for connecting to the cluster."""
+        return (
+            ConnectionSettings(identity=self._identity)
+            if self.cluster is None
+            else connection_settings_of(self.cluster)
+        )
+
+    def memory(self) -> MembersFile | None:
+        """Return the store of remembered members; None if the cluster is unsecured, or its
+        directory belongs to another user."""
+        if self.cluster is not None and other_owner(self.cluster.directory) is not None:
+            return None
+        return memory_in(self._identity if self.cluster is None else self.cluster.memory_directory)
+
+    def metaserver_addresses(self) -> list[str]:
+        """The addresses from the command line or from the directory."""
+        return self.addresses if self.cluster is None else self.cluster.metaserver_addresses()
+
+    def observer(self, client: RpcClient) -> GroupObserver:
+        """An observer of the group. The members that it finds are remembered."""
+        memory = self.memory()
+
+        async def learned(configuration: Configuration) -> None:
+            self.learn(METASERVER, configuration.places)
+            if memory is not None:
+                await memory.save(known_members_of(configuration))
+
+        if self.cluster is None:
+            observer = GroupObserver(client, [], self.addresses, remembered_with(self._identity))
+        else:
+            observer = observer_of(self.cluster, client)
+        observer.on_configuration = learned
+        return observer
+
+    def learn_servers(self, status: Status) -> None:
+        """Record the hosts and addresses of all servers, from which their names are derived."""
+        for one in status.servers:
+            if one.role in self._server_addresses:
+                self.learn(one.role, [ServerAddress(one.server, one.host, one.addresses)])
+
+    def learn(self, role: str, server_addresses: Iterable[ServerAddress]) -> None:
+        """Record the hosts and addresses of servers with one role."""
+        learned = {server_address.server: server_address for server_address in server_addresses}
+        # A new dictionary, because another thread may be reading the names.
+        self._server_addresses[role] = self._server_addresses[role] | learned
+
+    def servers(self, role: str) -> ServerNames:
+        """Return the names of the known servers with one role."""
+        local = [] if self.cluster is None else self.cluster.file.of(role)
+        names = ServerNames(role, {member.server: member.name for member in local})
+        names.learn(self._server_addresses[role].values())
+        if self.cluster is not None:
+            names.learn(map(self.cluster.address_of, local))
+        return names
+
+    def name_of(self, server: int) -> str:
+        """The name of a metaserver, or its id."""
+        return self.servers(METASERVER).name_of(server)
+
+    def names(self) -> dict[int, str]:
+        """The names of the metaservers in the directory by id."""
+        if self.cluster is None:
+            return {}
+        return {member.server: member.name for member in self.cluster.file.of(METASERVER)}
+
+    def with_names(self, text: str) -> str:
+        """Replace the server ids in a message by names."""
+        return self.servers(METASERVER).in_text(self.servers(CHUNKSERVER).in_text(text))
+
+    def find(self, selector: str, known: Sequence[int]) -> int:
+        """Resolve a name, host, id or id prefix to a metaserver id.
+
+        Failure(USAGE) if it is unknown or ambiguous.
+        """
+        return self.servers(METASERVER).find(selector, known, "is not a metaserver of this group")
+
+
+def readdressed(directory: Path) -> Readdress:
+    """A function that reads the current addresses of the metaservers from the directory."""
+
+    def read() -> list[str]:
+        try:
+            return open_cluster(directory).metaserver_addresses()
+        except (Failure, OSError) as error:
+            log.debug("%s: %s", directory, error)
+            return []
+
+    async def readdress() -> list[str]:
+        return await trio.to_thread.run_sync(read, abandon_on_cancel=True)  # a disk may hang
+
+    return readdress
+
+
+def _source_of_mount(point: str) -> str:
+    """Return the SOURCE of the TideFS mount on ``point``; empty if there is none. The mount is not
+    accessed, because it blocks while its servers are down."""
+    mount = mountinfo.mount_at(os.path.abspath(point)) if point else None
+    return mount.source.removeprefix(mountinfo.SOURCE_PREFIX) if mount and mount.is_tidefs else ""
+
+
+def with_names(cluster: Cluster, text: str) -> str:
+    """Replace the ids of local servers in a message by their names."""
+    for member in cluster.file.members:
+        pattern = rf"{member.role} {server_name(ServerId(member.server))}( on {HOST})?"
+        text = re.sub(pattern, member.name, text)
+    return text
+
+
+def memory_in(directory: Path | None) -> MembersFile | None:
+    """The file of remembered members in a directory. Each result is a separate writer, because
+    the connections of one process write concurrently."""
+    writer = next(_writers) << 32 | os.getpid()
+    return None if directory is None else MembersFile(RealDisk(str(directory)), writer)
+
+
+def remembered_with(identity: Path | None) -> list[str]:
+    """The addresses of the members that are remembered in the directory of an identity."""
+    return [] if identity is None else read_known_members([identity]).addresses()
+
+
+def connection_settings_of(cluster: Cluster) -> ConnectionSettings:
+    """Return the parameters for connecting to the cluster of a cluster directory."""
+    return ConnectionSettings(cluster.file.cluster, cluster.identity)
+
+
+def observer_of(cluster: Cluster, client: RpcClient) -> GroupObserver:
+    """An observer of the group of a cluster on this machine."""
+    server_addresses = [cluster.address_of(member) for member in cluster.file.of(METASERVER)]
+    return GroupObserver(client, server_addresses, [], cluster.remote_addresses())

@@ -1,0 +1,51 @@
+"""Information about a mount from its extended attributes, for ``tidefs stats`` and ``why``."""
+
+import errno
+import json
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from ....fs.messages.own_snapshots import OMITTED_XATTR
+from ...console import on_one_line
+from ...exits import Exit, Failure
+
+STATS = "user.tidefs.stats"
+WHY = "user.tidefs.why"
+
+
+def read_json(path: str, name: str) -> dict[str, Any]:
+    """The JSON in the attribute ``name`` of a path, or Failure; links are followed."""
+    try:
+        value = os.getxattr(path, name)
+    except OSError as error:
+        raise Failure(Exit.FAILURE, _reason(path, error)) from None
+    found: dict[str, Any] = json.loads(value)
+    return found
+
+
+def warn_of_omitted_volumes(directory: str, say: Callable[[str], None]) -> None:
+    """Name the volumes that snapshots of a directory omit, if its mount can tell."""
+    with suppress(OSError):
+        if warning := os.getxattr(directory, OMITTED_XATTR):
+            say(f"warning: {on_one_line(os.fsdecode(warning))}")
+
+
+def _reason(path: str, error: OSError) -> str:
+    if error.errno in (errno.ENODATA, errno.EOPNOTSUPP):
+        if os.path.ismount(path) or not os.path.exists(path):
+            return f"{path} is not in a TideFS mount"
+        return (
+            f"{path} is not in a TideFS mount, or its mount runs an older version: mount it again"
+        )
+    if error.errno == errno.ENOTCONN:
+        return (
+            f"{path}: the process of its mount has ended; unmount it with: tidefs umount MOUNTPOINT"
+        )
+    if error.errno == errno.ENONET:
+        return (
+            f"{path} is not cached, and the mount is offline: after reconnecting, `tidefs hoard"
+            f" add {path}` caches it for offline use"
+        )
+    return f"{path}: {error.strerror}"

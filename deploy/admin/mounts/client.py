@@ -1,0 +1,150 @@
+"""Sends requests to the process of a mount, for the commands that manage offline work."""
+
+import os
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TypeVar
+
+import trio
+
+from ....client.fuse import mountinfo
+from ....client.mount import status_file
+from ....fs.errors import Code, TideError
+from ....fs.limits import CALL_TIMEOUT_MS, TAKEOVER_COMMIT_MS
+from ....fs.messages.base import Message, Request
+from ....fs.messages.hello import ANY_CLUSTER, CLIENT
+from ....fs.messages.mount import (
+    ConnectionStatus,
+    FlushLog,
+    GetConnection,
+    ListConflicts,
+    OrderConnection,
+)
+from ....fs.ports import Ports
+from ....fs.ports.clock import RealClock
+from ....fs.ports.disk_real import RealDisk
+from ....fs.ports.network_real import RealNetwork
+from ....fs.ports.randomness import RealRandomness
+from ....fs.rpc.peer import Identity, Peer, connect, no_requests
+from ...exits import Exit, Failure
+
+STATUS_TIMEOUT_MS = 2_000
+RETRY_S = 0.05
+REPEATABLE = (GetConnection, FlushLog, OrderConnection, ListConflicts)
+"""The requests that are sent again to the successor after a takeover."""
+
+R = TypeVar("R", bound=Message)
+T = TypeVar("T")
+
+
+class MountClient:
+    """A connection to the process that serves the mount on ``point``."""
+
+    def __init__(self, point: str, peer: Peer, reconnect: Callable[[], Awaitable[Peer]]) -> None:
+        self.point = point
+        self._reconnect = reconnect
+        self._peer = peer
+
+    async def call(self, request: Request[R], *, timeout_ms: int = CALL_TIMEOUT_MS) -> R:
+        """Send a request and return the reply. A Failure names the mount and the reason."""
+        try:
+            return await self._call(request, timeout_ms)
+        except TideError as error:
+            if error.code is Code.DISCONNECTED:
+                raise Failure(Exit.FAILURE, f"{self.point}: its process has ended") from None
+            if error.code is Code.INVALID:
+                raise Failure(Exit.FAILURE, f"{self.point}: {error.detail}") from None
+            raise
+
+    async def _call(self, request: Request[R], timeout_ms: int) -> R:
+        repeatable = isinstance(request, REPEATABLE)
+        try:
+            return await self._peer.call(request, timeout_ms=timeout_ms)
+        except TideError as error:
+            if error.code is not Code.DISCONNECTED or not repeatable:
+                raise
+            try:
+                self._peer = await self._reconnect()
+            except TideError:
+                raise error from None
+        return await self._peer.call(request, timeout_ms=timeout_ms)
+
+
+def with_mount(point: str, work: Callable[[MountClient], Awaitable[T]]) -> T:
+    """Run ``work`` with a connection to the process of the mount on ``point``, and return its
+    result.
+
+    Failure if nothing is mounted there, or if the mount belongs to another user.
+    """
+    point, mount = mountinfo.find(point)
+    if mount is None or not mount.is_tidefs:
+        raise Failure(Exit.FAILURE, f"{point} is not a mount of TideFS")
+    if mount.owner != os.geteuid():
+        raise Failure(
+            Exit.MISSING_PREREQUISITE,
+            f"{point} was mounted by user {mount.owner}: only this user can do that"
+            f" (sudo -u '#{mount.owner}' tidefs ...)",
+        )
+    outcome = trio.run(_connected, point, mount, work)
+    if isinstance(outcome, TideError | Failure):
+        raise outcome
+    return outcome
+
+
+def connection_of(mount: mountinfo.Mount) -> ConnectionStatus | None:
+    """Return the connection status of a mount; None if it cannot work offline or does not
+    answer."""
+
+    async def work(client: MountClient) -> ConnectionStatus:
+        return await client.call(GetConnection(), timeout_ms=STATUS_TIMEOUT_MS)
+
+    try:
+        return with_mount(mount.point, work)
+    except (Failure, TideError):
+        return None
+
+
+async def _connect(ports: Ports, mount: mountinfo.Mount, nursery: trio.Nursery) -> Peer:
+    """Connect to the process of a mount. During a takeover there is no socket for a moment."""
+    hello, deadline_s = Identity(ANY_CLUSTER, CLIENT, 0).hello(), None
+    while True:
+        address = f"unix:{status_file.socket_of(mount)}"
+        try:
+            return await connect(ports, address, hello, no_requests, nursery, expected_role=CLIENT)
+        except TideError:
+            deadline_s = deadline_s or trio.current_time() + TAKEOVER_COMMIT_MS / 1000
+            if trio.current_time() > deadline_s or not may_get_successor(mount):
+                raise
+        await trio.sleep(RETRY_S)
+
+
+def may_get_successor(mount: mountinfo.Mount) -> bool:
+    """Whether a takeover may be the reason why the process of a mount does not answer."""
+    if (running := status_file.status_of(mount)) is not None:
+        return bool(running.takeover)
+    last = status_file.last_status_of(mount)
+    return last is not None and (last.is_replaced or status_file.status_of(mount) is not None)
+
+
+async def _connected(
+    point: str, mount: mountinfo.Mount, work: Callable[[MountClient], Awaitable[T]]
+) -> T | TideError | Failure:
+    ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+    outcome: T | TideError | Failure
+    async with trio.open_nursery() as nursery:
+        reconnect = partial(_connect, ports, mount, nursery)
+        try:
+            peer = await reconnect()
+        except TideError as error:
+            outcome = Failure(
+                Exit.FAILURE,
+                f"the process of {point} does not answer ({error.detail}): it has ended, or is"
+                " of an older release; unmount it and mount it again",
+            )
+        else:
+            try:
+                outcome = await work(MountClient(point, peer, reconnect))
+            except (TideError, Failure) as error:
+                outcome = error  # re-raised outside the nursery, to avoid an exception group
+        nursery.cancel_scope.cancel()
+    return outcome

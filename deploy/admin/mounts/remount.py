@@ -1,0 +1,68 @@
+"""``-o remount``: switch a mount between read-only and writable. The kernel enforces the flag."""
+
+import errno
+import os
+from collections.abc import Sequence
+
+from ....client.fuse import mountinfo
+from ....client.fuse.attach import set_read_only
+from ....client.mount.snapshot_xattr import snapshot_shown
+from ....fs.access.keyring import Keyring, keyring_directory
+from ...console import echo
+from ...exits import Exit, Failure
+
+REMOUNT = "remount"
+_SWITCHES = ("ro", "rw")
+
+
+def remount(mount_point: str, options: Sequence[str], *, check_only: bool = False) -> str:
+    """Apply ``ro`` or ``rw`` of the options; returns what was done."""
+    point, mount = mountinfo.find(mount_point)
+    if mount is None or not mount.is_tidefs:
+        raise Failure(Exit.USAGE, f"-o remount: TideFS is not mounted on {point}")
+    if os.geteuid() != 0:
+        raise Failure(
+            Exit.MISSING_PREREQUISITE,
+            f"-o remount needs root; otherwise unmount {point} and mount it again",
+        )
+    present = mountinfo.options_of(mount)
+    asked = [option for option in options if option in _SWITCHES]
+    read_only = asked[-1] == "ro" if asked else "ro" in present
+    if not read_only and "ro" in present:
+        _check_may_write(mount)
+    # mount(8) repeats the options of /etc/fstab, so another option is no error.
+    if others := [option for option in options if option not in (REMOUNT, *_SWITCHES, *present)]:
+        echo(
+            f"tidefs: a remount changes only ro and rw; to apply {','.join(others)}, unmount"
+            f" {point} and mount it again"
+        )
+    if not check_only:
+        try:
+            set_read_only(mount, read_only=read_only)
+        except OSError as error:
+            if error.errno == errno.EBUSY:
+                raise Failure(
+                    Exit.BUSY,
+                    f"{point} has files that are open for writing, or deleted and still open: close"
+                    f" them first (`fuser -vm {point}` lists the processes)",
+                ) from None
+            raise Failure(
+                Exit.MISSING_PREREQUISITE, f"{point} cannot be remounted: {error.strerror}"
+            ) from None
+    return f"remounted {point} {'read-only' if read_only else 'writable'}"
+
+
+def _check_may_write(mount: mountinfo.Mount) -> None:
+    """Failure(USAGE) if the mount cannot be writable: it shows a snapshot, or has read-only
+    access."""
+    if snapshot := snapshot_shown(mount.point):
+        raise Failure(
+            Exit.USAGE, f"{mount.point} shows the snapshot {snapshot}, which is read-only"
+        )
+    addresses = mount.source.removeprefix(mountinfo.SOURCE_PREFIX).split(",")
+    if Keyring(keyring_directory()).limits(addresses).read_only:
+        raise Failure(
+            Exit.USAGE,
+            f"{mount.point} stays read-only: this machine has read-only access; `tidefs access add`"
+            " on a server changes that",
+        )

@@ -1,0 +1,121 @@
+"""Determines the root directory and the mode of a new mount from the volumes of the cluster."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import trio
+
+from ....client.client import OFFLINE_AFTER_MS
+from ....client.modes import Mode, mode_named
+from ....client.mount.remembered import remembered
+from ....client.options import MountOptions
+from ....fs.errors import Code, TideError
+from ....fs.ids import ROOT
+from ....fs.messages.volumes import ROOT_VOLUME, ListVolumes, Volume
+from ...exits import Exit, Failure, failure_of
+from ..leader.group_view import GroupObserver
+from ..leader.leader_client import LeaderClient
+from ..leader.rpc_client import ConnectionSettings, RpcClient, run_with_client
+from ..leader.target import remembered_with
+
+
+class VolumeRoot(NamedTuple):
+    """The inode at the mount point, and the consistency mode."""
+
+    root: int
+    mode: Mode
+
+
+def choose_volume(
+    addresses: Sequence[str],
+    options: MountOptions,
+    point: str,
+    own: int = 0,
+    identity: Path | None = None,
+) -> VolumeRoot:
+    """Return the root and mode of the selected volume.
+
+    The mode comes from the options, else from the volume, else it is the default. If no server
+    answers, both come from an earlier mount on this point that can work offline.
+
+    ``own``: the root of the only volume that this machine may use; 0: it may use all. ``identity``:
+    see ``ConnectionSettings``.
+    """
+    if options.snapshot:  # it ignores the mode of the volume
+        options = options._replace(is_mode_asked=True)
+    if options.is_mode_asked and not options.volume:
+        return VolumeRoot(own or ROOT, options.mode)
+    earlier = _earlier(options, point)
+
+    async def query(client: RpcClient) -> list[Volume]:
+        everywhere = [*addresses, *remembered_with(identity)]
+        asking = _volumes(LeaderClient(GroupObserver(client, [], everywhere, leader_only=True)))
+        if earlier is None:
+            return await asking
+        with trio.move_on_after(OFFLINE_AFTER_MS / 1000):
+            return await asking
+        raise TideError(Code.DISCONNECTED, f"no answer from {', '.join(addresses)}")
+
+    try:
+        listed = run_with_client(ConnectionSettings(identity=identity), query)
+    except TideError as error:
+        if failure_of(error).exit_code != Exit.UNREACHABLE:
+            raise
+        if earlier is None:
+            raise _first_needs_server(options, error) from None
+        return earlier
+    volumes = {one.name: one for one in listed if not one.removed}
+    if options.volume and options.volume not in volumes:
+        available = ", ".join(volumes)
+        raise Failure(Exit.FAILURE, f"there is no volume {options.volume}; there are: {available}")
+    volume = volumes.get(options.volume or ROOT_VOLUME)
+    if own and not options.volume:
+        volume = next((one for one in listed if one.root == own), None)
+    if volume is None and own:
+        raise Failure(Exit.FAILURE, "the volume or directory that this machine may use was removed")
+    if volume is None:
+        return VolumeRoot(ROOT, options.mode)
+    asks = bool(volume.mode) and not options.is_mode_asked
+    return VolumeRoot(volume.root, _mode_of(volume) if asks else options.mode)
+
+
+def _earlier(options: MountOptions, point: str) -> VolumeRoot | None:
+    """Return the root and mode of an earlier mount on this point, if they can be mounted
+    offline."""
+    shown = remembered(options, point).volumes.get(options.volume)
+    if shown is None:
+        return None
+    if options.is_mode_asked:
+        return VolumeRoot(shown.root, options.mode) if options.mode.disconnects else None
+    return None if shown.is_mode_asked else VolumeRoot(shown.root, mode_named(shown.mode))
+
+
+def _first_needs_server(options: MountOptions, error: TideError) -> TideError:
+    """For a mode that can work offline, add to the error that the first mount needs a server."""
+    if not options.mode.disconnects:
+        return error
+    return TideError(
+        error.code,
+        f"{error.detail}; volume {options.volume} was not mounted here before in mode"
+        f" {options.mode.name}: the first mount needs a server",
+    )
+
+
+async def _volumes(leader_client: LeaderClient) -> list[Volume]:
+    try:
+        return (await leader_client.call(ListVolumes())).volumes
+    except TideError as error:
+        if error.code is not Code.UNKNOWN_METHOD:  # servers of a version without volumes
+            raise
+        return []
+
+
+def _mode_of(volume: Volume) -> Mode:
+    try:
+        return mode_named(volume.mode)
+    except TideError as error:
+        raise Failure(
+            Exit.MISSING_PREREQUISITE,
+            f"volume {volume.name}: {error.detail}; choose another one with --mode",
+        ) from None

@@ -1,0 +1,206 @@
+"""Opens the change feed for a path, for ``tidefs watch``.
+
+Root and the owner of a mount have its credentials, and read from the leader in a session of their
+own. Such a watch does not keep the mount busy. Other users read through the mount
+(`client/feed/relay.py`).
+"""
+
+import errno
+import os
+import stat
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple, Protocol, TypeVar
+
+import trio
+
+from ....client.feed.reader import check_cursor, open_feed
+from ....client.fuse import mountinfo
+from ....client.fuse.st_ino import inode_of
+from ....client.mount.snapshot_xattr import snapshot_shown
+from ....fs.attributes import Kind
+from ....fs.codec import decode
+from ....fs.errors import Code, TideError
+from ....fs.ids import ROOT
+from ....fs.messages.base import Message
+from ....fs.messages.feed import FEED_XATTR, Event, FeedOpened, FeedPage
+from ....fs.messages.meta import Lookup
+from ....fs.messages.own_snapshots import Relayed
+from ....fs.messages.volumes import ListVolumes, Volume
+from ....fs.permissions import SUPERUSER, User
+from ...exits import Exit, Failure
+from ..leader.opening import open_target
+from ..leader.paths import NO_SUCH_PATH, Directories, shown
+from ..leader.session import Session, in_session
+from ..leader.target import Target
+from ..snapshots import relay as snapshot_relay
+from .call import mount_of
+
+M = TypeVar("M", bound=Message)
+
+_ANY_VOLUME = "any other volume below it"
+
+
+class Reader(Protocol):
+    """The part of ``FeedReader`` that both routes have."""
+
+    cursor: str
+
+    async def read(self) -> list[Event]:
+        """The next events; there may be none."""
+        ...
+
+
+class Watch(NamedTuple):
+    """An established watch. ``name``: the only entry of interest, if the path is not a directory.
+    ``excluded``: descriptions of the volumes below the directory, whose changes it omits."""
+
+    reader: Reader
+    name: bytes
+    excluded: list[str]
+
+
+class Wanted(NamedTuple):
+    """The arguments of a watch."""
+
+    path: str
+    recursive: bool
+    since: str | None
+
+
+Follow = Callable[[Watch], Awaitable[None]]
+
+
+def watch_source(source: str, wanted: Wanted, follow: Follow) -> None:
+    """Run ``follow`` on a path from the root of the file system."""
+    _watch_directly(trio.run(open_target, source), 0, wanted.path, wanted, follow)
+
+
+def watch_mounted(wanted: Wanted, follow: Follow) -> None:
+    """Run ``follow`` on a path in a mount."""
+    try:
+        is_directory = stat.S_ISDIR(os.stat(wanted.path).st_mode)
+        real = os.path.realpath(wanted.path)
+        point, inside = mount_of(real)
+        root = inode_of(os.stat(point).st_ino)
+    except OSError as error:
+        raise Failure(Exit.FAILURE, f"{wanted.path}: {error.strerror}") from None
+    except Failure:
+        raise Failure(
+            Exit.FAILURE,
+            f"{wanted.path} is not in a TideFS mount: without a mount, run `tidefs watch SOURCE"
+            " PATH`",
+        ) from None
+    mount = mountinfo.mount_at(point)
+    if mount is None or root is None or snapshot_shown(point):
+        raise Failure(Exit.FAILURE, f"{wanted.path} is in a snapshot, which never changes")
+    if os.geteuid() in (SUPERUSER, mount.owner):
+        _watch_directly(Target(point), root, inside, wanted, follow)
+    else:
+        directory, name = (real, "") if is_directory else os.path.split(real)
+        trio.run(_watch_relayed, directory, os.fsencode(name), wanted, follow)
+
+
+# --- in a session ---------------------------------------------------------------------------------
+
+
+def _watch_directly(target: Target, root: int, path: str, wanted: Wanted, follow: Follow) -> None:
+    async def work(session: Session) -> None:
+        volumes = (await session.call(ListVolumes())).volumes
+        # A machine that is limited to a volume or a directory is shown only that.
+        top = root or (volumes[0].root if len(volumes) == 1 else ROOT)
+        directory, name = await _resolve(session, top, path, wanted.path)
+        recursive = wanted.recursive and not name
+        user = User(os.geteuid(), [os.getegid(), *os.getgroups()])
+        reader = await open_feed(
+            session.meta, directory, recursive=recursive, since=wanted.since, user=user
+        )
+        excluded = await _volumes_below(session, directory, volumes) if recursive else []
+        await follow(Watch(reader, name, excluded))
+
+    in_session(target, work)
+
+
+async def _resolve(session: Session, directory: int, path: str, text: str) -> tuple[int, bytes]:
+    """The directory at a path; for any other inode, its directory and its name. The lookups also
+    make mounts send the directories that they have just created."""
+    names = [name for name in os.fsencode(path).split(b"/") if name not in (b"", b".")]
+    for at, name in enumerate(names, 1):
+        try:
+            found = (await session.call(Lookup(directory, name))).attributes
+        except TideError as error:
+            if error.code not in NO_SUCH_PATH:
+                raise
+            raise Failure(Exit.FAILURE, str(error.copy(text))) from None
+        if at == len(names) and found.kind is not Kind.DIRECTORY:
+            return directory, name
+        directory = found.inode
+    return directory, b""
+
+
+async def _volumes_below(session: Session, directory: int, volumes: list[Volume]) -> list[str]:
+    mounted = [one for one in volumes if one.parent and one.root != directory]
+    try:
+        paths = await Directories(session, directory).paths(one.parent for one in mounted)
+    except TideError as error:
+        if error.code is not Code.WRONG_ROLE:  # limited access
+            raise
+        return [_ANY_VOLUME]
+    return [
+        f"volume {one.name} at {shown(paths[one.parent] + b'/' + one.entry)[1:]}"
+        for one in mounted
+        if one.parent in paths
+    ]
+
+
+# --- through the mount ----------------------------------------------------------------------------
+
+
+class _RelayedReader:
+    def __init__(self, descriptor: int, *, recursive: bool) -> None:
+        self.cursor = ""
+        self._descriptor = descriptor
+        self._what = "tree" if recursive else "directory"
+
+    async def open(self, since: str | None) -> None:
+        check_cursor(since)
+        self.cursor = (await self._get("open", since or "", FeedOpened)).cursor
+
+    async def read(self) -> list[Event]:
+        page = await self._get(self._what, self.cursor, FeedPage)
+        self.cursor = page.cursor
+        return page.events
+
+    async def _get(self, what: str, cursor: str, kind: type[M]) -> M:
+        name = FEED_XATTR + f"{what}.{cursor}".encode()
+        try:
+            value = await trio.to_thread.run_sync(
+                os.getxattr, self._descriptor, name, abandon_on_cancel=True
+            )
+        except OSError as error:
+            reason = error.strerror or ""
+            if error.errno in (errno.ENODATA, errno.EOPNOTSUPP):
+                reason = "it runs an earlier release: ask the administrator to mount it again"
+            raise Failure(Exit.FAILURE, f"the mount cannot relay the watch: {reason}") from None
+        relayed = decode(Relayed, value)
+        if relayed.code:
+            raise TideError(Code(relayed.code), relayed.detail)
+        return decode(kind, relayed.reply)
+
+
+async def _watch_relayed(directory: str, name: bytes, wanted: Wanted, follow: Follow) -> None:
+    try:
+        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError as error:
+        raise Failure(Exit.MISSING_PREREQUISITE, f"{directory}: {error.strerror}") from None
+    recursive, excluded = wanted.recursive and not name, []
+    try:
+        reader = _RelayedReader(descriptor, recursive=recursive)
+        await reader.open(wanted.since)
+        with suppress(Failure, TideError):  # only the note is lost
+            if recursive and len(snapshot_relay.volume_roots(Path(directory))) > 1:
+                excluded = [_ANY_VOLUME]
+        await follow(Watch(reader, name, excluded))
+    finally:
+        os.close(descriptor)

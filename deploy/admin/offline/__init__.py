@@ -1,0 +1,1 @@
+"""The offline work of `coda` mounts: reintegration, conflicts and salvage."""

@@ -1,0 +1,204 @@
+"""Copies the unsent work of a cache into a directory, for ``tidefs salvage``."""
+
+import os
+import stat
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from datetime import datetime
+from pathlib import Path
+
+from ....client.coda.disconnected.conflicts import Conflict
+from ....client.coda.disconnected.inode_numbers import InodeNumbers
+from ....client.coda.disconnected.logged import request_of
+from ....client.coda.disconnected.records import LoggedChange
+from ....client.coda.disconnected.salvage import QUARANTINE
+from ....client.coda.disconnected.tree import DEPTH_MAX
+from ....client.coda.reintegration.prediction import described
+from ....client.mount.cache_contents import CacheContents, Origin, UnsentFile
+from ....client.mount.remembered import remembered_in
+from ....fs.ids import ROOT
+from ....fs.messages.meta import MakeDirectory, MakeSymlink, RemoveXattr, SetAttributes, SetXattr
+from ...console import on_one_line
+from .export_directory import ExportDirectory, copy_sparse, write_all
+
+FILES, UNNAMED, LIST = b"files", b"unnamed", b"changes.txt"
+SCANS_MAX = 5
+"""A running mount renames its files, so the cache is rescanned for files that have vanished."""
+NS_PER_S = 10**9
+
+
+class Export:
+    """One export of a cache. ``problems``: the items that could not be exported, with reasons."""
+
+    def __init__(self, directory: Path, destination: Path, report: Callable[[str], None]) -> None:
+        """``report`` is called before each file."""
+        self.files = 0
+        self.size_bytes = 0
+        self.problems: list[str] = []
+        self._contents = CacheContents(directory)
+        self._numbers = InodeNumbers(self._contents.journal.tree.kv)
+        self._directory = ExportDirectory(destination)
+        self._report = report
+        self._lines: list[str] = []
+        self._done: set[UnsentFile] = set()
+        volumes = remembered_in(directory).volumes
+        roots = {one.root: (os.fsencode(name),) for name, one in volumes.items()}
+        self._tops: dict[int, tuple[bytes, ...]] = {
+            **(roots if len(roots) > 1 else dict.fromkeys(roots, ())),
+            ROOT: (),
+        }
+        """The destination prefix of each mounted root: the volume name if there are several, else
+        empty."""
+
+    def run(self) -> None:
+        """Export everything that is readable. OSError only if the list of changes cannot be
+        written."""
+        changes = [self._described(one) for one in self._contents.journal.changes]
+        conflicts = [
+            f"{one.kind} {one.path}: {one.detail}" for one in self._contents.journal.conflicts
+        ]
+        self._make_directories()
+        self._copy_all()
+        sections = {
+            "Problems": self.problems,
+            "Exported files": self._lines,
+            "Unsent changes, oldest first": changes,
+            "Unresolved conflicts and refused changes": conflicts,
+        }
+        lines = [f"Unsent work in {self._contents.directory}"]
+        for heading, rows in sections.items():
+            lines += ["", f"{heading}:", *(f"  {row}" for row in rows)] if rows else []
+        with self._directory.new_file([LIST]) as (file, _):
+            write_all(file, "".join(f"{on_one_line(line)}\n" for line in lines).encode())
+
+    def _make_directories(self) -> None:
+        for change in self._contents.journal.changes:
+            known = self._contents.journal.tree.inode(change.made) if change.made else None
+            if known and known.links and isinstance(request_of(change), MakeDirectory):
+                names = self._names(change.made)
+                try:
+                    self._directory.make_directory(names)
+                except OSError as error:
+                    self.problems.append(f"{_shown(names)} cannot be created: {error.strerror}")
+
+    def _copy_all(self) -> None:
+        first = self._contents
+        missing = {*first.missing, *self._copy(first.files)}
+        for _ in range(SCANS_MAX - 1):
+            if not missing:
+                break
+            self._contents = again = CacheContents(first.directory)
+            files = [one for one in again.files if one.inode in missing and one not in self._done]
+            missing = {*missing.intersection(again.missing), *self._copy(files)}
+        self.problems += self._contents.problems
+        self.problems += [
+            f"{_shown(self._names(inode))}: its content is not in the cache"
+            for inode in sorted(missing)
+        ]
+
+    def _copy(self, files: Iterable[UnsentFile]) -> set[int]:
+        """Copy files, and return the inodes of the files that have vanished."""
+        vanished = set()
+        for file in files:
+            names = self._names_of(file)
+            self._report(_shown(names))
+            try:
+                if not self._copy_one(file, names):
+                    vanished.add(file.inode)
+            except OSError as error:
+                self.problems.append(
+                    f"{_shown(names)} is missing or incomplete (from {file.source or 'the log'}):"
+                    f" {error.strerror}"
+                )
+            self._done.add(file)
+        return vanished
+
+    def _copy_one(self, file: UnsentFile, names: list[bytes]) -> bool:
+        """Copy one file. Returns False if the source does not exist."""
+        known = self._contents.journal.tree.inode(file.inode) if file.inode else None
+        conflict = self._conflict_of(file)
+        redo = None if conflict is None else conflict.redo
+        recorded = redo or known
+        mode = 0o600 | (0 if recorded is None else recorded.mode & 0o777)
+        with ExitStack() as stack:
+            source = None
+            if file.source:
+                flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
+                try:
+                    source = os.open(self._contents.directory / file.source, flags)
+                except FileNotFoundError:
+                    return False
+                stack.callback(os.close, source)
+                if not stat.S_ISREG(os.fstat(source).st_mode):
+                    raise OSError(0, "it is not a regular file")
+            target, path = stack.enter_context(self._directory.new_file(names, mode))
+            if source is not None:
+                copy_sparse(source, target)
+                is_logged = known is not None and file.origin is Origin.CLOSED
+                mtime_ns = known.mtime_ns if known and is_logged else os.fstat(source).st_mtime_ns
+                if redo is not None and redo.mtime_ns is not None:
+                    mtime_ns = redo.mtime_ns
+                os.utime(target, ns=(mtime_ns, mtime_ns))
+            size_bytes = os.fstat(target).st_size
+        self.files += 1
+        self.size_bytes += size_bytes
+        self._lines.append(f"{_shown([path])}  ({file.origin.value})")
+        return True
+
+    def _names_of(self, file: UnsentFile) -> list[bytes]:
+        """Return the path components of a file in the destination."""
+        if file.origin is not Origin.ASIDE:
+            return self._names(file.inode)
+        own_name = [UNNAMED, os.fsencode(file.source.removeprefix(f"{QUARANTINE}/"))]
+        conflict, tree = self._conflict_of(file), self._contents.journal.tree
+        if not file.inode or conflict is None or conflict.path == "/":
+            return own_name  # the inode number may belong to another cluster
+        names = self._names(file.inode)
+        if conflict.entry is not None and not tree.names_of(file.inode):
+            directory = self._numbers.to_local(conflict.entry.directory)
+            names = [*self._names(directory), *conflict.entry.name.split(b"/")]
+        if names[0] == UNNAMED and conflict.path.startswith("/"):
+            return [FILES, *os.fsencode(conflict.path).split(b"/")[1:]]
+        return names
+
+    def _conflict_of(self, file: UnsentFile) -> Conflict | None:
+        """Return the conflict whose local version is stored in a quarantined file."""
+        conflicts = self._contents.journal.conflicts if file.origin is Origin.ASIDE else []
+        return next((one for one in conflicts if one.ours == file.source), None)
+
+    def _names(self, inode: int) -> list[bytes]:
+        """Return the path components of an inode, as exact bytes."""
+        names: list[bytes] = []
+        while inode not in self._tops:
+            place = self._contents.journal.tree.entry(inode)
+            if place is None or len(names) >= DEPTH_MAX:
+                return [UNNAMED, b"inode-%d" % inode, *reversed(names)]
+            inode, name = place
+            names.append(name)
+        return [FILES, *self._tops[inode], *reversed(names)]
+
+    def _described(self, change: LoggedChange) -> str:
+        """Describe a logged change in enough detail to repeat it manually."""
+        request, tree = request_of(change), self._contents.journal.tree
+        if len(self._tops) == 2:
+            tree.mounted = next(iter(self._tops))
+        what = described(tree, change, request).what
+        match request:
+            case MakeSymlink():
+                what += f" as a symbolic link to {_shown([request.target])}"
+            case SetXattr():
+                what += f" to {request.value!r}"
+            case RemoveXattr():
+                what = f"remove the attribute {what.removeprefix('set ')}"
+            case SetAttributes():
+                mode = None if request.mode is None else f"{request.mode:o}"
+                values = {"mode": mode, "uid": request.uid, "gid": request.gid}
+                what += "".join(
+                    f", {k} {value}" for k, value in values.items() if value is not None
+                )
+        when = datetime.fromtimestamp(change.time_ns // NS_PER_S).astimezone()
+        return f"{when.isoformat(sep=' ')}  {what}"
+
+
+def _shown(names: Iterable[bytes]) -> str:
+    return b"/".join(names).decode(errors="backslashreplace")

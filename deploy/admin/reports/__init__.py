@@ -1,0 +1,1 @@
+"""Reports on the status and the load of a cluster."""

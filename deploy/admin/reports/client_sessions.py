@@ -1,0 +1,95 @@
+"""List and evict the sessions of clients."""
+
+from collections.abc import Callable, Sequence
+
+import msgspec
+import trio
+
+from ....fs.errors import Code
+from ....fs.messages import clients
+from ....fs.messages.clients import CLIENTS_LISTED_MAX, EvictClient, ListClients, ListFileClients
+from ...exits import Exit, Failure
+from ..leader.batching import RequestSender
+from ..results import ClientSession, FileClient
+
+POLL_MS = 100
+PROGRESS_AFTER_MS = 1_000
+LOSS = "Programs on an evicted mount lose their locks, and may lose writes that are not synced."
+
+
+async def list_sessions(leader: RequestSender) -> list[ClientSession]:
+    """All sessions, the oldest first."""
+    found: list[ClientSession] = []
+    while True:
+        page = await leader.call(ListClients(found[-1].session if found else 0, CLIENTS_LISTED_MAX))
+        found += map(_session, page.sessions)
+        if page.end or not page.sessions:
+            return found
+
+
+async def list_file_clients(leader: RequestSender, inode: int, name: bytes) -> list[FileClient]:
+    """The sessions that use an entry of a directory, the oldest first."""
+    found: list[FileClient] = []
+    while True:
+        page = await leader.call(ListFileClients(inode, name, found[-1].session if found else 0))
+        for one in page.clients:
+            lease = "write" if one.has_write_lease else "read" if one.has_lease else ""
+            found.append(
+                FileClient(one.session, one.host, one.pid, lease, one.recalled, one.is_open)
+            )
+        if page.end or not page.clients:
+            return found
+
+
+def _session(one: clients.ClientSession) -> ClientSession:
+    state = "ending" if one.ending else "connected" if one.address else "disconnected"
+    return ClientSession(**msgspec.structs.asdict(one), state=state)
+
+
+def sessions_named(sessions: Sequence[ClientSession], selector: str) -> list[ClientSession]:
+    """Return the session with this id, or all sessions of this access name, address or host.
+    Failure if none matches.
+
+    A client reports its own host name, so the other forms take precedence.
+    """
+    if selector.isascii() and selector.isdigit():
+        found = [one for one in sessions if str(one.session) == selector]
+    else:
+        found = [one for one in sessions if one.access == selector]
+        found = found or [one for one in sessions if selector in _address_forms(one.address)]
+        found = found or [one for one in sessions if one.host == selector]
+    if not selector or not found:
+        raise Failure(
+            Exit.FAILURE,
+            f"{selector!r} is not the session, the access name or the host of a client: see `tidefs"
+            " clients list`",
+            code=Code.NO_ENTRY,
+        )
+    return found
+
+
+def _address_forms(address: str) -> set[str]:
+    """An address with and without its port."""
+    bare = address.removeprefix("tcp:")
+    return {address, bare, bare.rpartition(":")[0].strip("[]")}
+
+
+async def evict_sessions(
+    leader: RequestSender, sessions: Sequence[int], on_wait: Callable[[int], None] | None
+) -> None:
+    """Evict sessions and wait until they have ended. The request is repeated to a new leader.
+
+    ``on_wait`` is called once if a client does not confirm, with the longest wait in seconds.
+    """
+    began, has_reported = trio.current_time(), False
+    while True:
+        left = [one for one in await list_sessions(leader) if one.session in sessions]
+        if not left:
+            return
+        for one in left:
+            if not one.ending:
+                await leader.call(EvictClient(one.session))
+        if on_wait and not has_reported and trio.current_time() - began > PROGRESS_AFTER_MS / 1000:
+            has_reported = True
+            on_wait(-(-max(one.lease_left_ms for one in left) // 1000))
+        await trio.sleep(POLL_MS / 1000)

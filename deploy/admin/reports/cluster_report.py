@@ -1,0 +1,320 @@
+"""Builds the report of ``tidefs status`` from the leader's status and the local processes."""
+
+import socket
+from collections.abc import Callable
+from dataclasses import replace
+
+from msgspec.structs import asdict
+
+from ....client.fuse import mountinfo
+from ....client.mount import status_file
+from ....fs.errors import Code, TideError
+from ....fs.ids import ServerId, server_name
+from ....fs.messages.health import ERROR, NOTICE, WARNING, Alert, from_sentence
+from ....fs.messages.hello import METASERVER
+from ....fs.messages.meta import ServerStatus, Status
+from ...exits import Failure, failure_of
+from ...local_cluster.cluster import Cluster
+from ...local_cluster.cluster_file import Member
+from ...local_cluster.data_directories import is_fenced, is_lost
+from ...local_cluster.mount_refs import MountRef
+from ...local_cluster.supervisor_state import crash_loops
+from .. import results
+from ..leader.group_view import JOINING, LEADER, REMOVED, GroupView, full_disk
+from ..leader.target import with_names
+from ..mounts.client import connection_of
+from ..results import Mount, MountConnection, Server
+
+
+class Report:
+    """A status under construction. ``totals`` has its numbers; the lists are still growing."""
+
+    def __init__(self, totals: results.Status) -> None:
+        self.totals = totals
+        self.servers: list[Server] = []
+        self.mounts: list[Mount] = []
+        self.problems: list[str] = []
+        self.notes: list[str] = []
+        self.alerts: list[Alert] = []
+
+    def add(self, alert: Alert) -> None:
+        """Add an alert, and its sentence to the problems or notes."""
+        self.alerts.append(alert)
+        (self.notes if alert.severity == NOTICE else self.problems).append(alert.sentence())
+
+    def rename(self, with_names: Callable[[str], str]) -> None:
+        """Replace server ids by names in all alerts and sentences, so that both stay consistent."""
+        self.problems = [with_names(problem) for problem in self.problems]
+        self.notes = [with_names(note) for note in self.notes]
+        self.alerts = [
+            Alert(one.name, one.severity, with_names(one.cause), with_names(one.remedy))
+            for one in self.alerts
+        ]
+
+    def status(self) -> results.Status:
+        """The finished status."""
+        return replace(
+            self.totals,
+            healthy=not self.problems,
+            servers=tuple(self.servers),
+            mounts=tuple(self.mounts),
+            problems=tuple(self.problems),
+            notes=tuple(self.notes),
+            alerts=tuple(results.Alert(**asdict(alert)) for alert in self.alerts),
+        )
+
+
+def report_of(source: str, status: Status) -> Report:
+    """Build the report from the leader's status."""
+    up = [one for one in status.servers if one.role != METASERVER and one.state == "up"]
+    totals = results.Status(
+        source=source,
+        cluster=status.cluster,
+        reachable=True,
+        healthy=True,
+        replicas=status.replicas_wanted,
+        inodes=status.inodes,
+        stored_bytes=status.stored_bytes,
+        chunks=status.chunks,
+        under_replicated_chunks=status.chunks_missing_copies,
+        sessions=status.sessions,
+        total_bytes=sum(server.total_bytes for server in up),
+        free_bytes=sum(server.free_bytes for server in up),
+        backup_bytes=status.backup_bytes,
+        snapshot_bytes=status.snapshot_bytes,
+        trash_bytes=status.trash_bytes,
+        in_maintenance=tuple(server_name(ServerId(server)) for server in status.in_maintenance),
+    )
+    report = Report(totals)
+    report.servers = [_of_server(server) for server in status.servers]
+    named = {alert.sentence() for alert in status.alerts}
+    report.notes = [sentence for sentence in status.notes if sentence not in named]
+    for alert in status.alerts:
+        report.add(alert)
+    for sentence in status.problems:
+        if sentence not in named:  # a leader of release 0.2 or earlier names no check
+            report.add(Alert("UNCLASSIFIED", WARNING, sentence, ""))
+    return report
+
+
+def report_without_leader(source: str, error: TideError, view: GroupView) -> Report:
+    """Build the report for a cluster without a reachable leader, listing the members that
+    answered."""
+    report = Report(results.Status(source, cluster="", reachable=False, healthy=False))
+    report.add(_no_status_alert(error, view))
+    _add_seen(report, view)
+    return report
+
+
+def _no_status_alert(error: TideError, view: GroupView) -> Alert:
+    why = failure_of(error).message
+    if error.code is Code.ACCESS_DENIED:
+        if "`tidefs " in why:  # the metaserver has named the remedy
+            return from_sentence("NO_ACCESS", ERROR, why, separator=". " if ". " in why else ": ")
+        return Alert("NO_ACCESS", ERROR, why, "enrol this machine with `tidefs access add`")
+    if error.code is Code.WRONG_PROTOCOL:
+        remedy = "check the address, and upgrade the side that runs the older release"
+    elif error.code in (Code.WRONG_CLUSTER, Code.WRONG_ROLE):
+        remedy = "name a metaserver of this cluster"
+    elif not view.up():
+        why = f"no metaserver answers: {why}"
+        remedy = view.remedy()
+    elif view.configuration is None:
+        remedy = "name a metaserver that is a member of the group"
+    elif view.leader is not None or view.may_elect():
+        remedy = (
+            "repeat the command; if this persists, see `tidefs cluster status` and the logs of the"
+            " metaservers"
+        )
+    else:
+        remedy = view.remedy()
+        why = why.removesuffix(f"; {remedy}")
+        if not view.unreached():
+            remedy += "; only if their disks are lost, run `tidefs cluster recover DIR`"
+    return Alert("NO_LEADER", ERROR, why, remedy)
+
+
+def _of_server(server: ServerStatus) -> Server:
+    return Server(
+        role=server.role,
+        id=server_name(ServerId(server.server)),
+        name="",
+        host=server.host,
+        addresses=tuple(server.addresses),
+        pid=server.pid,
+        state=server.state,
+        total_bytes=server.total_bytes,
+        free_bytes=server.free_bytes,
+        chunks=server.chunks,
+    )
+
+
+def _add_seen(report: Report, view: GroupView) -> None:
+    """Add the metaservers that answer although there is no leader."""
+    for one in view.members:
+        if one.status is not None:
+            report.servers.append(
+                Server(
+                    role=METASERVER,
+                    id=one.id,
+                    name="",
+                    host=one.status.host,
+                    addresses=tuple(one.addresses),
+                    pid=one.status.pid,
+                    state=one.status.role,
+                )
+            )
+
+
+def add_full_disks(report: Report, view: GroupView) -> None:
+    """Add an alert for each follower whose disk is full. The leader reports its own disk."""
+    for one in view.members:
+        if one.status is not None and one.status.role != LEADER:
+            for sentence in full_disk(f"{METASERVER} {one.id}", one.status):
+                report.add(from_sentence("METADATA_DISK_FULL", WARNING, sentence))
+
+
+def add_local(
+    report: Report,
+    cluster: Cluster,
+    running: dict[str, int],
+    users: list[MountRef],
+    view: GroupView,
+) -> None:
+    """Add the servers and mounts of the cluster directory, and alerts for servers that do not
+    work."""
+    replicas = report.totals.replicas or cluster.file.replicas
+    report.totals = replace(report.totals, cluster=cluster.file.cluster, replicas=replicas)
+    report.mounts = [_mount_report(ref) for ref in users]
+    known = {server.id: server for server in report.servers}
+    members = []
+    for member in cluster.file.members:
+        identity = server_name(ServerId(member.server))
+        server = known.pop(identity, None) or Server(
+            role=member.role,
+            id=identity,
+            name="",
+            host="",
+            addresses=tuple(cluster.addresses(member)),
+            pid=0,
+            state="unreachable",
+        )
+        server = replace(server, name=member.name, pid=running.get(member.name, 0))
+        if alert := membership_alert(cluster, member, view):
+            state = REMOVED if alert.name == "METASERVER_REMOVED" else JOINING
+            report.add(alert)
+        else:
+            state = _assess_server(report, cluster, member, server)
+        members.append(replace(server, state=state))
+    report.servers = [*members, *known.values()]
+    try:
+        cluster.check_address()
+    except Failure as failure:
+        report.add(from_sentence("ADDRESS_MISSING", WARNING, failure.message))
+    for alert in crash_loops(cluster.directory):
+        report.add(alert)
+    report.rename(lambda text: with_names(cluster, text))
+
+
+def _mount_report(ref: MountRef) -> Mount:
+    mount = mountinfo.mount_at(ref.mount_point)
+    note = None if mount is None else status_file.status_of(mount)
+    if mount is None or note is None:
+        return Mount(ref.mount_point, ref.pid, "")
+    return Mount(ref.mount_point, ref.pid, note.driver, _connection(mount))
+
+
+def _connection(mount: mountinfo.Mount) -> MountConnection | None:
+    found = connection_of(mount)
+    return None if found is None else MountConnection(**asdict(found))
+
+
+def add_mounts(report: Report, addresses: list[str]) -> None:
+    """Add the local mounts whose SOURCE contains one of these addresses."""
+    for mount in mountinfo.mounts():
+        name = mount.source.removeprefix(mountinfo.SOURCE_PREFIX)
+        if mount.is_tidefs and set(name.split(",")).intersection(addresses):
+            note = status_file.status_of(mount)
+            if note is not None:
+                report.mounts.append(Mount(mount.point, note.pid, note.driver, _connection(mount)))
+
+
+def add_mount_findings(report: Report) -> None:
+    """Add what the status files of the report's mounts say: changes that inotify has missed, data
+    that waits for space, and internal errors of which the leader does not know."""
+    for point in (one.mount_point for one in report.mounts):
+        mount = mountinfo.mount_at(point)
+        status = None if mount is None else status_file.status_of(mount)
+        if status is not None and status.has_missed_events:
+            report.notes.append(
+                f"inotify on {point} has missed changes from other machines: `tidefs stats {point}`"
+                " says why"
+            )
+        if status is not None and status.earlier_loss:
+            report.notes.append(status.earlier_loss)
+        if status is not None and status.lacks_space:
+            report.notes.append(
+                f"{point} holds written data in memory because the chunkservers are full: delete"
+                " files or add a disk, and do not kill the mount"
+            )
+        if status is not None and status.internal_errors:
+            alert = status.internal_errors.alert_of_client(socket.gethostname(), status.pid)
+            if all(alert.remedy != known.remedy for known in report.alerts):
+                report.add(alert)
+
+
+def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert | None:
+    """Return an alert, with the command to run, for a local metaserver that is not a member of the
+    leader's group."""
+    group, seen = view.configuration, view.find(member.server)
+    if member.role != METASERVER or view.leader is None or group is None:
+        return None
+    if member.server in (*group.voters, *group.voters_before, *group.learners):
+        return None
+    if member.server in group.removed and not is_fenced(cluster.member_directory(member)):
+        cause = f"{member.name} was removed from the group, or replaced"
+        remedy = f"`tidefs cluster remove {cluster.directory} {member.name}` retires it"
+        return Alert("METASERVER_REMOVED", WARNING, cause, remedy)
+    if seen is None or seen.status is None or seen.status.role != JOINING:
+        return None
+    if member.joining:
+        return from_sentence("MEMBER_NOT_VOTING", WARNING, cluster.joining_message(member))
+    remedy = f"`tidefs cluster replace {cluster.directory} {member.name}` replaces the lost one"
+    if not member.replaces:
+        where = cluster.addresses(member)[-1].removeprefix("tcp:")
+        remedy = (
+            f"add two at once with `tidefs cluster add {cluster.directory} --address {where}"
+            " --address OTHER:PORT`, or replace a member with `tidefs cluster replace"
+            f" {cluster.directory} HOST`"
+        )
+    return Alert("METASERVER_WAITING", WARNING, f"{member.name} waits to join the group", remedy)
+
+
+def _assess_server(report: Report, cluster: Cluster, member: Member, server: Server) -> str:
+    """Return the state of a server from the leader's view and the local process, and add its
+    alerts."""
+    state = server.state
+    severity = NOTICE if server.id in report.totals.in_maintenance else WARNING
+    if not server.pid:
+        state = "down"
+        if member.role == METASERVER and is_lost(cluster.member_directory(member)):
+            report.add(from_sentence("METASERVER_DATA_LOST", WARNING, cluster.loss_message(member)))
+        elif cluster.lacks_disk(member):
+            report.add(from_sentence("SERVER_NOT_RUNNING", severity, cluster.loss_message(member)))
+        elif is_fenced(cluster.member_directory(member)):
+            report.add(from_sentence("METASERVER_FENCED", WARNING, cluster.fenced_message(member)))
+        else:
+            cause, remedy = (
+                f"{server.name} does not run",
+                f"`tidefs up {cluster.directory}` starts it",
+            )
+            report.add(Alert("SERVER_NOT_RUNNING", severity, cause, remedy))
+    elif state == "down":
+        state = "unreachable"
+    if state == "unreachable" and report.totals.reachable:
+        cause = f"{server.name} runs (pid {server.pid}), but the leader has no contact with it"
+        remedy = f"see {cluster.directory_of(server.name)}/log"
+        report.add(Alert("SERVER_UNREACHABLE", severity, cause, remedy))
+    if member.joining:
+        report.add(from_sentence("MEMBER_NOT_VOTING", WARNING, cluster.joining_message(member)))
+    return state

@@ -1,0 +1,257 @@
+"""The report of ``tidefs cluster status``: the members of the group, and its problems."""
+
+from collections.abc import Collection
+from typing import Any
+
+import msgspec
+
+from ....fs.errors import Code, TideError
+from ....fs.messages.hello import METASERVER
+from ....fs.messages.meta import GetStatus
+from ...local_cluster.cluster_file import Member
+from ...local_cluster.data_directories import is_fenced, is_lost
+from ..leader.group_view import (
+    JOINING,
+    LEADER,
+    REMOVED,
+    VIEW_TIMEOUT_MS,
+    GroupView,
+    MemberView,
+    full_disk,
+    no_leader_error,
+)
+from ..leader.rpc_client import RpcClient
+from ..leader.target import Target
+from ..servers.state_digests import Verification, compare
+from .cluster_report import membership_alert
+
+DOWN = "down"
+FAR_BEHIND = 10_000
+RECENT_CONTACT_MS = 500
+_SECOND_NS = 10**9
+
+
+class MemberReport(msgspec.Struct):
+    """One member. If it did not answer, the numbers are 0 and the strings empty.
+
+    ``role`` is a Role of raft/contract.py, or ``joining``, ``removed``, ``down``. ``vote``: whether
+    it is a voter. Indexes count log entries; ``lag`` is the number of entries by which it trails
+    the leader. ``silent_ms``: the time since the leader last received a message from it; -1: never.
+    """
+
+    id: str
+    name: str
+    host: str
+    addresses: list[str]
+    pid: int
+    role: str
+    vote: bool
+    term: int
+    commit: int
+    applied: int
+    lag: int
+    silent_ms: int
+    first_index: int
+    last_index: int
+    snapshot_index: int
+    snapshot_age_s: int  # -1: no checkpoint was written or received since its start
+    elections: int
+    trouble: str
+    in_maintenance: bool = False
+
+
+class GroupReport(msgspec.Struct):
+    """The report, as ``cluster status --json`` prints it. ``problems`` are sentences."""
+
+    source: str
+    cluster: str
+    reachable: bool
+    healthy: bool
+    leader: str  # an id; empty: there is no leader
+    term: int
+    members: list[MemberReport]
+    problems: list[str]
+    verification: Verification | None
+    notes: list[str] = msgspec.field(default_factory=list)
+    """Sentences that need no action."""
+
+    def as_builtins(self) -> Any:
+        """Convert to JSON-compatible values."""
+        return msgspec.to_builtins(self)
+
+
+async def fetch_report(
+    target: Target, client: RpcClient, *, verify: bool, now_ns: int
+) -> GroupReport:
+    """Query all members and build the report. ``now_ns`` is the wall-clock time."""
+    observer = target.observer(client)
+    view = await observer.observe()
+    report = group_report(target, view, now_ns, await _in_maintenance(client, view))
+    if verify and report.reachable:
+        report.verification = verification = await compare(target, observer, view)
+        if verification.agree is not True:
+            report.problems.append(verification.sentence)
+    report.healthy = not report.problems
+    return report
+
+
+async def _in_maintenance(client: RpcClient, view: GroupView) -> Collection[int]:
+    """Return the servers in maintenance; none if the leader does not answer."""
+    if view.leader is None:
+        return ()
+    try:
+        status = await client.call(view.leader.addresses, GetStatus(), timeout_ms=VIEW_TIMEOUT_MS)
+    except TideError:
+        return ()
+    return status.in_maintenance
+
+
+def group_report(
+    target: Target, view: GroupView, now_ns: int, planned: Collection[int]
+) -> GroupReport:
+    """The report for one view of the group. ``planned``: the servers in maintenance."""
+    leader = view.leader
+    members = [_member(target, view, one, now_ns) for one in _in_order(target, view)]
+    answers = [one.status for one in view.members if one.status is not None]
+    report = GroupReport(
+        source=target.name,
+        cluster=answers[0].cluster if answers else "",
+        reachable=bool(answers),
+        healthy=False,
+        leader=leader.id if leader else "",
+        term=max((status.term for status in answers), default=0),
+        members=members,
+        problems=[],
+        verification=None,
+    )
+    report.problems = _problems(target, view, planned)
+    for one, member in zip(_in_order(target, view), members, strict=True):
+        if one.server in planned:
+            member.in_maintenance = True
+            silent = " and does not answer" if one.status is None else ""
+            report.notes.append(f"{target.name_of(one.server)} is in maintenance{silent}")
+    return report
+
+
+def _in_order(target: Target, view: GroupView) -> list[MemberView]:
+    """Sort the members: local ones first, in the order of the cluster file, then the rest by
+    name."""
+    order = list(target.names())
+    return sorted(
+        view.members,
+        key=lambda one: (
+            order.index(one.server) if one.server in order else len(order),
+            target.name_of(one.server),
+        ),
+    )
+
+
+def _member(target: Target, view: GroupView, one: MemberView, now_ns: int) -> MemberReport:
+    status = one.status
+    configuration = view.configuration
+    lag, silent_ms = _lag(view, one.server)
+    names = target.servers(METASERVER)
+    report = MemberReport(
+        id=one.id,
+        name=names.label(one.server),
+        host=status.host if status else names.host_of(one.server),
+        addresses=one.addresses,
+        pid=status.pid if status else 0,
+        role=status.role if status else DOWN,
+        vote=configuration is not None and one.server in configuration.voters,
+        term=status.term if status else 0,
+        commit=status.commit_index if status else 0,
+        applied=status.applied_index if status else 0,
+        lag=lag,
+        silent_ms=silent_ms,
+        first_index=status.first_index if status else 0,
+        last_index=status.last_index if status else 0,
+        snapshot_index=status.checkpoint_index if status else 0,
+        snapshot_age_s=-1,
+        elections=status.elections if status else 0,
+        trouble=one.why,
+    )
+    if status is not None and status.snapshot_ns:
+        report.snapshot_age_s = max(0, (now_ns - status.snapshot_ns) // _SECOND_NS)
+    return report
+
+
+def _problems(target: Target, view: GroupView, planned: Collection[int]) -> list[str]:
+    found = []
+    if view.leader is None:
+        error = no_leader_error(view)
+        found.append(target.with_names(error.detail or str(error)))
+    if view.denial() is not None:
+        return found  # the state of the members is unknown to this machine
+    for one in _in_order(target, view):
+        if one.status is not None or one.server not in planned:
+            found += _local_problems(target, view, one) or _problem_of(target, view, one)
+    if view.configuration is not None and view.configuration.voters_before:
+        found.append("a change of the members is in progress: it will complete by itself")
+    return found
+
+
+def _local_problems(target: Target, view: GroupView, one: MemberView) -> list[str]:
+    """Return the problems of a member that are evident from the local cluster directory."""
+    local = target.cluster
+    member: Member | None = None
+    if local is not None:
+        found = [member for member in local.file.of(METASERVER) if member.server == one.server]
+        member = found[0] if found else None
+    if local is None or member is None:
+        return []
+    if (alert := membership_alert(local, member, view)) or member.joining:
+        return [alert.sentence() if alert else local.joining_message(member)]
+    if one.status is not None:
+        return []
+    if is_lost(directory := local.member_directory(member)) or is_fenced(directory):
+        return [
+            local.fenced_message(member) if is_fenced(directory) else local.loss_message(member)
+        ]
+    if pid := local.running().get(member.name):
+        log = local.directory_of(member.name) / "log"
+        return [
+            f"{member.name} runs (pid {pid}), but does not answer ({one.why}): see {log}; if it"
+            f" hangs, kill it, and start it again with `tidefs up {local.directory}`"
+        ]
+    return [f"{member.name} does not answer ({one.why}): `tidefs up {local.directory}` starts it"]
+
+
+def _problem_of(target: Target, view: GroupView, one: MemberView) -> list[str]:
+    """Return the problems of a member that are evident from its reply, or from the lack of one."""
+    name = target.name_of(one.server) if one.server else one.addresses[0]
+    status, now = one.status, view.configuration
+    if status is None:
+        return [_silence(name, view, one)]
+    if status.role == LEADER and view.leader is not None and view.leader.server != one.server:
+        return [f"{name} still acts as the leader of term {status.term}: it was partitioned"]
+    if status.role == REMOVED or (now is not None and one.server in now.removed):
+        return [f"{name} was removed from the group: end its process"]
+    if status.role == JOINING or (now and one.server not in [*now.voters, *now.learners]):
+        return [f"{name} is not a member of the group"]
+    if now is not None and one.server in now.learners:
+        return [f"{name} has the log but no vote: the command that added it was not completed"]
+    found = full_disk(name, status)
+    lag = _lag(view, one.server)[0]
+    return found + [f"{name} is {lag:,} log entries behind the leader"] * (lag > FAR_BEHIND)
+
+
+def _silence(name: str, view: GroupView, one: MemberView) -> str:
+    if one.error is not None and one.error.code is Code.ACCESS_DENIED:
+        return f"{name} refuses this machine ({one.why})"
+    if not 0 <= _lag(view, one.server)[1] < RECENT_CONTACT_MS:
+        return f"{name} does not answer ({one.why})"
+    return (
+        f"{name} does not answer ({one.why}), although the leader is in contact with it: if its"
+        " address has changed, run `tidefs cluster readdress` on its machine"
+    )
+
+
+def _lag(view: GroupView, server: int) -> tuple[int, int]:
+    """Return a member's lag in log entries, and the ms since its last message to the leader (-1:
+    never)."""
+    leader = view.leader.status if view.leader else None
+    for one, match_index, silent_ms in leader.lag if leader else []:
+        if leader is not None and one == server:
+            return max(0, leader.last_index - match_index), silent_ms
+    return 0, -1

@@ -1,0 +1,1 @@
+"""Restoring from snapshots and from the trash."""

@@ -1,0 +1,197 @@
+"""The file operations of restores, and the copying that restores build from them.
+
+A command performs the operations on a mount (`mount_files.py`), and the library sends them to the
+servers (`api/server_files.py`).
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeAlias
+
+from ....client.fuse.st_ino import inode_of
+from ....fs.permissions import User
+from ....fs.ports.randomness import RealRandomness
+from ....fs.snapshot_inodes import HIDDEN, is_hidden
+
+if TYPE_CHECKING:
+    from ...api.files.results import Stat
+
+Status: TypeAlias = "os.stat_result | Stat"
+
+UNFINISHED = ".being-restored-"
+"""The name prefix of a file until its copy is complete."""
+_UNFINISHED_NUMBER_BYTES = 8
+_NOT_COPYABLE = (errno.EPERM, errno.EACCES, errno.ENOTSUP, errno.ENODATA, errno.EINVAL)
+"""The errors after which mv(1) omits an extended attribute."""
+
+
+class FreeSpace(NamedTuple):
+    """What a directory can still store. ``by_quota``: a quota is known to be the limit."""
+
+    free_bytes: int
+    inodes: int
+    by_quota: bool
+
+
+class Files(Protocol):
+    """Blocking operations by path, which raise OSError and follow no symbolic link at its end."""
+
+    def user(self) -> User:
+        """The user whose permissions apply."""
+        ...
+
+    def prepare(self, directory: Path) -> Path:
+        """Make earlier deletions in a directory visible, and return the root above it."""
+        ...
+
+    def run_all(self, jobs: Sequence[Callable[[], None]]) -> None:
+        """Run independent jobs, possibly in several threads. Raises the first error."""
+        ...
+
+    def lstat(self, path: Path, /) -> Status: ...
+    def listdir(self, directory: Path, /) -> list[str]: ...
+    def entries(self, directory: Path, /) -> dict[str, Status]: ...
+    def readlink(self, path: Path, /) -> bytes: ...
+    def listxattr(self, path: Path, /) -> list[bytes]: ...
+    def getxattr(self, path: Path, name: bytes, /) -> bytes: ...
+    def allows(self, path: Path, wanted: int, /) -> bool:
+        """access(2), with the permissions of `fs/permissions.py`."""
+        ...
+
+    def own_mode(self, directory: Path, /) -> bytes:
+        """The consistency mode that was set for the directory itself; empty: none."""
+        ...
+
+    def has_same_data(self, path: Path, other: Path, /) -> bool: ...
+    def free_space(self, directory: Path, /) -> FreeSpace: ...
+    def snapshots_of(self, directory: Path, /) -> list[str]: ...
+
+    def setxattr(self, path: Path, name: bytes, value: bytes, /) -> None: ...
+    def removexattr(self, path: Path, name: bytes, /) -> None: ...
+    def chown(self, path: Path, uid: int, gid: int, /) -> None: ...
+    def change(
+        self, path: Path, /, *, mode: int | None = None, times: Status | None = None
+    ) -> None:
+        """Set the permission bits, the atime and mtime, or both."""
+        ...
+
+    def mkdir(self, path: Path, like: Status, /) -> None:
+        """Create a private directory, also in place of the virtual ``.trash``. The directory may
+        get the owner of ``like`` at once."""
+        ...
+
+    def create_copy(self, path: Path, source: Path, like: Status, /, *, durable: bool) -> None:
+        """Create a private copy of anything but a directory. ``like``: the status of ``source``."""
+        ...
+
+    def link(self, path: Path, source: Path, /) -> None: ...
+    def rename(self, source: Path, target: Path, /, *, replace: bool = False) -> None:
+        """Rename, also out of the trash. FileExistsError if the target exists, unless
+        ``replace``."""
+        ...
+
+    def unlink(self, path: Path, /) -> None: ...
+    def discard(self, path: Path, /) -> None:
+        """Try to remove an unfinished copy, also after an interruption."""
+        ...
+
+    def rmdir(self, directory: Path, /) -> None: ...
+    def sync(self, directory: Path, /) -> None:
+        """Wait until the changes of a directory are durable."""
+        ...
+
+
+def is_directory(files: Files, path: Path) -> bool:
+    """Whether a path is a directory, and not a symbolic link to one."""
+    try:
+        return stat.S_ISDIR(files.lstat(path).st_mode)
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+            raise
+        return False
+
+
+def exists(files: Files, path: Path) -> bool:
+    """Like ``os.path.lexists``."""
+    try:
+        files.lstat(path)
+    except OSError:
+        return False
+    return True
+
+
+def status_of(files: Files, path: Path) -> Status | None:
+    """The status of an entry; None if it is missing, or is the virtual trash or ``.snapshots``."""
+    try:
+        status = files.lstat(path)
+    except FileNotFoundError:
+        return None
+    is_virtual = os.fsencode(path.name) in HIDDEN and is_hidden(inode_of(status.st_ino) or 0)
+    return None if is_virtual else status
+
+
+def copy_file(
+    files: Files,
+    source: Path,
+    target: Path,
+    status: Status,
+    *,
+    linked: Path | None,
+    replace: bool = False,
+    as_mv: bool = False,
+) -> None:
+    """Copy anything but a directory with its attributes. The copy gets its name when it is
+    complete. ``linked``: an earlier copy of the same inode, which gets another name instead.
+    ``as_mv``: sync the data, and omit the attributes that the user may not set."""
+    number = int.from_bytes(RealRandomness().bytes(_UNFINISHED_NUMBER_BYTES))
+    unfinished = target.with_name(f"{UNFINISHED}{number}")
+    try:
+        if linked is not None:
+            files.link(unfinished, linked)
+        else:
+            files.create_copy(unfinished, source, status, durable=as_mv)
+            copy_attributes(files, source, unfinished, status, as_mv=as_mv)
+        files.rename(unfinished, target, replace=replace)
+    except BaseException as error:
+        files.discard(unfinished)
+        if isinstance(error, OSError) and error.errno is not None:
+            raise type(error)(error.errno, error.strerror, str(target)) from None
+        raise
+
+
+def copy_directory(files: Files, source: Path, target: Path) -> None:
+    """Create an empty directory with the attributes of ``source``, as mv(1) does."""
+    status = files.lstat(source)
+    files.mkdir(target, status)
+    copy_attributes(files, source, target, status, as_mv=True)
+
+
+def copy_attributes(
+    files: Files, source: Path, target: Path, status: Status, *, as_mv: bool = False
+) -> None:
+    """Copy the owner, extended attributes, mode and times. The ACL and the mode are set after the
+    ``user.`` attributes, for which an ordinary user needs write permission."""
+    if as_mv:
+        for uid, gid in ((-1, status.st_gid), (status.st_uid, -1)):
+            with suppress(PermissionError):  # the copy stays the user's
+                files.chown(target, uid, gid)
+    else:
+        files.chown(target, status.st_uid, status.st_gid)
+    wanted = sorted(files.listxattr(source), key=lambda name: not name.startswith(b"user."))
+    for name in [*{*files.listxattr(target)} - {*wanted}, *wanted]:
+        try:
+            if name in wanted:
+                files.setxattr(target, name, files.getxattr(source, name))
+            else:
+                files.removexattr(target, name)
+        except OSError as error:
+            if not (as_mv and error.errno in _NOT_COPYABLE):
+                raise
+    mode = None if stat.S_ISLNK(status.st_mode) else stat.S_IMODE(status.st_mode)
+    files.change(target, mode=mode, times=status)

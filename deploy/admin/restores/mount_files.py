@@ -1,0 +1,168 @@
+"""The file operations of restores on a mount, with the permissions of the user."""
+
+from __future__ import annotations
+
+import errno
+import filecmp
+import os
+import shutil
+import stat
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import BinaryIO
+
+from ....fs import linux
+from ....fs.attributes import OWN_MODE_XATTR
+from ....fs.permissions import User
+from ....fs.snapshot_inodes import NAME, TRASH_NAME
+from ..leader.paths import shown
+from ..mounts.call import check_connected, mount_of
+from ..snapshots import mounted as snapshots
+from .file_operations import FreeSpace, Status, status_of
+
+_PIECE_BYTES = 64 << 20
+_COPY_BY_READING = (errno.EXDEV, errno.ENOTSUP, errno.ENOSYS, errno.EINVAL)
+"""The errors of copy_file_range(2) between file systems that cannot copy."""
+
+
+class MountFiles:
+    """Implements ``Files`` with system calls."""
+
+    def user(self) -> User:
+        return User(os.geteuid(), {os.getegid(), *os.getgroups()})
+
+    def prepare(self, directory: Path) -> Path:
+        point = Path(mount_of(str(directory))[0])
+        check_connected(directory)
+        sync_directory(directory)
+        return point
+
+    def run_all(self, jobs: Sequence[Callable[[], None]]) -> None:
+        for job in jobs:  # the mount's write-back log batches the changes
+            job()
+
+    def lstat(self, path: Path) -> Status:
+        return path.lstat()
+
+    def listdir(self, directory: Path) -> list[str]:
+        return os.listdir(directory)
+
+    def entries(self, directory: Path) -> dict[str, Status]:
+        return {name: (directory / name).lstat() for name in os.listdir(directory)}
+
+    def readlink(self, path: Path) -> bytes:
+        return os.readlink(os.fsencode(path))
+
+    def listxattr(self, path: Path) -> list[bytes]:
+        try:
+            return [os.fsencode(name) for name in os.listxattr(path, follow_symlinks=False)]
+        except OSError as error:
+            if error.errno != errno.ENOTSUP:  # the target may be in another file system
+                raise
+            return []
+
+    def getxattr(self, path: Path, name: bytes) -> bytes:
+        return os.getxattr(path, name, follow_symlinks=False)
+
+    def own_mode(self, directory: Path) -> bytes:
+        try:
+            return self.getxattr(directory, OWN_MODE_XATTR)
+        except OSError as error:
+            if error.errno != errno.ENODATA:  # a mount of release 0.3
+                raise
+            return b""
+
+    def allows(self, path: Path, wanted: int) -> bool:
+        return os.access(path, wanted)
+
+    def has_same_data(self, path: Path, other: Path) -> bool:
+        return filecmp.cmp(path, other, shallow=False)
+
+    def free_space(self, directory: Path) -> FreeSpace:
+        space = os.statvfs(directory)
+        return FreeSpace(space.f_bavail * space.f_frsize, space.f_favail, by_quota=False)
+
+    def snapshots_of(self, directory: Path) -> list[str]:
+        hidden = directory / os.fsdecode(NAME)
+        if status_of(self, hidden) is not None:  # a real entry hides the snapshots
+            found = snapshots.listed(snapshots.directory_at(directory)).snapshots
+            return [shown(one.name) for one in found]
+        try:
+            return os.listdir(hidden)
+        except FileNotFoundError:
+            return []
+
+    def setxattr(self, path: Path, name: bytes, value: bytes) -> None:
+        os.setxattr(path, name, value, follow_symlinks=False)
+
+    def removexattr(self, path: Path, name: bytes) -> None:
+        os.removexattr(path, name, follow_symlinks=False)
+
+    def chown(self, path: Path, uid: int, gid: int) -> None:
+        os.chown(path, uid, gid, follow_symlinks=False)
+
+    def change(self, path: Path, *, mode: int | None = None, times: Status | None = None) -> None:
+        if mode is not None:
+            path.chmod(mode)
+        if times is not None:
+            os.utime(path, ns=(times.st_atime_ns, times.st_mtime_ns), follow_symlinks=False)
+
+    def mkdir(self, path: Path, like: Status) -> None:
+        try:
+            path.mkdir(mode=0o700)
+        except FileExistsError:
+            if os.fsencode(path.name) != TRASH_NAME or status_of(self, path) is not None:
+                raise
+            path.chmod(0o700)  # creates the real directory (docs/reference/trash.md)
+
+    def create_copy(self, path: Path, source: Path, like: Status, *, durable: bool) -> None:
+        if stat.S_ISLNK(like.st_mode):
+            path.symlink_to(os.readlink(source))
+        elif not stat.S_ISREG(like.st_mode):
+            os.mknod(path, like.st_mode, like.st_rdev)
+        else:
+            path.touch(mode=0o600, exist_ok=False)
+            with source.open("rb") as old, path.open("r+b") as new:
+                _copy_data(old, new)
+                if durable:
+                    os.fsync(new.fileno())
+
+    def link(self, path: Path, source: Path) -> None:
+        os.link(source, path, follow_symlinks=False)
+
+    def rename(self, source: Path, target: Path, *, replace: bool = False) -> None:
+        (os.replace if replace else linux.rename_noreplace)(source, target)
+
+    def unlink(self, path: Path) -> None:
+        path.unlink()
+
+    def discard(self, path: Path) -> None:
+        with suppress(OSError):
+            path.unlink()
+
+    def rmdir(self, directory: Path) -> None:
+        directory.rmdir()
+
+    def sync(self, directory: Path) -> None:
+        sync_directory(directory)
+
+
+MOUNT = MountFiles()
+
+
+def sync_directory(directory: Path) -> None:
+    """Sync a directory, so that the mount flushes its write-back log."""
+    with suppress(PermissionError):
+        snapshots.sync(directory)
+
+
+def _copy_data(old: BinaryIO, new: BinaryIO) -> None:
+    try:
+        while linux.copy_file_range(old.fileno(), new.fileno(), _PIECE_BYTES):
+            pass
+    except OSError as error:
+        if error.errno not in _COPY_BY_READING:
+            raise
+        shutil.copyfileobj(old, new)
+        new.flush()

@@ -1,0 +1,238 @@
+"""Makes a tree equal to a tree in a snapshot, with ordinary file operations.
+
+Unchanged files are not touched. Each file is copied under a temporary name, so that every file is
+always either the old or the new version. Entries that are not in the snapshot are removed only
+after everything else is restored. Nested volumes are not part of the snapshot, so they and their
+ancestor directories are preserved.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import threading
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from ....client.fuse.st_ino import inode_of
+from ....fs.attributes import MODE_XATTR
+from ....fs.errors import Code
+from ....fs.permissions import SEARCH, WRITE
+from ....fs.snapshot_inodes import split
+from ...exits import Exit, Failure
+from .file_operations import Files, Status, copy_attributes, copy_file, status_of
+
+_WHOLE = Path()
+
+
+class Difference(NamedTuple):
+    """An entry to restore: its path relative to the tree, and its status in the snapshot and in the
+    live tree. ``others``: the names that only the live directory has."""
+
+    path: Path
+    then: Status
+    now: Status | None
+    others: Sequence[str] = ()
+
+    @property
+    def is_directory(self) -> bool:
+        return stat.S_ISDIR(self.then.st_mode)
+
+    @property
+    def has_live_directory(self) -> bool:
+        return self.now is not None and stat.S_ISDIR(self.now.st_mode)
+
+
+class SnapshotRestore:
+    """The restore of ``source``, a file or tree in a snapshot, at ``target``."""
+
+    def __init__(
+        self,
+        files: Files,
+        source: Path,
+        target: Path,
+        volumes: Collection[int],
+        on_progress: Callable[[int, int], None],
+        top_mode: bytes = b"",
+    ) -> None:
+        """``volumes``: the roots of all other volumes. ``on_progress`` is called with the numbers
+        of names and bytes restored so far. ``top_mode``: the consistency mode of ``target``, if not
+        that of ``source``."""
+        self._top_mode = top_mode
+        self.files = files
+        self.source = source
+        self.target = target
+        self.volumes = volumes
+        self.restored = 0
+        self.copied_bytes = 0
+        self._on_progress = on_progress
+        self._counting = threading.Lock()
+
+    def differences(self, only: Path = _WHOLE) -> list[Difference]:
+        """Return the entries that differ from the snapshot, parents first. ``only`` selects one
+        file or subtree, with its missing ancestors."""
+        *above, top = self._path_to(only)
+        found = [(one, False) for one in above if not one.has_live_directory]
+        found += self._compare(top)
+        # A file with hard links is restored under all its names, which changes their directories.
+        inodes = {one.then.st_ino for one, is_same in found if not is_same}
+        parents = {one.path.parent for one, _ in found if one.then.st_ino in inodes}
+        return [one for one, _ in found if one.then.st_ino in inodes or one.path in parents]
+
+    def restore(self, differences: list[Difference]) -> None:
+        """Restore the given entries, then remove the entries that are not in the snapshot."""
+        directories = [one for one in differences if one.is_directory]
+        by_inode: dict[int, list[Difference]] = {}
+        for one in differences:
+            if one.is_directory:
+                self._restore_directory(one)
+            else:
+                by_inode.setdefault(one.then.st_ino, []).append(one)
+        restore = partial(self._restore_file, replace=replaces(differences))
+        self.files.run_all([partial(restore, names) for names in by_inode.values()])
+        for one in directories:
+            for name in one.others:
+                self._remove(self.target / one.path / name)
+        for one in reversed(directories):  # restoring entries has changed the directory times
+            self._restore_mode(one.path)
+            copy_attributes(self.files, self.source / one.path, self.target / one.path, one.then)
+
+    def directory_of(self, differences: list[Difference]) -> Path:
+        """The deepest live directory that contains all changes."""
+        paths = {
+            self.target / one.path
+            if one.is_directory and one.has_live_directory
+            else (self.target / one.path).parent
+            for one in differences
+        }
+        return Path(os.path.commonpath(paths))
+
+    def _path_to(self, only: Path) -> Iterator[Difference]:
+        """Yield the entries from the top of the tree down to ``only``."""
+        has_live_parent = True
+        for at in (*reversed(only.parents), only):
+            then = self.files.lstat(self.source / at)
+            now = status_of(self.files, self.target / at) if has_live_parent else None
+            if now is not None and now.st_ino in self.volumes:
+                raise Failure(
+                    Exit.FAILURE,
+                    f"{self.target / at} is another volume, which the snapshot does not contain:"
+                    " restore to another path",
+                    code=Code.CROSS_DEVICE,
+                )
+            yield (found := Difference(at, then, now))
+            has_live_parent = found.has_live_directory
+
+    def _compare(self, top: Difference) -> Iterator[tuple[Difference, bool]]:
+        """Yield each entry of the snapshot, and whether it is unchanged."""
+        pending = [top]
+        while pending:
+            one = pending.pop()
+            if one.now is not None and one.now.st_ino in self.volumes:
+                continue
+            if not one.is_directory:
+                yield one, self._is_same(one)
+                continue
+            wanted = self.files.entries(self.source / one.path)
+            live = self.files.entries(self.target / one.path) if one.has_live_directory else {}
+            is_same = wanted.keys() == live.keys() and self._is_same(one)
+            yield one._replace(others=sorted(live.keys() - wanted.keys())), is_same
+            for name in sorted(wanted, reverse=True):
+                pending.append(Difference(one.path / name, wanted[name], live.get(name)))
+
+    def _is_same(self, one: Difference) -> bool:
+        """Whether a live entry equals its snapshot version. An equal ctime proves that, because
+        every change sets it. A restored entry has another ctime, and must be compared in full."""
+        now, then, files = one.now, one.then, self.files
+        if now is None:
+            return False
+        inode = inode_of(then.st_ino)
+        if inode and (now.st_ino, now.st_ctime_ns) == (split(inode)[1], then.st_ctime_ns):
+            return True
+        live, in_snapshot = self.target / one.path, self.source / one.path
+        if _seen(now) != _seen(then) or self._xattrs(live) != self._xattrs(in_snapshot):
+            return False
+        if one.is_directory:
+            return files.own_mode(live) == self._wanted_mode(one.path)
+        if stat.S_ISLNK(then.st_mode):
+            return files.readlink(live) == files.readlink(in_snapshot)
+        return not stat.S_ISREG(then.st_mode) or files.has_same_data(live, in_snapshot)
+
+    def _xattrs(self, path: Path) -> dict[bytes, bytes]:
+        return {name: self.files.getxattr(path, name) for name in self.files.listxattr(path)}
+
+    def _wanted_mode(self, path: Path) -> bytes:
+        return (path == _WHOLE and self._top_mode) or self.files.own_mode(self.source / path)
+
+    def _restore_mode(self, path: Path) -> None:
+        """Follows the files, because link(2) fails between directories in different modes."""
+        target, mode = self.target / path, self._wanted_mode(path)
+        if mode == self.files.own_mode(target):
+            return
+        if mode:
+            self.files.setxattr(target, MODE_XATTR, mode)
+        else:
+            self.files.removexattr(target, MODE_XATTR)
+
+    def _restore_directory(self, one: Difference) -> None:
+        target = self.target / one.path
+        if not one.has_live_directory:
+            if one.now is not None:
+                self.files.unlink(target)
+            self.files.mkdir(target, one.then)
+        self._make_writable(target)
+        self._count(0)
+
+    def _restore_file(self, names: list[Difference], *, replace: bool) -> None:
+        """Restore one inode under all its names."""
+        linked = None
+        for one in names:
+            source, target = self.source / one.path, self.target / one.path
+            if one.has_live_directory:
+                self._remove(target)
+            copy_file(self.files, source, target, one.then, linked=linked, replace=replace)
+            self._count(one.then.st_size if stat.S_ISREG(one.then.st_mode) and not linked else 0)
+            linked = target
+
+    def _count(self, copied_bytes: int) -> None:
+        with self._counting:
+            self.restored += 1
+            self.copied_bytes += copied_bytes
+            self._on_progress(self.restored, self.copied_bytes)
+
+    def _remove(self, top: Path) -> None:
+        """Remove a tree like ``rm -r``, without entering other volumes."""
+        files, directories = self.files, list[Path]()
+        pending = [] if (status := status_of(files, top)) is None else [(top, status)]
+        while pending:
+            path, status = pending.pop()
+            if not stat.S_ISDIR(status.st_mode):
+                files.unlink(path)
+            elif status.st_ino not in self.volumes:
+                self._make_writable(path)
+                directories.append(path)
+                pending += [(path / name, one) for name, one in files.entries(path).items()]
+        for path in reversed(directories):
+            if not files.listdir(path):
+                files.rmdir(path)
+
+    def _make_writable(self, directory: Path) -> None:
+        """Grant the owner write permission if needed: only root can change a read-only
+        directory."""
+        if not self.files.allows(directory, WRITE | SEARCH):
+            mode = stat.S_IMODE(self.files.lstat(directory).st_mode)
+            self.files.change(directory, mode=mode | stat.S_IRWXU)
+
+
+def replaces(differences: list[Difference]) -> bool:
+    """Whether a restore changes anything that exists."""
+    return any(one.now is not None for one in differences)
+
+
+def _seen(status: Status) -> tuple[int, ...]:
+    """Return the attributes that must be equal before the contents are worth comparing."""
+    size = 0 if stat.S_ISDIR(status.st_mode) else status.st_size
+    owner = status.st_uid, status.st_gid
+    return (status.st_mode, *owner, size, status.st_mtime_ns, status.st_nlink, status.st_rdev)

@@ -1,0 +1,223 @@
+"""Searches the trash below a path, and purges it through a mount."""
+
+import errno
+import os
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import NamedTuple
+
+from ....fs.codec import decode
+from ....fs.errors import TideError
+from ....fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
+from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
+from ...exits import Failure
+from ..mounts.call import is_in_tidefs
+from ..results import TrashEntry, TrashListing
+from .file_operations import Files, exists, is_directory
+from .mount_files import MOUNT
+
+_GONE = (errno.ENOENT, errno.ESTALE)
+"""The errors for a directory that was purged or restored meanwhile."""
+
+
+class Item(NamedTuple):
+    """One entry in the trash. ``original``: its path before the deletion. ``parent``: the item of
+    its directory."""
+
+    path: Path
+    original: Path
+    entry: IndexEntry
+    parent: "Item | None"
+
+
+class Found(NamedTuple):
+    """The result of a search.
+
+    ``items``: the entries at and below the path, each directory before its entries, older hours
+    first. ``denied``: directories that the user may not list. ``unindexed``: matches in hourly
+    directories that cluster version 2 wrote, which have no index.
+    """
+
+    items: list[Item]
+    denied: list[Path]
+    unindexed: list[Path]
+
+
+def resolved(path: Path) -> Path:
+    """Return the absolute path, with symbolic links in its parent resolved. It need not exist."""
+    try:
+        path = Path(os.path.abspath(path))
+    except FileNotFoundError:  # the working directory itself was deleted
+        path = Path(os.path.normpath(os.path.join(os.environ.get("PWD", "/"), path)))
+    return path.resolve() if path.is_dir() else path.parent.resolve() / path.name
+
+
+def search(
+    path: Path, progress: Callable[[int], None], files: Files = MOUNT, *, trees: bool = False
+) -> Found:
+    """Find all trash entries at and below a resolved path. Failure if the path is not in a
+    mount. ``trees``: omit the entries of deleted directories below the path."""
+    found = Found([], [], [])
+    top = _top_above(files, path)
+    if top is None:
+        return found
+    parts = path.relative_to(top.parent).parts
+    hours = [Item(top / os.fsdecode(one.name), top.parent, one, None) for one in _index(files, top)]
+    for name in sorted({*files.listdir(top)} - {hour.path.name for hour in hours}):
+        if exists(files, older := top.joinpath(name, *parts)):
+            found.unindexed.append(older)
+    level = hours
+    for name in parts:
+        level = [
+            one for item in level if item.entry.is_directory for one in _named(files, item, name)
+        ]
+    pending = level[::-1]
+    while pending:
+        item = pending.pop()
+        found.items.append(item)
+        progress(len(found.items))
+        if trees and item.entry.is_deleted and item.original != path:
+            continue
+        try:
+            pending += [*_entries_of(files, item)][::-1] if item.entry.is_directory else []
+        except PermissionError:
+            found.denied.append(item.path)
+    return found
+
+
+def purge(found: Found, progress: Callable[[int], None]) -> tuple[int, int]:
+    """Purge the entries of a search. Returns the numbers of purged and of remaining names."""
+    purged, kept = 0, 0
+    for item in reversed(found.items):
+        try:
+            (os.rmdir if item.entry.is_directory else os.unlink)(item.path)
+        except OSError:
+            kept += item.entry.is_deleted and os.path.lexists(item.path)
+        else:
+            purged += item.entry.is_deleted
+        progress(purged)
+    return purged, kept
+
+
+def purge_below(path: Path, progress: Callable[[int], None] = lambda count: None) -> bool:
+    """Purge what a command has deleted at and below a resolved path, in any file system. Returns
+    False if entries may remain in the trash of TideFS."""
+    if not is_in_tidefs(path):
+        return True
+    try:
+        found = search(path, progress)
+        return not (purge(found, progress)[1] or found.denied or found.unindexed)
+    except (OSError, Failure, TideError):
+        return False
+
+
+def listing(files: Files, found: Found, newest: int | None = None, skip: int = 0) -> TrashListing:
+    """Describe the deleted items of a search: without the ``skip`` newest, and then only the
+    ``newest``."""
+    entries = []
+    deleted = [item for item in found.items if item.entry.is_deleted]
+    deleted.sort(key=lambda one: one.entry.deleted_ns)
+    end = max(0, len(deleted) - skip)
+    older = 0 if newest is None else max(0, end - newest)
+    for item in deleted[older:end]:
+        try:
+            status = files.lstat(item.path)
+        except (FileNotFoundError, PermissionError):
+            continue  # it was purged, or its directory is not searchable
+        is_dir = stat.S_ISDIR(status.st_mode)
+        entries.append(
+            TrashEntry(
+                path=str(item.original),
+                in_trash=str(item.path),
+                deleted_ns=status.st_ctime_ns,
+                directory=is_dir,
+                replaced=item.entry.is_replaced,
+                size_bytes=0 if is_dir else status.st_size,
+                regular_file=stat.S_ISREG(status.st_mode),
+            )
+        )
+    denied, unindexed = tuple(map(str, found.denied)), tuple(map(str, found.unindexed))
+    return TrashListing(tuple(entries), denied, unindexed, older)
+
+
+def _top_above(files: Files, path: Path) -> Path | None:
+    """Return the trash root of the volume that contains a path; None if the trash is empty."""
+    existing = next(one for one in (path, *path.parents) if is_directory(files, one))
+    root = files.prepare(existing)
+    for directory in (existing, *existing.parents):
+        for name in (TRASH_NAME, TRASH_ALIAS):
+            if is_trash(top := directory / os.fsdecode(name), files):
+                return top
+        if directory == root:
+            break
+    return None
+
+
+def is_trash(directory: Path, files: Files = MOUNT) -> bool:
+    """Whether a directory is the trash root or lies below it."""
+    try:
+        files.getxattr(directory, INDEX_XATTR + b"0")
+    except OSError as error:
+        if error.errno not in (errno.ENODATA, errno.EACCES, errno.ENOTSUP, *_GONE):
+            raise
+        return False
+    return True
+
+
+def _index(files: Files, directory: Path) -> Iterator[IndexEntry]:
+    page, cookie = TrashIndex([], end=False), 0
+    while not page.end:
+        try:
+            page = decode(TrashIndex, files.getxattr(directory, INDEX_XATTR + b"%d" % cookie))
+        except OSError as error:
+            if error.errno not in _GONE:
+                raise
+            return
+        yield from page.entries
+        cookie = page.entries[-1].cookie if page.entries else cookie
+
+
+def _entries_of(files: Files, directory: Item) -> Iterator[Item]:
+    return (_item(directory, entry) for entry in _index(files, directory.path))
+
+
+def _item(directory: Item, entry: IndexEntry) -> Item:
+    path, original = directory.path, directory.original
+    return Item(
+        path / os.fsdecode(entry.name), original / os.fsdecode(entry.original), entry, directory
+    )
+
+
+def _named(files: Files, directory: Item, name: str) -> list[Item]:
+    """All versions of a name in a directory, the oldest first."""
+    original = os.fsencode(name)
+    try:
+        return [
+            _item(directory, one)
+            for one in _index(files, directory.path)
+            if one.original == original
+        ]
+    except PermissionError:
+        return [*_directories_named(files, directory, name)]
+
+
+def _directories_named(files: Files, directory: Item, name: str) -> Iterator[Item]:
+    """Probe for the versions of a subdirectory in a directory that is searchable but not readable,
+    such as /home with mode 711."""
+
+    def is_found(version: str) -> bool:
+        with suppress(OSError):
+            return is_directory(files, directory.path / version)
+        return False
+
+    names = []
+    for number in count(1):
+        if not is_found(f"{name}.~{number}~"):
+            break
+        names.append(f"{name}.~{number}~")
+    for one in [*names, name] if is_found(name) else names:
+        entry = IndexEntry(os.fsencode(one), os.fsencode(name), 0, True, False, False, 0)
+        yield _item(directory, entry)

@@ -1,0 +1,347 @@
+"""Moves a deleted tree back from the trash, by renaming.
+
+One ``rm -r`` may span several hourly directories, and several versions of a directory whose
+permissions changed meanwhile. The tree to restore is the last *series* of deletions: those of one
+process, without a long pause between them. Lock files and journals that a program deleted just
+before stay in the trash, because an old journal would roll a database back.
+"""
+
+import errno
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from ....fs.errors import Code
+from ....fs.messages.trash import IndexEntry
+from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
+from ...console import count, on_one_line
+from ...exits import Exit, Failure
+from .file_operations import Files, copy_attributes, copy_directory, copy_file, exists, is_directory
+from .trash import Found, Item, is_trash
+
+PATHS_SHOWN = 10
+PAUSE_MAX_S = 30
+"""Longer than a failover, during which an ``rm -r`` blocks."""
+
+
+class Selection(NamedTuple):
+    """Which deletions to restore; by default the last series.
+
+    ``within_s``: all deletions within this time before the last one. ``in_trash``: the entry at
+    this path in the trash counts as the last deletion.
+    """
+
+    within_s: float | None = None
+    in_trash: Path | None = None
+
+
+def plan(
+    files: Files,
+    search: Callable[[Path], Found],
+    path: Path,
+    target: Path,
+    selection: Selection,
+) -> "TreeRestore":
+    """Prepare the restore of ``path`` as ``target``. Failure if there is nothing to restore."""
+    found = search(path)
+    last = _last_entry(found.items, path, selection.in_trash)
+    chosen = _select(files, _until(found.items, path, last), path, selection.within_s)
+    if target == path and _create_real_trash(files, chosen):
+        found = search(path)
+        chosen = _select(files, _until(found.items, path, last), path, selection.within_s)
+    if not chosen:
+        message = f"the trash has nothing to restore at {path}: give the original path of the files"
+        raise Failure(
+            Exit.FAILURE,
+            f"{message}, as `tidefs trash list` shows it",
+            code=Code.NO_ENTRY,
+            in_python=f"{message}, as list_trash() shows it",
+        )
+    return TreeRestore(files, found, chosen, path, target)
+
+
+def _last_entry(items: Sequence[Item], path: Path, in_trash: Path | None) -> IndexEntry | None:
+    if in_trash is None:
+        return None
+    for one in items:
+        if one.path == in_trash and one.original == path and one.entry.is_deleted:
+            return one.entry
+    raise Failure(
+        Exit.FAILURE,
+        f"the trash has no version of {path} at {in_trash}, which may have been restored or purged:"
+        " list the trash again",
+        code=Code.NO_ENTRY,
+    )
+
+
+def _until(items: Sequence[Item], path: Path, last: IndexEntry | None) -> Sequence[Item]:
+    """Omit what was deleted after ``last``. One batch of deletions has one time, so versions of
+    the same name need a comparison of their own."""
+    if last is None:
+        return items
+    return [
+        one
+        for one in items
+        if one.entry.deleted_ns < last.deleted_ns
+        or (one.entry.deleted_ns == last.deleted_ns and (one.entry == last or one.original != path))
+    ]
+
+
+def _select(files: Files, items: Sequence[Item], path: Path, within_s: float | None) -> list[Item]:
+    """Select the deleted entries to restore at and below ``path``, each directory before its
+    entries. ``within_s``: select all deletions within this time before the last one, instead of the
+    last series."""
+    deleted = [
+        one
+        for one in items
+        if one.entry.is_deleted and (one.original == path or not one.entry.is_replaced)
+    ]
+    deleted.sort(key=lambda one: one.entry.deleted_ns)
+    while deleted and deleted[-1].entry.is_directory and _is_directory(files, deleted[-1].original):
+        deleted.pop()  # it was restored, or created again
+    if not deleted:
+        return []
+    series = _last_series(deleted) if within_s is None else _within(deleted, within_s)
+    latest = {one.original: one for one in series}
+    superseded = {one.path for one in series if latest[one.original] is not one}
+    chosen = [
+        one
+        for one in latest.values()
+        if not any(
+            above.path in superseded or not latest.get(above.original, above).entry.is_directory
+            for above in _above(one)
+        )
+    ]
+    return sorted(chosen, key=lambda one: one.original)
+
+
+def _within(deleted: list[Item], seconds: float) -> list[Item]:
+    last_ns = deleted[-1].entry.deleted_ns
+    return [one for one in deleted if last_ns - one.entry.deleted_ns <= seconds * 10**9]
+
+
+def _last_series(deleted: list[Item]) -> list[Item]:
+    """Return the last series of deletions. After ``rm DIR/*; rmdir DIR``, it includes the process
+    that deleted the files. Without process ids, as for offline deletions, only the pause counts."""
+    series, processes, has_files = [deleted[-1]], set(), False
+    for one in reversed(deleted):
+        if series[-1].entry.deleted_ns - one.entry.deleted_ns > PAUSE_MAX_S * 10**9:
+            break
+        if not has_files:
+            processes.add(one.entry.process)
+        if one.entry.process in processes or not one.entry.process:
+            series.append(one)
+            has_files |= not one.entry.is_directory
+    return series[:0:-1]
+
+
+def _above(item: Item) -> Iterator[Item]:
+    """Yield the ancestors of an item, from its parent up to its hourly directory."""
+    while item.parent is not None:
+        item = item.parent
+        yield item
+
+
+def _is_directory(files: Files, path: Path) -> bool:
+    return is_directory(files, path) and not _is_virtual(files, path)
+
+
+def _is_virtual(files: Files, path: Path) -> bool:
+    return path.name == os.fsdecode(TRASH_NAME) and is_trash(path, files)
+
+
+def _create_real_trash(files: Files, chosen: Sequence[Item]) -> bool:
+    """Create a real ``.trash`` directory if one is to be restored where the virtual trash has that
+    name. Returns True if so: the trash then appears under its alias, and the paths of all items are
+    stale."""
+    for item in (above for one in chosen for above in (one, *_above(one))):
+        if item.entry.is_directory and _is_virtual(files, item.original):
+            status, alias = files.lstat(item.path), os.fsdecode(TRASH_ALIAS)
+            source = item.original.with_name(alias) / item.path.relative_to(item.original)
+            files.mkdir(item.original, status)
+            copy_attributes(files, source, item.original, status, as_mv=True)
+            return True
+    return False
+
+
+def some(paths: list[Path]) -> str:
+    """Format the first PATHS_SHOWN paths for a message."""
+    shown = [on_one_line(str(one)) for one in paths[:PATHS_SHOWN]]
+    return ", ".join(shown) + ", ..." * (len(paths) > len(shown))
+
+
+class TreeRestore:
+    """Restores selected items.
+
+    ``restored``: the number of restored items. ``conflicts``: target paths that already exist,
+    whose items stay in the trash. ``refused``: paths for which the user lacks permission.
+    ``copies``: the files that had to be copied, by their inode in the trash. ``earlier``: the
+    number of deletions that were not selected.
+    """
+
+    def __init__(
+        self, files: Files, found: Found, chosen: Sequence[Item], path: Path, target: Path
+    ) -> None:
+        """``found``: all trash entries at and below ``path``, which is restored as ``target``."""
+        items = found.items
+        self.earlier = sum(one.entry.is_deleted for one in items) - len(chosen)
+        self.restored = 0
+        self.conflicts: list[Path] = []
+        self.refused: list[Path] = []
+        self.copies: dict[int, Path] = {}
+        self._chosen = chosen
+        self._path = path
+        self._target = target
+        self._files = files
+        self._denied = found.denied
+        self._pending = {one.path for one in chosen}
+        self._entries: dict[Path, list[Item]] = {}
+        for one in items:
+            self._entries.setdefault(one.path.parent, []).append(one)
+        used = {above.path: above for one in chosen for above in _above(one)}
+        used |= {one.path: one for one in chosen if one.entry.is_directory}
+        order = {one.path: at for at, one in enumerate(items)}
+        self._sources = sorted(used.values(), key=lambda one: order.get(one.path, -1))
+        self._created: set[Path] = set()
+        self._moved: set[Path] = set()
+        """Directories that were restored by a rename, and whose times are therefore correct."""
+
+    def run(self, progress: Callable[[int], None]) -> None:
+        """Restore the selected items. After an OSError, the remaining items stay in the trash."""
+        earliest = {one.original: one for one in reversed(self._sources)}
+        times = {
+            self._target_of(one): self._files.lstat(one.path)
+            for one in earliest.values()
+            if self._is_in(one)
+        }
+        for item in self._chosen:
+            try:
+                if item.path in self._pending and self._make_parents(item):
+                    self._restore(item)
+            except PermissionError:
+                self.refused.append(self._target_of(item))
+            progress(self.restored)
+        for directory in self._created - self._moved:
+            if (status := times.get(directory)) is not None:
+                with suppress(PermissionError):  # only the owner may set times
+                    self._files.change(directory, times=status)
+        for source in sorted(self._sources, key=lambda one: one.path, reverse=True):
+            if self._is_in(source):
+                with suppress(OSError):  # it has other entries, or a rename has removed it
+                    self._files.rmdir(source.path)
+
+    def check_complete(self) -> None:
+        """Failure if names that should have been restored stay in the trash."""
+        if self.conflicts:
+            cause = (
+                f"{count(len(self.conflicts), 'name exists', 'names exist')}, and the deleted"
+                f" versions stay in the trash: {some(self.conflicts)}; rename the existing ones"
+            )
+            raise Failure(
+                Exit.FAILURE,
+                f"{cause} and repeat the command, or restore with --to",
+                code=Code.EXISTS,
+                in_python=f"{cause} and repeat the call, or pass another path as `to`",
+            )
+        if denied := [*self.refused, *self._denied]:
+            raise Failure(
+                Exit.PARTIAL,
+                "some names stay in the trash: repeat the command as root",
+                code=Code.ACCESS_DENIED,
+                in_python=f"some names stay in the trash: {some(denied)}; repeat the call on a"
+                " machine with unlimited access",
+            )
+
+    def _is_in(self, item: Item) -> bool:
+        return item.original.is_relative_to(self._path)
+
+    def _target_of(self, item: Item) -> Path:
+        if not self._is_in(item):
+            return item.original
+        return self._target / item.original.relative_to(self._path)
+
+    def _make_parents(self, item: Item) -> bool:
+        """Create the missing ancestors of an item. Returns False if an existing entry prevents
+        that."""
+        missing = []
+        for above in _above(item):
+            target = self._target_of(above)
+            is_needed = self._is_in(above) or self._target == self._path
+            if not is_needed or target in self._created or _is_directory(self._files, target):
+                break
+            missing.append(above)
+        return all(self._make_directory(above) for above in reversed(missing))
+
+    def _make_directory(self, item: Item) -> bool:
+        target = self._target_of(item)
+        try:
+            copy_directory(self._files, item.path, target)
+        except FileExistsError:
+            if target not in self.conflicts:
+                self.conflicts.append(target)
+            return False
+        self._created.add(target)
+        self._moved.discard(target.parent)
+        return True
+
+    def _restore(self, item: Item) -> None:
+        target = self._target_of(item)
+        if not item.entry.is_directory:
+            self._move_file(item, target)
+        elif (
+            _is_directory(self._files, target)
+            or self._move_tree(item, target)
+            or self._make_directory(item)
+        ):
+            self.restored += 1
+
+    def _move_file(self, item: Item, target: Path) -> None:
+        try:
+            self._files.rename(item.path, target)
+        except FileExistsError:
+            self.conflicts.append(target)
+            return
+        except OSError as error:
+            if error.errno != errno.EXDEV:
+                raise
+            self._copy(item.path, target)
+        self._moved.discard(target.parent)
+        self.restored += 1
+
+    def _copy(self, source: Path, target: Path) -> None:
+        """Copy and then unlink a file, as mv(1) does after EXDEV."""
+        status = self._files.lstat(source)
+        linked = self.copies.get(status.st_ino)
+        copy_file(self._files, source, target, status, linked=linked, as_mv=True)
+        self.copies[status.st_ino] = target
+        self._files.sync(target.parent)  # until the sync, only the trash has the data durably
+        self._files.unlink(source)
+
+    def _move_tree(self, item: Item, target: Path) -> bool:
+        """Restore a directory with one rename, if that moves only selected items."""
+        below = [item]
+        for one in below:  # the list grows during the iteration
+            below += [
+                entry
+                for entry in self._entries.get(one.path, ())
+                if entry.entry.is_deleted
+                and not entry.entry.is_replaced
+                and entry.entry.name == entry.entry.original
+            ]
+        if exists(self._files, target) or not all(one.path in self._pending for one in below):
+            return False
+        try:
+            self._files.rename(item.path, target)
+        except OSError as error:
+            if error.errno not in (errno.EXDEV, errno.EACCES):
+                raise
+            return False
+        directories = {self._target_of(one) for one in below if one.entry.is_directory}
+        self._created |= directories
+        self._moved |= directories
+        self._moved.discard(target.parent)
+        self._pending -= {one.path for one in below}
+        self.restored += len(below) - 1
+        return True

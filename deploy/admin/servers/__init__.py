@@ -1,0 +1,1 @@
+"""Adding, moving, supervising and removing servers and disks."""

@@ -1,0 +1,187 @@
+"""Adds, drains and removes chunkservers while the cluster is in use.
+
+The leader validates each operation before it starts, and the cluster records which chunkservers are
+draining, so an interrupted command can be repeated.
+
+Each operation returns the messages that describe its result.
+"""
+
+import math
+from collections.abc import Sequence
+from functools import partial
+
+from ....fs.errors import Code, TideError
+from ....fs.labels import check_labels, value_of
+from ....fs.messages.chunkservers import (
+    DOWN,
+    UP,
+    Chunkserver,
+    Chunkservers,
+    DrainChunkservers,
+    ForgetChunkservers,
+    ListChunkservers,
+)
+from ....fs.messages.hello import CHUNKSERVER
+from ...console import count, echo
+from ...exits import Exit, Failure
+from ...local_cluster import chunkserver_slots
+from ...local_cluster.cluster import Cluster
+from ...local_cluster.cluster_directory import locked
+from ...local_cluster.processes import elapsed_ms, now_ns
+from ..access.own_servers import allow
+from ..leader.server_names import short_name
+from ..leader.target import Target
+from .chunkserver_view import call_leader, find, name_of, watch
+
+PROGRESS_EVERY_MS = 5_000
+DETECTION_TIMEOUT_MS = 20_000
+"""The time within which the leader detects that a server has started or stopped."""
+
+
+def add(target: Target, cluster: Cluster, number: int, labels: Sequence[str]) -> list[str]:
+    """Create and start new chunkservers in the directory of a cluster."""
+    try:
+        check_labels(labels)
+    except TideError as error:
+        raise Failure(Exit.USAGE, error.detail) from None
+    chunkserver_slots.check_number(cluster, number)
+    _check_separates(call_leader(target, ListChunkservers()), labels)
+    with locked(cluster.directory, echo):
+        cluster = target.reopen()
+        chunkserver_slots.check_number(cluster, number)
+        new = chunkserver_slots.add_chunkservers(cluster, number, labels, partial(allow, target))
+        cluster.start(echo, only=[member.name for member in new])
+    wait_detected(target, [member.server for member in new], up=True)
+    names = ", ".join(member.name for member in new)
+    return [f"{names} {'stores' if len(new) == 1 else 'store'} chunks from now on"]
+
+
+def _check_separates(now: Chunkservers, labels: Sequence[str]) -> None:
+    """Failure(USAGE) if all chunkservers would be in the same failure domain."""
+    key = now.domain_label
+    value = value_of(labels, key)
+    if value and {value_of(one.labels, key) for one in now.servers if one.state != DOWN} == {value}:
+        raise Failure(
+            Exit.USAGE,
+            f"all chunkservers would have {key}={value}: a label that all share separates no"
+            " replicas. Omit the label, or first give the other chunkservers a different value",
+        )
+
+
+def drain(target: Target, selectors: Sequence[str]) -> list[str]:
+    """Move all replicas off chunkservers, and wait until the chunkservers are empty."""
+    servers = find(target, selectors)
+    names = ", ".join(name_of(target, one) for one in servers)
+    call_leader(target, DrainChunkservers(servers))
+    progress = _Progress(target, servers)
+    try:
+        watch(target, progress.update, math.inf)
+    except KeyboardInterrupt:
+        raise Failure(
+            Exit.INTERRUPTED,
+            f"interrupted: the cluster continues to drain {names}. Repeat the command to wait for"
+            " it; --undo ends it",
+        ) from None
+    if progress.down:
+        return [
+            f"{one} is down: its chunks are re-replicated from other chunkservers"
+            for one in progress.down
+        ]
+    if remote := _remote(target, servers):
+        return [
+            f"{name_of(target, one)}: empty; {_how_to_remove(target, one, one in remote)}"
+            for one in servers
+        ]
+    return [
+        f"{names}: empty; `tidefs chunkserver remove {target.name} {' '.join(selectors)}` stops and"
+        " forgets it"
+    ]
+
+
+def _remote(target: Target, servers: Sequence[int]) -> list[int]:
+    """Return the servers that are outside the cluster directory, which this command cannot stop."""
+    local = [] if target.cluster is None else [one.server for one in target.cluster.file.members]
+    return [one for one in servers if one not in local]
+
+
+def _how_to_remove(target: Target, server: int, is_remote: bool) -> str:
+    command = f"`tidefs chunkserver remove {target.name} {name_of(target, server)}`"
+    if not is_remote:
+        return f"{command} stops and forgets it"
+    server_address = target.servers(CHUNKSERVER).places.get(server)
+    if server_address is None or not short_name(server_address):
+        return f"stop its process; then {command} forgets it"
+    name = short_name(server_address)
+    return f"on {server_address.host}, `tidefs chunkserver remove DIR {name}` stops and forgets it"
+
+
+class _Progress:
+    """Prints how many chunks are left to be moved."""
+
+    def __init__(self, target: Target, servers: Sequence[int]) -> None:
+        self.down: list[str] = []
+        """The servers that are down, whose drain cannot be awaited."""
+        self._target = target
+        self._servers = servers
+        self._last_message, self._reported_ns = "", now_ns()
+
+    def update(self, now: Chunkservers) -> bool:
+        """Print the progress periodically. Returns whether the drain is complete."""
+        selected = [one for one in now.servers if one.server in self._servers]
+        left = [one for one in selected if one.state != DOWN and (one.state != UP or one.chunks)]
+        self.down = [name_of(self._target, one.server) for one in selected if one.state == DOWN]
+        message = "; ".join(self._describe(one) for one in left)
+        if now.obstacle:
+            message += f". The drain cannot finish: {now.obstacle}"
+        is_time = not self._last_message or elapsed_ms(self._reported_ns) >= PROGRESS_EVERY_MS
+        if left and message != self._last_message and is_time:
+            echo(message)
+            self._last_message, self._reported_ns = message, now_ns()
+        return not left
+
+    def _describe(self, one: Chunkserver) -> str:
+        return f"{name_of(self._target, one.server)}: {count(one.chunks, 'chunk')} left"
+
+
+def undo_drain(target: Target, selectors: Sequence[str]) -> list[str]:
+    """Cancel the drain of chunkservers."""
+    servers = find(target, selectors)
+    call_leader(target, DrainChunkservers(servers, undo=True))
+    return [f"{name_of(target, one)} is used again" for one in servers]
+
+
+def remove(target: Target, selectors: Sequence[str], *, accept_loss: bool = False) -> list[str]:
+    """Stop chunkservers that are empty or permanently lost, and remove them from the cluster."""
+    servers = find(target, selectors)
+    names = [name_of(target, one) for one in servers]
+    call_leader(target, ForgetChunkservers(servers, check_only=True, accept_loss=accept_loss))
+    running = {
+        one.server for one in call_leader(target, ListChunkservers()).servers if one.state != DOWN
+    }
+    for server in running.intersection(_remote(target, servers)):
+        remedy = _how_to_remove(target, server, is_remote=True)
+        raise TideError(Code.IN_USE, f"{name_of(target, server)} still runs: {remedy}")
+    if target.cluster is None:
+        call_leader(target, ForgetChunkservers(servers, accept_loss=accept_loss))
+        return [f"{name} is forgotten" for name in names]
+    with locked(target.cluster.directory, echo):
+        cluster = target.reopen()
+        selected = [one for one in cluster.file.of(CHUNKSERVER) if one.server in servers]
+        cluster.stop(echo, kill=True, only=[one.name for one in selected])
+        wait_detected(target, [one.server for one in selected], up=False)
+        call_leader(target, ForgetChunkservers(servers, accept_loss=accept_loss))
+        retired = chunkserver_slots.remove_chunkservers(cluster, servers)
+    return [
+        f"{name} is forgotten" + (f"; its directory is kept as {path}" if path else "")
+        for name, path in ((name, retired.get(name)) for name in names)
+    ]
+
+
+def wait_detected(target: Target, servers: Sequence[int], *, up: bool) -> None:
+    """Wait until the leader has detected that servers have started (``up``) or stopped."""
+
+    def is_detected(now: Chunkservers) -> bool:
+        present = {one.server for one in now.servers if one.state != DOWN}
+        return present.issuperset(servers) if up else present.isdisjoint(servers)
+
+    watch(target, is_detected, DETECTION_TIMEOUT_MS)

@@ -1,0 +1,163 @@
+"""Listing, adding, draining and removing the disks of chunkservers, through the leader."""
+
+import shlex
+from collections.abc import Callable
+
+import msgspec
+import trio
+
+from ....fs.errors import Code, TideError
+from ....fs.ids import ServerId, server_name
+from ....fs.messages.disks import (
+    ADD,
+    DRAIN,
+    DRAINING,
+    FAILED,
+    REMOVE,
+    UNDO_DRAIN,
+    ChangeDisk,
+    Disks,
+    DiskStatus,
+    ListDisks,
+)
+from ....fs.messages.hello import CHUNKSERVER
+from ....fs.messages.meta import GetStatus
+from ....fs.process.quantities import format_size
+from ...console import count, echo
+from ...exits import Exit, Failure
+from ..leader.rpc_client import RpcClient, run_with_client
+from ..leader.target import Target
+from .chunkserver_view import ANSWER_TIMEOUT_MS, POLL_MS, call_leader, find, name_of
+
+PROGRESS_EVERY_S = 5.0
+UNKNOWN = "unknown"
+
+
+class DiskReport(msgspec.Struct):
+    """One disk, as ``list --json`` prints it. ``state``: ok, draining, drained, failed, or unknown
+    if the chunkserver does not answer."""
+
+    chunkserver: str
+    chunkserver_id: str
+    host: str
+    path: str
+    id: str
+    state: str
+    cause: str
+    total_bytes: int
+    free_bytes: int
+    stored_bytes: int
+    chunks: int
+
+
+def reports(target: Target) -> list[DiskReport]:
+    """All disks. A chunkserver whose disks are not known has one entry, without a path."""
+    target.learn_servers(call_leader(target, GetStatus()))
+    names, found = target.servers(CHUNKSERVER), []
+    for server in call_leader(target, ListDisks()).servers:
+        owner = names.label(server.server), server_name(ServerId(server.server)), server.host
+        silence = server.error if server.up else "is down"
+        for disk in server.disks or [DiskStatus("", "", UNKNOWN, "", 0, 0, 0, 0)]:
+            state, cause = disk.state, disk.cause
+            if silence and state != FAILED:
+                state, cause = UNKNOWN, f"the chunkserver {silence}"
+            elif state == DRAINING and not disk.chunks:
+                state = "drained"
+            figures = disk.total_bytes, disk.free_bytes, disk.stored_bytes, disk.chunks
+            found.append(DiskReport(*owner, disk.path, disk.id, state, cause, *figures))
+    return sorted(found, key=lambda one: (one.host, len(one.chunkserver), one.chunkserver))
+
+
+class DiskCommands:
+    """The operations on one disk. Each method returns a message that describes its result."""
+
+    def __init__(self, target: Target, chunkserver: str, path: str) -> None:
+        if not (path.startswith("/") and path.isprintable()):
+            raise Failure(
+                Exit.USAGE,
+                f"{path!r}: give the absolute path on the machine of the chunkserver, in printable"
+                " UTF-8",
+            )
+        (self._server,) = find(target, [chunkserver])
+        self._target = target
+        self._path = path
+        self._name = f"{path} of {name_of(target, self._server)}"
+        self._arguments = shlex.join([target.name, chunkserver, path])
+
+    def _change(self, action: str, *, accept_loss: bool = False) -> Disks:
+        return call_leader(self._target, ChangeDisk(self._server, action, self._path, accept_loss))
+
+    def add(self, action: str = ADD) -> str:
+        """Put a directory into service. ``action``: ADD or ADOPT."""
+        return f"{self._name} is {'' if self._change(action).changed else 'already '}in service"
+
+    def undo_drain(self) -> str:
+        """Cancel the drain of the disk."""
+        if self._change(UNDO_DRAIN).changed:
+            return f"{self._name} accepts replicas again"
+        return f"{self._name} is not draining"
+
+    def remove(self, confirm: Callable[[str], None]) -> str:
+        """Remove an empty or failed disk. ``confirm`` is called with a description of possible data
+        loss, and may raise to abort."""
+        try:
+            self._change(REMOVE)
+        except TideError as error:
+            if error.code is not Code.WOULD_BLOCK:
+                raise
+            confirm(error.detail)
+            self._change(REMOVE, accept_loss=True)
+        return f"{self._name} is removed"
+
+    def drain(self) -> str:
+        """Move all replicas to the other disks, and wait until the disk is empty."""
+        try:
+            begun = self._change(DRAIN)
+            draining = [one for one in begun.disks if one.state == DRAINING]
+            # The chunkserver may know the path under another name, through a symbolic link.
+            named = [one for one in draining if one.path == self._path.rstrip("/")] or draining
+            run_with_client(
+                self._target.connection_settings, lambda client: self._wait(client, named)
+            )
+        except KeyboardInterrupt:
+            raise Failure(
+                Exit.INTERRUPTED,
+                f"interrupted: the drain of {self._name} continues. Repeat the command to wait for"
+                " it; --undo ends it",
+            ) from None
+        return f"{self._name} is empty; `tidefs disk remove {self._arguments}` removes it"
+
+    async def _wait(self, client: RpcClient, awaited: list[DiskStatus]) -> None:
+        observer, ids = self._target.observer(client), {one.id for one in awaited}
+        last_message, next_s = "", trio.current_time()
+        while True:
+            request = ListDisks(self._server)
+            found = await observer.call_leader(request, timeout_ms=ANSWER_TIMEOUT_MS, echo=echo)
+            if not found.servers:
+                raise Failure(Exit.FAILURE, f"{self._name}: the chunkserver was removed")
+            (server,) = found.servers
+            progress = "waiting for the chunkserver, which continues the drain when it starts"
+            if server.up and not server.error:
+                progress = self._progress([one for one in server.disks if one.id in ids])
+            if not progress:
+                return
+            if progress != last_message and trio.current_time() >= next_s:
+                echo(f"{self._name}: {progress}")
+                last_message, next_s = progress, trio.current_time() + PROGRESS_EVERY_S
+            await trio.sleep(POLL_MS / 1000)
+
+    def _progress(self, disks: list[DiskStatus]) -> str:
+        """Describe the remaining work; empty if the drain is complete. Failure if the disk has
+        failed or the drain was cancelled."""
+        for disk in disks:
+            if disk.state == FAILED:
+                raise Failure(
+                    Exit.FAILURE,
+                    f"{self._name} has failed ({disk.cause}): its remaining replicas are copied"
+                    " from other chunkservers",
+                )
+            if disk.state != DRAINING:
+                raise Failure(Exit.FAILURE, f"the drain of {self._name} was ended with --undo")
+        chunks, size = sum(one.chunks for one in disks), sum(one.stored_bytes for one in disks)
+        causes = "".join(f"; stalled: {one.cause}" for one in disks if one.cause)
+        return f"{count(chunks, 'replica')} ({format_size(size)}) left{causes}" if chunks else ""

@@ -1,0 +1,105 @@
+"""Starting and stopping maintenance, for servers that are named by host, name or id."""
+
+from collections.abc import Sequence
+
+from ....fs.errors import Code, TideError
+from ....fs.ids import ServerId, server_name
+from ....fs.messages.hello import CHUNKSERVER, METASERVER
+from ....fs.messages.locations import ServerAddress
+from ....fs.messages.maintenance import (
+    ListMaintenance,
+    ServerWindow,
+    StartMaintenance,
+    StopMaintenance,
+)
+from ...console import echo, on_one_line
+from ...exits import Exit, Failure
+from ..leader.target import Target
+from .chunkserver_view import call_leader
+from .membership import transfer_leadership
+
+TRANSFER_TIMEOUT_MS = 30_000
+
+
+def start(target: Target, selectors: Sequence[str], duration_ms: int, *, force: bool) -> None:
+    """Put servers in maintenance, and move the leadership away from them."""
+    chosen = _find(target, _servers(target), selectors)
+    try:
+        windows = call_leader(
+            target, StartMaintenance([one.server for one in chosen], duration_ms, force)
+        )
+    except TideError as error:
+        if error.code is not Code.IN_USE:
+            raise
+        raise Failure(
+            Exit.FAILURE,
+            f"maintenance is refused: {target.with_names(error.detail)}. Start or add other"
+            " servers, end another maintenance, or accept the outage with --force",
+        ) from None
+    for risk in windows.risks:
+        echo(f"warning: {target.with_names(risk)}")
+    if windows.successor:
+        transfer_leadership(target, windows.successor, TRANSFER_TIMEOUT_MS)
+        successor = next(one for one in windows.servers if one.server == windows.successor)
+        echo(f"{title(target, successor)} leads now")
+
+
+def stop(target: Target, selectors: Sequence[str]) -> list[ServerWindow]:
+    """End the maintenance of the given servers, or of all. Returns the servers that were
+    affected."""
+    servers = _servers(target)
+    chosen = _find(target, servers, selectors) if selectors else servers
+    ending = [one for one in chosen if one.remaining_ms]
+    if ending:
+        call_leader(target, StopMaintenance([one.server for one in ending]))
+    return ending
+
+
+def in_maintenance(target: Target) -> list[ServerWindow]:
+    """The servers in maintenance."""
+    return [one for one in _servers(target) if one.remaining_ms]
+
+
+def name_of(target: Target, one: ServerWindow) -> str:
+    """The unique name of a server; empty: it has none."""
+    return target.servers(one.role).label(one.server)
+
+
+def title(target: Target, one: ServerWindow) -> str:
+    """Format the name and host of a server for a message."""
+    name = name_of(target, one) or f"{one.role} {server_name(ServerId(one.server))}"
+    return on_one_line(f"{name} on {one.host}" if one.host and ":" not in name else name)
+
+
+def _servers(target: Target) -> list[ServerWindow]:
+    """List all servers, and register their names with the target."""
+    servers = call_leader(target, ListMaintenance()).servers
+    for one in servers:
+        target.learn(one.role, [ServerAddress(one.server, one.host, one.addresses)])
+    return servers
+
+
+def _find(
+    target: Target, servers: list[ServerWindow], selectors: Sequence[str]
+) -> list[ServerWindow]:
+    found = {
+        one.server: one for selector in selectors for one in _matches(target, servers, selector)
+    }
+    return list(found.values())
+
+
+def _matches(target: Target, servers: list[ServerWindow], selector: str) -> list[ServerWindow]:
+    """All servers on a host, or the one server with a name or id."""
+    matching: list[ServerWindow] = []
+    for role in (METASERVER, CHUNKSERVER):
+        of_role = {one.server: one for one in servers if one.role == role}
+        names = target.servers(role)
+        matching += [of_role[one] for one in names.matching(selector, [*of_role]) if one in of_role]
+    by_id = [
+        one for one in matching if server_name(ServerId(one.server)).startswith(selector.lower())
+    ]
+    if matching and len(by_id) < 2:
+        return matching
+    why = "is a prefix of several ids" if by_id else "is not a host or server of this cluster"
+    known = ", ".join(title(target, one) for one in servers)
+    raise Failure(Exit.USAGE, f"{selector!r} {why}; the servers are: {known}")

@@ -1,0 +1,167 @@
+"""Computes the path-level changes below a directory between two snapshots.
+
+The metaservers list the inodes and directory entries that changed. This module converts them to
+paths relative to the directory, and compares the inode at each path in both snapshots.
+"""
+
+import os
+from collections.abc import Container
+from enum import Enum
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Kind
+from ....fs.limits import READDIR_ENTRIES_MAX
+from ....fs.messages.meta import GetAttributes, ReadDirectory
+from ....fs.messages.snapshots import ChangedName, ListChanges
+from ....fs.snapshot_inodes import inode_in, split
+from ..leader.batching import RequestSender
+from ..leader.paths import Directories
+
+
+class ChangeKind(Enum):
+    """The kind of change to a path."""
+
+    MADE = "made"
+    CHANGED = "changed"
+    RENAMED = "renamed"
+    REMOVED = "removed"
+
+
+class PathChange(NamedTuple):
+    """One change. For a rename, ``before`` is the previous path of ``inode``."""
+
+    path: bytes
+    what: ChangeKind
+    is_directory: bool = False
+    before: bytes = b""
+    inode: int = 0
+
+
+class Resolved(NamedTuple):
+    """The inode that a path resolves to."""
+
+    inode: int
+    is_directory: bool
+
+
+Tree = dict[bytes, Resolved]
+
+
+class _SnapshotReader:
+    """Reads directories in a snapshot, using the inode numbers of the live tree."""
+
+    def __init__(self, leader_client: RequestSender, snapshot: int) -> None:
+        self._leader_client = leader_client
+        self._snapshot = snapshot
+
+    async def below(self, path: bytes, directory: int, skipped: Container[int] = ()) -> Tree:
+        """Return all entries below a directory by path, without descending into ``skipped``."""
+        found: Tree = {}
+        rest = [(path, inode_in(self._snapshot, directory))]
+        while rest:
+            above, number = rest.pop()
+            cookie, end = 0, False
+            while not end:
+                request = ReadDirectory(number, cookie, READDIR_ENTRIES_MAX)
+                listing = await self._leader_client.call(request)
+                for entry in listing.entries:
+                    inode, name = entry.attributes.inode, above + b"/" + entry.name
+                    is_directory = entry.attributes.kind is Kind.DIRECTORY
+                    found[name] = Resolved(split(inode)[1], is_directory)
+                    if is_directory and found[name].inode not in skipped:
+                        rest.append((name, inode))
+                    cookie = entry.cookie
+                end = listing.end
+        return found
+
+
+async def find_changes(
+    leader_client: RequestSender, directory: int, since: int, until: int
+) -> list[PathChange]:
+    """Return all changes below a directory, sorted by path. ``since`` and ``until`` are snapshot
+    numbers."""
+    names, inodes = await _collect(leader_client, since, until)
+    present = _SnapshotReader(leader_client, until)
+    old, new = (Directories(leader_client, directory, one) for one in (since, until))
+    was_at = await old.paths(one.directory for one in names if one.before)
+    is_at = await new.paths(one.directory for one in names if one.after)
+    before: Tree = {}
+    after: Tree = {}
+    for one in names:
+        if one.before and one.directory in was_at:
+            before[was_at[one.directory] + b"/" + one.name] = Resolved(
+                one.before, one.was_directory
+            )
+        if one.after and one.directory in is_at:
+            after[is_at[one.directory] + b"/" + one.name] = Resolved(one.after, one.is_directory)
+    known = {resolved.inode for resolved in before.values()}
+    listed: Tree = {}
+    for path, resolved in sorted(after.items()):
+        # A new directory may have been moved in from outside, with unchanged entries.
+        if resolved.is_directory and resolved.inode not in known and path not in listed:
+            listed |= await present.below(path, resolved.inode, skipped=known)
+    after |= listed
+    found = compared(before, after)
+    if inodes:
+        made = {one.path for one in found if one.what in (ChangeKind.MADE, ChangeKind.CHANGED)}
+        for paths in (await new.names_of(inodes)).values():
+            found += [PathChange(path, ChangeKind.CHANGED) for path in paths if path not in made]
+    for snapshot in (since, until):  # fail if one was removed: its files would appear absent
+        await leader_client.call(GetAttributes(inode_in(snapshot, directory)))
+    return sorted(found, key=lambda one: (one.path, one.what.value))
+
+
+def compared(before: Tree, after: Tree) -> list[PathChange]:
+    """Classify the paths whose inodes differ between two trees. For a removed subtree, only its top
+    directory is reported."""
+    gone = {resolved.inode: path for path, resolved in before.items() if path not in after}
+    found: list[PathChange] = []
+    for path, resolved in after.items():
+        if path in before:
+            found.append(
+                PathChange(path, ChangeKind.CHANGED, resolved.is_directory, inode=resolved.inode)
+            )
+        elif resolved.inode in gone:
+            old = gone.pop(resolved.inode)
+            found.append(
+                PathChange(path, ChangeKind.RENAMED, resolved.is_directory, old, resolved.inode)
+            )
+        else:
+            found.append(
+                PathChange(path, ChangeKind.MADE, resolved.is_directory, inode=resolved.inode)
+            )
+    removed = before.keys() - after.keys() - {one.before for one in found}
+    for path in removed:
+        if os.path.dirname(path) not in removed:
+            found.append(PathChange(path, ChangeKind.REMOVED, before[path].is_directory))
+    return found
+
+
+async def to_copy(leader_client: RequestSender, until: int, found: list[PathChange]) -> list[bytes]:
+    """Return every path that an incremental backup must copy, including the contents of directories
+    that were renamed or that replaced others. ``found`` must list parents first."""
+    present, paths = _SnapshotReader(leader_client, until), set()
+    listed: set[bytes] = set()
+    for one in found:
+        if one.what is ChangeKind.REMOVED:
+            continue
+        if one.is_directory and one.path not in listed:
+            listed.update(await present.below(one.path, one.inode))
+        paths.add(one.path)
+    return sorted(paths | listed)
+
+
+async def _collect(
+    leader_client: RequestSender, since: int, until: int
+) -> tuple[list[ChangedName], set[int]]:
+    names: list[ChangedName] = []
+    inodes: set[int] = set()
+    request, end = ListChanges(since, until), False
+    while not end:
+        piece = await leader_client.call(request)
+        names += piece.names
+        inodes.update(piece.inodes)
+        request, end = replace(request, behind=piece.behind), piece.end
+    return names, inodes

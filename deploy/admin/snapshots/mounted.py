@@ -1,0 +1,235 @@
+"""Snapshots of directories in a mount, for ``tidefs snapshot``."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
+
+from ....client.fuse import mountinfo
+from ....client.fuse.st_ino import inode_of
+from ....client.mount import status_file
+from ....client.mount.snapshot_xattr import snapshot_shown
+from ....fs.errors import Code, TideError
+from ....fs.messages.base import Message, Request
+from ....fs.messages.own_snapshots import SetOwnSchedule
+from ....fs.messages.snapshots import Schedule, Snapshots
+from ....fs.messages.volumes import ListVolumes
+from ....fs.permissions import SUPERUSER
+from ....fs.snapshot_inodes import FIRST, NAME, is_in_snapshot
+from ...console import count, echo
+from ...exits import Exit, Failure
+from ..leader.paths import ROOT
+from ..mounts.call import call_mount, mount_of, stats_of
+from ..results import ScheduleChange
+from . import relay as snapshot_relay
+from . import requests
+from .lists import Listing, change_of
+
+if TYPE_CHECKING:
+    from ..leader.session import Session
+
+T = TypeVar("T")
+R = TypeVar("R", bound=Message)
+
+
+class SnapshotDirectory(NamedTuple):
+    """A directory whose snapshots are managed, with the SOURCE of its cluster and its mount."""
+
+    path: Path
+    source: str
+    inode: int
+    mount: mountinfo.Mount | None = None
+
+    @property
+    def is_relayed(self) -> bool:
+        """Whether requests are relayed through the mount, with the identity of the caller. Root and
+        the owner of the mount have its credentials, and contact the leader directly."""
+        return self.mount is not None and os.geteuid() not in (SUPERUSER, self.mount.owner)
+
+    def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
+        """Run ``work`` in a session with the leader of the directory's cluster."""
+        from ..leader.session import in_session  # noqa: PLC0415 - slow to import: see ``create``
+        from ..leader.target import Target  # noqa: PLC0415
+
+        return in_session(Target(self.source), work)
+
+    def within(self, name: str) -> Path:
+        """Return the path at which the snapshot ``name`` of the directory can be read."""
+        return self.path / os.fsdecode(NAME) / name
+
+    def snapshot(self, name: str) -> Path:
+        """Like ``within``. Failure if there is no snapshot of this name."""
+        path = self.within(name)
+        if name in ("", ".", "..") or "/" in name or not path.is_dir():
+            message = f"{self.path} has no snapshot {name}: `tidefs snapshot list` shows them"
+            raise Failure(Exit.FAILURE, message)
+        if not is_in_snapshot(inode_of(path.stat().st_ino) or FIRST):
+            message = f"the entry {path.parent} hides the snapshots of {self.path}: rename it"
+            raise Failure(Exit.FAILURE, message)
+        return path
+
+
+def directory_at(path: Path) -> SnapshotDirectory:
+    """Resolve a path. Failure unless it is a live directory in a mount."""
+    point, _ = mount_of(str(path))
+    mount = mountinfo.mount_at(point)
+    try:
+        status = path.stat()
+    except OSError as error:
+        raise Failure(Exit.FAILURE, f"{path}: {error.strerror}") from None
+    if mount is None or not path.is_dir():
+        raise Failure(Exit.FAILURE, f"{path} is not a directory: name the one that it is in")
+    inode = inode_of(status.st_ino)
+    if inode is None or is_in_snapshot(inode) or snapshot_shown(point):
+        raise Failure(
+            Exit.FAILURE, f"{path} is in a snapshot or in the trash: name the live directory"
+        )
+    return SnapshotDirectory(path, mount.source.removeprefix(mountinfo.SOURCE_PREFIX), inode, mount)
+
+
+def directory_of_source(source: str) -> SnapshotDirectory:
+    """Resolve a directory in a mount, or the SOURCE of a cluster, which stands for its root."""
+    point, mount = mountinfo.find(source)
+    while mount is None and point != "/":
+        point = os.path.dirname(point)
+        mount = mountinfo.mount_at(point)
+    is_ours = mount is not None and mount.is_tidefs
+    if is_ours:
+        return directory_at(Path(source))
+    from ..leader.sources import parse_source  # noqa: PLC0415 - slow to import
+
+    directory = parse_source(source).directory
+    if directory is not None and not os.access(directory / "cluster.toml", os.R_OK):
+        raise Failure(
+            Exit.FAILURE,
+            f"{source} is not in a TideFS mount, nor the directory of a cluster that you may use",
+        )
+    return SnapshotDirectory(Path(source), source, ROOT)
+
+
+def _send_local_work(subject: SnapshotDirectory, point: str) -> None:
+    """Reintegrate the synced work of a ``coda`` mount, or warn about what the snapshot will
+    lack."""
+    stats = stats_of(point)
+    if "connection" not in stats:
+        return
+    changes = stats["connection"]["changes"]
+    if stats["connection"]["state"] == "disconnected":
+        echo(f"warning: {point} is disconnected, so its unsent changes are not included")
+        return
+    if subject.mount is not None and subject.mount.owner != os.geteuid():
+        if changes:
+            echo(
+                f"warning: {count(changes, 'unsent change')} of {point} will not be included: user"
+                f" {subject.mount.owner} can send them with `tidefs reconnect {point}`"
+            )
+        return
+    if not (changes or stats["open_files"]):
+        return
+    from ..mounts.client import with_mount  # noqa: PLC0415 - slow to import
+    from ..offline.reintegration import send_for_snapshot  # noqa: PLC0415
+
+    with_mount(point, partial(send_for_snapshot, directory=subject.inode))
+
+
+def create(subject: SnapshotDirectory, name: str) -> None:
+    """Create a snapshot, which includes every change that was acknowledged to a program on any
+    mount.
+
+    The request goes to the mount process first: that process is already connected to the leader,
+    which saves most of the run time of the command. If that fails for any reason, the command
+    contacts the leader itself. Both requests carry the same nonce, so at most one snapshot is
+    created.
+    """
+    point = None if subject.mount is None else mount_of(str(subject.path))[0]
+    if point is not None:
+        _send_local_work(subject, point)
+    request = requests.creation(subject.inode, name)
+    if subject.mount is not None and subject.mount.owner == os.geteuid():
+        with suppress(TideError):
+            call_mount(status_file.socket_of(subject.mount), request)
+            return
+    with requests.explained(subject.path, name):
+        _change(subject, request, lambda session: requests.create(session, request))
+
+
+def listed(subject: SnapshotDirectory) -> Snapshots:
+    """The snapshots of a directory, the oldest first, and its schedule."""
+    found = with_space(subject)
+    schedules = [Schedule(one.directory, one.hourly, one.daily) for one in found.schedules]
+    return Snapshots([one.snapshot for one in found.snapshots], schedules)
+
+
+def with_space(subject: SnapshotDirectory) -> Listing:
+    """List the snapshots of a directory with their space, and its schedule with any problem."""
+    if not subject.is_relayed:
+        return _call_after_sync(subject, lambda session: requests.listing(session, subject.inode))
+    pages = [snapshot_relay.page(subject.path, 0)]
+    while pages[-1].after:
+        pages.append(snapshot_relay.page(subject.path, pages[-1].after))
+    return requests.joined(pages)
+
+
+def other_volumes(subject: SnapshotDirectory) -> set[int]:
+    """Return the roots of all volumes, except the directory itself."""
+    if subject.is_relayed:
+        return {*snapshot_relay.volume_roots(subject.path)} - {subject.inode}
+    found = subject.call(lambda session: session.call(ListVolumes()))
+    return {volume.root for volume in found.volumes} - {subject.inode}
+
+
+def keep(subject: SnapshotDirectory, hourly: int | None, daily: int | None) -> ScheduleChange:
+    """Change the schedule of a directory; None leaves a number as it is."""
+    request = SetOwnSchedule(subject.inode, SUPERUSER, hourly, daily)
+    with requests.explained(subject.path):
+        reply = _change(subject, request, lambda session: requests.set_schedule(session, request))
+    return change_of(reply, str(subject.path))
+
+
+def remove(subject: SnapshotDirectory, names: list[str]) -> None:
+    """Remove snapshots. Failure, with their names, if some do not exist."""
+    removals = requests.removals(subject.path, subject.inode, with_space(subject), names)
+    with requests.explained(subject.path):
+        if subject.is_relayed:
+            for request in removals:
+                snapshot_relay.change(subject.path, request)
+        else:
+            subject.call(lambda session: requests.remove(session, removals))
+
+
+def check_owner(subject: SnapshotDirectory) -> None:
+    """Failure if the leader would refuse changes by this user. Lets long commands fail early."""
+    if subject.is_relayed and subject.path.stat().st_uid != os.geteuid():
+        raise requests.not_owner(subject.path)
+
+
+def _change(
+    subject: SnapshotDirectory, request: Request[R], send: Callable[[Session], Awaitable[R]]
+) -> R:
+    """Relay a mutation through the mount, or ``send`` it in a session."""
+    if subject.is_relayed:
+        return snapshot_relay.change(subject.path, request)
+    return _call_after_sync(subject, send)
+
+
+def _call_after_sync(subject: SnapshotDirectory, work: Callable[[Session], Awaitable[T]]) -> T:
+    try:
+        return subject.call(work)
+    except TideError as error:
+        if error.code is not Code.STALE_HANDLE or subject.mount is None:
+            raise
+    sync(subject.path)  # the directory may be only in the write-back log
+    return subject.call(work)
+
+
+def sync(directory: Path) -> None:
+    """Wait until the changes of a directory have reached the servers."""
+    opened = os.open(directory, os.O_DIRECTORY)
+    try:
+        os.fsync(opened)
+    finally:
+        os.close(opened)

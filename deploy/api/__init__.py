@@ -1,0 +1,1 @@
+"""The Python API: files, fsspec and administration."""

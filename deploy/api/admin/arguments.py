@@ -1,0 +1,92 @@
+"""Checks the arguments of the library before anything is sent. Each error is a Failure(USAGE)."""
+
+import math
+import os
+from pathlib import PurePosixPath
+
+from ....client.modes import MODES
+from ....fs.messages.quotas import OwnerKind
+from ....fs.messages.volumes import Settings
+from ...admin.quotas import ID_END, id_of
+from ...exits import Exit, Failure
+
+NUMBER_END = 1 << 64
+"""Messages have no larger numbers. The leader checks the limit of each setting."""
+
+PathArgument = str | PurePosixPath
+
+
+def bad(message: str) -> Failure:
+    """The error for a bad argument."""
+    return Failure(Exit.USAGE, message)
+
+
+def text(name: str, value: object) -> str:
+    """Check a string that can be a file name."""
+    if not isinstance(value, str) or "\0" in value:
+        raise bad(f"{name} must be a string without a null character, not {value!r}")
+    return value
+
+
+def path_text(name: str, value: object) -> str:
+    """Check a path in the file system. An empty one would select the root by accident."""
+    found = text(name, os.fspath(value) if isinstance(value, os.PathLike) else value)
+    if not found:
+        raise bad(f"{name} is empty: give a path such as /projects")
+    return found
+
+
+def plain_path(name: str, value: object) -> str:
+    """Check a path that must stay below its root, and return its absolute form."""
+    parts = [part for part in path_text(name, value).split("/") if part not in ("", ".")]
+    if ".." in parts:
+        raise bad(f"{name} contains '..': give the path from the root, not {value!r}")
+    return "/" + "/".join(parts)
+
+
+def number(name: str, value: object, end: int = NUMBER_END) -> int:
+    """Check a whole number that is not negative."""
+    if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value < end:
+        raise bad(f"{name} must be a whole number from 0 to {end - 1}, not {value!r}")
+    return value
+
+
+def optional_number(name: str, value: object, end: int = NUMBER_END) -> int | None:
+    """Like ``number``, but None is valid."""
+    return None if value is None else number(name, value, end)
+
+
+def seconds(name: str, value: object) -> float:
+    """Check a positive duration."""
+    if not isinstance(value, int | float) or isinstance(value, bool) or not 0 < value < math.inf:
+        raise bad(f"{name} must be a number of seconds above 0, not {value!r}")
+    return value
+
+
+def flag(name: str, value: object) -> bool:
+    """Check a bool: the string "false" must not count as consent."""
+    if not isinstance(value, bool):
+        raise bad(f"{name} must be True or False, not {value!r}")
+    return value
+
+
+def settings(mode: object, replicas: object, bytes_max: object, inodes_max: object) -> Settings:
+    """Check the settings of a volume. The metaservers do not know the modes."""
+    if mode is not None and mode not in ("", *MODES):
+        raise bad(f"mode {mode!r} is unknown; use one of {', '.join(MODES)}, or '' for the default")
+    return Settings(
+        None if mode is None else str(mode),
+        optional_number("replicas", replicas),
+        optional_number("bytes_max", bytes_max),
+        optional_number("inodes_max", inodes_max),
+    )
+
+
+def owner(user: object, group: object) -> tuple[OwnerKind, int]:
+    """Resolve the one user or group that is given, by id or by its name on this machine."""
+    if (user is None) == (group is None):
+        raise bad("give either user or group")
+    kind, value = (OwnerKind.GROUP, group) if user is None else (OwnerKind.USER, user)
+    if isinstance(value, str):
+        return kind, id_of(kind, value)
+    return kind, number(kind.name.lower(), value, ID_END)

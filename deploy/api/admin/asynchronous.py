@@ -1,0 +1,446 @@
+"""The operations of ``tidefs.admin``, for trio (docs/reference/admin-api.md)."""
+
+import functools
+import math
+import os
+from collections.abc import Callable, Coroutine, Iterable
+from pathlib import Path
+from typing import Any, ParamSpec, TypeVar
+
+from ....fs.messages.own_snapshots import ListedSnapshot, SetOwnSchedule
+from ....fs.messages.volumes import Settings
+from ....fs.permissions import SUPERUSER
+from ....fs.replicated_limits import SCHEDULED_MAX
+from ...admin import quotas, volumes
+from ...admin.leader.status import query_status
+from ...admin.library_errors import library_errors
+from ...admin.reports import client_sessions, locks
+from ...admin.restores.trash_restore import Selection
+from ...admin.results import (
+    ClientSession,
+    FileClient,
+    Lock,
+    Quota,
+    Schedule,
+    ScheduleChange,
+    Snapshot,
+    SnapshotCopy,
+    SnapshotRestore,
+    Status,
+    TrashListing,
+    TrashRestore,
+    Volume,
+)
+from ...admin.snapshots import lists as snapshot_lists
+from ...admin.snapshots import requests as snapshot_requests
+from . import arguments as check
+from . import trash
+from .arguments import PathArgument
+from .connection import Route
+from .locations import directory_at, snapshots_at, top_of
+from .server_files import ServerFiles
+from .server_paths import TOP, ServerPaths
+from .snapshot_restores import Progress, SnapshotRestores, Source
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _operation(
+    method: Callable[P, Coroutine[Any, Any, T]],
+) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Make a method raise the exceptions of the library."""
+
+    @functools.wraps(method)
+    async def run(*arguments: P.args, **options: P.kwargs) -> T:
+        with library_errors():
+            return await method(*arguments, **options)
+
+    return run
+
+
+class AsyncAdmin:
+    """A connection to a cluster, from ``connect_async``. Tasks may share it.
+
+    For a setting or a limit, None leaves the value unchanged, and 0 or "" removes it. The paths of
+    snapshots and of the trash begin at the root of ``volume``, or else at the root that a mount
+    shows. No symbolic link is followed.
+    """
+
+    def __init__(self, route: Route) -> None:
+        self._route = route
+
+    @_operation
+    async def status(self) -> Status:
+        """Return the servers, space and health. A cluster that does not answer, or refuses this
+        machine, is no error: ``reachable`` is then False, and an alert has cause and remedy."""
+        return (await query_status(self._route.target, self._route.observer()))[0]
+
+    # --- volumes
+
+    @_operation
+    async def list_volumes(self) -> list[Volume]:
+        """List the volumes, including those that are being deleted."""
+        return await volumes.reports(await self._route.reader())
+
+    @_operation
+    async def get_volume(self, name: str) -> Volume:
+        """Return one volume. FileNotFoundError if it does not exist, or is being deleted."""
+        check.text("name", name)
+        return await volumes.report(await self._route.reader(), name)
+
+    @_operation
+    async def create_volume(
+        self,
+        name: str,
+        *,
+        path: PathArgument | None = None,
+        detached: bool = False,
+        bytes_max: int | None = None,
+        inodes_max: int | None = None,
+        replicas: int | None = None,
+        mode: str | None = None,
+        permissions: int = volumes.ROOT_MODE,
+    ) -> Volume:
+        """Create a volume at ``path`` (default: /NAME), or in no directory if ``detached``.
+        ``permissions``: the mode bits of its root directory.
+
+        FileExistsError if the name or the path is taken.
+        """
+        check.text("name", name)
+        settings = check.settings(mode, replicas, bytes_max, inodes_max)
+        check.number("permissions", permissions, 0o10000)
+        if check.flag("detached", detached) and path is not None:
+            raise check.bad("give either path or detached=True")
+        where = f"/{name}" if path is None else check.path_text("path", path)
+        async with self._route.session() as session:
+            return await volumes.create(
+                session, name, None if detached else where, settings, permissions
+            )
+
+    @_operation
+    async def set_volume(
+        self,
+        name: str,
+        *,
+        bytes_max: int | None = None,
+        inodes_max: int | None = None,
+        replicas: int | None = None,
+        mode: str | None = None,
+    ) -> Volume:
+        """Change the settings of a volume. A quota below the usage deletes nothing."""
+        check.text("name", name)
+        settings = check.settings(mode, replicas, bytes_max, inodes_max)
+        if settings == Settings():
+            raise check.bad("nothing to change: give bytes_max, inodes_max, replicas or mode")
+        async with self._route.session() as session:
+            return await volumes.change(session, name, settings)
+
+    @_operation
+    async def move_volume(self, name: str, path: PathArgument | None) -> Volume:
+        """Move a volume to a path that does not exist yet; None detaches it, with its files."""
+        check.text("name", name)
+        where = None if path is None else check.path_text("path", path)
+        async with self._route.session() as session:
+            return await volumes.mount(session, name, where)
+
+    @_operation
+    async def remove_volume(self, name: str, *, force: bool = False) -> None:
+        """Delete a volume with its snapshots and its trash.
+
+        OSError(ENOTEMPTY) if it has files, unless ``force`` deletes them in the background.
+        """
+        check.text("name", name)
+        check.flag("force", force)
+        async with self._route.session() as session:
+            await volumes.remove(session, name, force=force)
+
+    # --- quotas
+
+    @_operation
+    async def list_quotas(self, volume: str) -> list[Quota]:
+        """List the users, then the groups, that have files or a quota in a volume."""
+        check.text("volume", volume)
+        return await quotas.reports(await self._route.reader(), volume)
+
+    @_operation
+    async def set_quota(
+        self,
+        volume: str,
+        *,
+        user: int | str | None = None,
+        group: int | str | None = None,
+        bytes_max: int | None = None,
+        inodes_max: int | None = None,
+    ) -> Quota:
+        """Limit one user or one group, given by its id or by its name on this machine."""
+        check.text("volume", volume)
+        owner = check.owner(user, group)
+        check.optional_number("bytes_max", bytes_max)
+        check.optional_number("inodes_max", inodes_max)
+        if bytes_max is None and inodes_max is None:
+            raise check.bad("nothing to change: give bytes_max or inodes_max")
+        async with self._route.session() as session:
+            return await quotas.change(session, volume, owner, bytes_max, inodes_max)
+
+    # --- snapshots
+
+    @_operation
+    async def create_snapshot(
+        self, path: PathArgument, name: str | None = None, *, volume: str | None = None
+    ) -> Snapshot:
+        """Create a snapshot of a directory. The default name is the local time.
+
+        FileExistsError if the directory has a snapshot of this name.
+        """
+        path = check.plain_path("path", path)
+        name = snapshot_requests.new_name() if name is None else check.text("name", name)
+        async with self._route.session() as session:
+            inode = await directory_at(self._route.target, session, path, volume)
+            with snapshot_requests.explained(path, name):
+                made = await snapshot_requests.create(
+                    session, snapshot_requests.creation(inode, name)
+                )
+        return snapshot_lists.snapshot_of(ListedSnapshot(made, None), path)
+
+    @_operation
+    async def list_snapshots(
+        self, path: PathArgument | None = None, *, volume: str | None = None
+    ) -> list[Snapshot]:
+        """List the snapshots of one directory, or without arguments all, the oldest first."""
+        if path is None and volume is None:
+            return await snapshot_lists.all_snapshots(await self._route.reader())
+        where, found = await snapshots_at(self._route, path, volume)
+        return [snapshot_lists.snapshot_of(one, where) for one in found.snapshots]
+
+    @_operation
+    async def remove_snapshot(
+        self, path: PathArgument, name: str, *, volume: str | None = None
+    ) -> None:
+        """Remove a snapshot of a directory. FileNotFoundError if there is none of this name."""
+        path = check.plain_path("path", path)
+        check.text("name", name)
+        async with self._route.session() as session:
+            inode = await directory_at(self._route.target, session, path, volume)
+            existing = await snapshot_requests.listing(session, inode)
+            removals = snapshot_requests.removals(path, inode, existing, [name])
+            with snapshot_requests.explained(path):
+                await snapshot_requests.remove(session, removals)
+
+    @_operation
+    async def restore_snapshot(
+        self,
+        path: PathArgument,
+        name: str,
+        *,
+        entry: PathArgument = ".",
+        to: PathArgument | None = None,
+        replace: bool = False,
+        volume: str | None = None,
+        as_user: bool = False,
+        on_progress: Progress | None = None,
+    ) -> SnapshotRestore:
+        """Restore the directory ``path`` from its snapshot, or only the file or tree ``entry``
+        within it. ``to``: another path for the restored file or tree.
+
+        FileExistsError if the target exists and differs, unless ``replace``: the current state is
+        then saved in a new snapshot first. ``as_user``: the permissions of the calling user apply.
+        ``on_progress`` receives the numbers of names and bytes restored so far.
+        """
+        directory, inner = Path(check.plain_path("path", path)), check.plain_path("entry", entry)
+        target = None if to is None else Path(check.plain_path("to", to))
+        check.text("name", name)
+        check.flag("replace", replace)
+        check.flag("as_user", as_user)
+        async with self._route.files() as tree:
+            top = await top_of(self._route.target, tree.vfs.core.meta, volume)
+            work = SnapshotRestores(tree, top, on_progress, as_user=as_user)
+            source = Source(top, directory, name)
+            return await work.restore(source, Path(inner[1:]), target, replace=replace)
+
+    @_operation
+    async def copy_snapshot(
+        self,
+        path: PathArgument,
+        name: str,
+        *,
+        to_volume: str,
+        to: PathArgument = "/",
+        replace: bool = False,
+        volume: str | None = None,
+        on_progress: Progress | None = None,
+    ) -> SnapshotCopy:
+        """Copy a snapshot of ``path`` into the existing directory ``to`` of ``to_volume``, which
+        gets the attributes of the snapshot's directory last.
+
+        OSError(ENOTEMPTY) if that directory has entries, unless ``replace`` overwrites or removes
+        the entries that differ. That also resumes an interrupted copy.
+        """
+        directory, target = Path(check.plain_path("path", path)), Path(check.plain_path("to", to))
+        check.text("name", name)
+        check.text("to_volume", to_volume)
+        check.flag("replace", replace)
+        async with self._route.files() as tree:
+            top = functools.partial(top_of, self._route.target, tree.vfs.core.meta)
+            work = SnapshotRestores(tree, await top(to_volume), on_progress, as_user=False)
+            source = Source(await top(volume), directory, name)
+            return await work.copy(source, target, replace=replace)
+
+    @_operation
+    async def list_schedules(
+        self, path: PathArgument | None = None, *, volume: str | None = None
+    ) -> list[Schedule]:
+        """List the snapshot schedule of one directory, or without arguments all schedules."""
+        if path is None and volume is None:
+            return await snapshot_lists.all_schedules(await self._route.reader())
+        where, found = await snapshots_at(self._route, path, volume)
+        return [snapshot_lists.schedule_of(one, where) for one in found.schedules]
+
+    @_operation
+    async def set_schedule(
+        self,
+        path: PathArgument,
+        *,
+        hourly: int | None = None,
+        daily: int | None = None,
+        volume: str | None = None,
+    ) -> ScheduleChange:
+        """Create hourly and daily snapshots of a directory, and delete all but the newest
+        ``hourly`` and ``daily``. 0 stops that kind, and retains its snapshots."""
+        path = check.plain_path("path", path)
+        check.optional_number("hourly", hourly, SCHEDULED_MAX + 1)
+        check.optional_number("daily", daily, SCHEDULED_MAX + 1)
+        if hourly is None and daily is None:
+            raise check.bad("nothing to change: give hourly or daily")
+        async with self._route.session() as session:
+            inode = await directory_at(self._route.target, session, path, volume)
+            request = SetOwnSchedule(inode, SUPERUSER, hourly, daily)
+            with snapshot_requests.explained(path):
+                reply = await snapshot_requests.set_schedule(session, request)
+        return snapshot_lists.change_of(reply, path)
+
+    # --- clients and locks
+
+    @_operation
+    async def list_clients(self) -> list[ClientSession]:
+        """List the sessions of all clients, the oldest first."""
+        return await client_sessions.list_sessions(await self._route.reader())
+
+    @_operation
+    async def find_clients(self, client: str) -> list[ClientSession]:
+        """Return the session with this id, or the sessions of this access name, address or host.
+
+        FileNotFoundError if there is none.
+        """
+        check.text("client", client)
+        sessions = await client_sessions.list_sessions(await self._route.reader())
+        return client_sessions.sessions_named(sessions, client)
+
+    @_operation
+    async def list_file_clients(
+        self, path: PathArgument, *, volume: str | None = None
+    ) -> list[FileClient]:
+        """List the sessions that cache a file or directory under a lease, or have the file open.
+        The call recalls no lease on that file. A missing file has no clients."""
+        parent, name = os.path.split(check.plain_path("path", path))
+        leader = await self._route.reader()
+        inode = await directory_at(self._route.target, leader, parent, volume)
+        return await client_sessions.list_file_clients(leader, inode, os.fsencode(name))
+
+    @_operation
+    async def evict_clients(
+        self,
+        sessions: Iterable[int],
+        *,
+        force: bool = False,
+        on_wait: Callable[[int], None] | None = None,
+    ) -> None:
+        """End the sessions with these ids, and wait until their locks and leases are released.
+
+        The clients may lose writes that are not synced, so ``force`` must be True. If a client does
+        not confirm, ``on_wait`` receives the seconds until its session lease ends.
+        """
+        if isinstance(sessions, str | bytes) or not isinstance(sessions, Iterable):
+            raise check.bad(f"sessions must be a list of session ids, not {sessions!r}")
+        ids = [check.number("a session id", one) for one in sessions]
+        if not check.flag("force", force):
+            raise check.bad(f"nothing was changed. {client_sessions.LOSS} Pass force=True to agree")
+        await client_sessions.evict_sessions(await self._route.reader(), ids, on_wait)
+
+    @_operation
+    async def list_locks(self, path: PathArgument | None = None) -> list[Lock]:
+        """List the held and awaited locks on one file, or all of them, sorted by path."""
+        where = None if path is None else check.path_text("path", path)
+        return await locks.list_locks(await self._route.reader(), where)
+
+    # --- trash
+
+    @_operation
+    async def set_trash_retention(self, volume: str, seconds: int) -> None:
+        """Set how long a volume retains deleted files; 0 disables its trash."""
+        check.text("volume", volume)
+        check.number("seconds", seconds)
+        async with self._route.session() as session:
+            await volumes.set_trash(session, volume, seconds)
+
+    @_operation
+    async def list_trash(
+        self,
+        path: PathArgument = "/",
+        *,
+        volume: str | None = None,
+        trees: bool = False,
+        newest: int | None = None,
+        skip: int = 0,
+        as_user: bool = False,
+    ) -> TrashListing:
+        """List what was deleted or replaced at or below ``path``, within the volume of ``path``.
+
+        ``trees``: list a deleted directory below ``path`` without its entries. ``skip`` omits so
+        many of the newest entries, and ``newest`` limits the number of the remaining entries.
+        ``as_user``: the permissions of the calling user apply.
+        """
+        path = check.plain_path("path", path)
+        check.flag("trees", trees)
+        check.optional_number("newest", newest)
+        check.number("skip", skip)
+        paths = ServerPaths(await self._route.reader(), as_user=check.flag("as_user", as_user))
+        await paths.add_top(TOP, await top_of(self._route.target, paths.leader, volume))
+        return await trash.list_deleted(
+            ServerFiles(paths), path, trees=trees, newest=newest, skip=skip
+        )
+
+    @_operation
+    async def restore_trash(
+        self,
+        path: PathArgument,
+        *,
+        to: PathArgument | None = None,
+        within: float | None = None,
+        everything: bool = False,
+        volume: str | None = None,
+        in_trash: PathArgument | None = None,
+        as_user: bool = False,
+        on_progress: Callable[[int], None] | None = None,
+    ) -> TrashRestore:
+        """Undo the last deletion at ``path``: restore the file or tree that one process removed.
+
+        ``to``: another path. ``within``: restore all deletions within so many
+        seconds before the last one; ``everything``: all deletions. No file is replaced: if names
+        exist, the others are restored, and FileExistsError follows. ``in_trash``, from a
+        ``TrashEntry``, selects an earlier deletion. ``on_progress`` receives the number of names.
+        """
+        path = check.plain_path("path", path)
+        target = path if to is None else check.plain_path("to", to)
+        within_s = None if within is None else check.seconds("within", within)
+        if check.flag("everything", everything):
+            if within is not None:
+                raise check.bad("give either within or everything=True")
+            within_s = math.inf
+        version = None if in_trash is None else Path(check.plain_path("in_trash", in_trash))
+        check.flag("as_user", as_user)
+        async with self._route.files() as tree:
+            paths = ServerPaths(tree.vfs.core.meta, as_user=as_user)
+            await paths.add_top(TOP, await top_of(self._route.target, paths.leader, volume))
+            files, selection = ServerFiles(paths, tree), Selection(within_s, version)
+            return await trash.restore(files, path, target, selection, on_progress)

@@ -1,0 +1,275 @@
+"""The file operations of restores, as requests to the servers.
+
+A restore blocks, so it runs in a thread, and each operation returns to the event loop.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import stat
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Concatenate, ParamSpec, TypeVar
+
+import trio
+
+from ....client.fuse.translation import STATFS_UNIT_BYTES, statfs_figures
+from ....client.servers.future import settled
+from ....client.servers.trash_fill import fill_directory
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.limits import API_REQUEST_MAX_BYTES
+from ....fs.messages import meta
+from ....fs.messages.trash import Restore
+from ....fs.permissions import READ, SUPERUSER, WRITE, User
+from ....fs.snapshot_inodes import is_in_trash
+from ...admin.leader.paths import shown
+from ...admin.restores.file_operations import FreeSpace, Status
+from ...admin.snapshots import requests as snapshot_requests
+from ..files import permissions as rules
+from ..files.async_file import AsyncFile, copy_contents
+from ..files.errors import os_error
+from ..files.results import stat_of
+from ..files.staging import DISCARD_TIMEOUT_S
+from ..files.tree import Tree
+from .server_paths import TOP, ServerPaths
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+COPIES_AT_ONCE = 16
+"""Concurrent changes share one write to the operation log."""
+
+
+async def in_thread(work: Callable[[], T]) -> T:
+    """Run a function that uses ``ServerFiles``."""
+    # With trio's shared limiter, many restores would starve the program's other threads.
+    return await trio.to_thread.run_sync(work, limiter=trio.CapacityLimiter(1))
+
+
+def _blocking(
+    operation: Callable[Concatenate[ServerFiles, Path, P], Awaitable[T]],
+) -> Callable[Concatenate[ServerFiles, Path, P], T]:
+    """Only errors about a file become OSErrors. The callers ignore some of those, and must not take
+    a lost connection or a refused request for a missing file."""
+
+    @functools.wraps(operation)
+    def method(self: ServerFiles, path: Path, /, *arguments: P.args, **named: P.kwargs) -> T:
+        try:
+            call = functools.partial(operation, self, path, *arguments, **named)
+            return trio.from_thread.run(call)
+        except TideError as error:
+            if error.code >= Code.BUSY:  # the POSIX errors precede it
+                raise
+            raise os_error(error, str(path)) from None
+
+    return method
+
+
+class ServerFiles:
+    """Implements ``Files`` for a thread of trio. Only operations on file data need ``tree``."""
+
+    def __init__(self, paths: ServerPaths, tree: Tree | None = None) -> None:
+        self._paths = paths
+        self._call = paths.leader.call
+        self._checks = paths.permissions
+        self._tree = tree
+
+    def user(self) -> User:
+        return User(SUPERUSER, ()) if self._checks is None else rules.current_user()
+
+    def prepare(self, directory: Path) -> Path:
+        return TOP
+
+    def sync(self, directory: Path) -> None:
+        """Each change is durable before its reply."""
+
+    def run_all(self, jobs: Sequence[Callable[[], None]]) -> None:
+        pending, errors = [*reversed(jobs)], list[Exception]()
+
+        async def work() -> None:
+            while pending and not errors:
+                try:
+                    await in_thread(pending.pop())
+                except Exception as error:  # raised below, outside a group
+                    errors.append(error)
+
+        async def run() -> None:
+            async with trio.open_nursery() as nursery:
+                for _ in range(min(len(jobs), COPIES_AT_ONCE)):
+                    nursery.start_soon(work)
+
+        trio.from_thread.run(run)
+        if errors:
+            raise errors[0]
+
+    # --- reading
+
+    @_blocking
+    async def lstat(self, path: Path) -> Status:
+        return stat_of(await self._paths.current(path))
+
+    @_blocking
+    async def listdir(self, directory: Path) -> list[str]:
+        return [*await self._paths.listing(directory)]
+
+    @_blocking
+    async def entries(self, directory: Path) -> dict[str, Status]:
+        return {name: stat_of(one) for name, one in (await self._paths.listing(directory)).items()}
+
+    @_blocking
+    async def readlink(self, path: Path) -> bytes:
+        return (await self._call(meta.ReadLink((await self._paths.known(path)).inode))).target
+
+    @_blocking
+    async def listxattr(self, path: Path) -> list[bytes]:
+        found = await self._paths.known(path)
+        names = (await self._call(meta.ListXattrs(found.inode))).names if found.has_xattrs else []
+        return names if self._checks is None else rules.visible_xattrs(names)
+
+    @_blocking
+    async def getxattr(self, path: Path, name: bytes) -> bytes:
+        found = await self._with_xattr(path, name, READ)
+        return (await self._call(meta.GetXattr(found.inode, name))).value
+
+    @_blocking
+    async def own_mode(self, directory: Path) -> bytes:
+        return (await self._paths.known(directory)).caching.encode()
+
+    def allows(self, path: Path, wanted: int) -> bool:
+        return self._checks is None or self._allows(path, wanted)
+
+    @_blocking
+    async def _allows(self, path: Path, wanted: int) -> bool:
+        assert self._checks is not None
+        return await self._checks.allows(wanted, await self._paths.known(path))
+
+    @_blocking
+    async def has_same_data(self, path: Path, other: Path) -> bool:
+        async with await self._open(path) as first, await self._open(other) as second:
+            while piece := await first.read(API_REQUEST_MAX_BYTES):
+                if piece != await second.read(API_REQUEST_MAX_BYTES):
+                    return False
+            return not await second.read(1)
+
+    @_blocking
+    async def free_space(self, directory: Path) -> FreeSpace:
+        space = await self._call(meta.GetSpace((await self._paths.known(directory)).inode))
+        _, blocks, _, inodes = statfs_figures(space)
+        return FreeSpace(blocks * STATFS_UNIT_BYTES, inodes, space.by_quota)
+
+    @_blocking
+    async def snapshots_of(self, directory: Path) -> list[str]:
+        inode = (await self._paths.known(directory)).inode
+        found = await snapshot_requests.listing(self._paths.leader, inode)
+        return [shown(one.snapshot.name) for one in found.snapshots]
+
+    # --- attributes
+
+    @_blocking
+    async def setxattr(self, path: Path, name: bytes, value: bytes) -> None:
+        found = await self._with_xattr(path, name, WRITE)
+        await self._paths.change(path, meta.SetXattr(found.inode, name, value, 0))
+
+    @_blocking
+    async def removexattr(self, path: Path, name: bytes) -> None:
+        found = await self._with_xattr(path, name, WRITE)
+        await self._paths.change(path, meta.RemoveXattr(found.inode, name))
+
+    @_blocking
+    async def chown(self, path: Path, uid: int, gid: int) -> None:
+        found = await self._paths.known(path)
+        if self._checks is not None:
+            rules.check_chown(found, uid, gid)
+        owner = None if uid in (rules.UNCHANGED, found.uid) else uid
+        group = None if gid in (rules.UNCHANGED, found.gid) else gid
+        if (owner, group) != (None, None):
+            await self._paths.change(path, meta.SetAttributes(found.inode, uid=owner, gid=group))
+
+    @_blocking
+    async def change(
+        self, path: Path, *, mode: int | None = None, times: Status | None = None
+    ) -> None:
+        found = await self._paths.known(path)
+        if self._checks is not None:
+            rules.check_owner(found)
+            if mode is not None and not rules.is_in_group(found.gid):
+                mode &= ~stat.S_ISGID
+        atime, mtime = (None, None) if times is None else (times.st_atime_ns, times.st_mtime_ns)
+        request = meta.SetAttributes(found.inode, mode, atime_ns=atime, mtime_ns=mtime)
+        await self._paths.change(path, request)
+
+    # --- names
+
+    @_blocking
+    async def mkdir(self, path: Path, like: Status) -> None:
+        request = meta.MakeDirectory(*await self._paths.new_entry(path), 0o700, *self._owner(like))
+        await self._paths.change(path, request)
+
+    @_blocking
+    async def create_copy(self, path: Path, source: Path, like: Status, *, durable: bool) -> None:
+        """The data is always synced: no write-back log orders it before the rename."""
+        old, owner = await self._paths.known(source), self._owner(like)
+        entry = await self._paths.new_entry(path)
+        if old.kind is Kind.SYMLINK:
+            target = (await self._call(meta.ReadLink(old.inode))).target
+            await self._paths.change(path, meta.MakeSymlink(*entry, target, *owner))
+            return
+        if self._checks is not None and old.kind in (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE):
+            raise TideError(Code.NOT_PERMITTED, "only root may create a device")
+        request = meta.Create(*entry, old.kind, 0o600, *owner, old.device, True, False)
+        await self._paths.change(path, request)
+        if old.kind is Kind.FILE and old.size:
+            async with await self._open(source) as data, await self._open(path, os.O_RDWR) as copy:
+                await copy_contents(data, copy)
+                await copy.fsync()
+
+    @_blocking
+    async def link(self, path: Path, source: Path) -> None:
+        inode = (await self._paths.known(source)).inode
+        await self._call(meta.Link(inode, *await self._paths.new_entry(path)))
+
+    @_blocking
+    async def rename(self, source: Path, target: Path, *, replace: bool = False) -> None:
+        old = await self._paths.old_entry(source, is_moved=True)
+        new = await self._paths.new_entry(target, replace=replace)
+        flags = int(meta.RenameFlags.NONE if replace else meta.RenameFlags.NOREPLACE)
+        if not is_in_trash(old[0]):
+            await self._call(meta.Rename(*old, *new, flags))
+            return
+        restored = await self._call(Restore(*old, *new, flags))
+        if restored.attributes.kind is Kind.DIRECTORY:
+            await fill_directory(*old, restored.source, self._call, self._call)
+
+    @_blocking
+    async def unlink(self, path: Path) -> None:
+        await self._call(meta.Unlink(*await self._paths.old_entry(path)))
+
+    @_blocking
+    async def discard(self, path: Path) -> None:
+        with trio.move_on_after(DISCARD_TIMEOUT_S) as scope, suppress(TideError):
+            scope.shield = True
+            await self._call(meta.Unlink(*await self._paths.old_entry(path)))
+
+    @_blocking
+    async def rmdir(self, directory: Path) -> None:
+        await self._call(meta.RemoveDirectory(*await self._paths.old_entry(directory)))
+
+    def _owner(self, like: Status) -> tuple[int, int]:
+        return (like.st_uid, like.st_gid) if self._checks is None else (os.geteuid(), os.getegid())
+
+    async def _with_xattr(self, path: Path, name: bytes, wanted: int) -> Attributes:
+        found = await self._paths.known(path)
+        if self._checks is not None:
+            await self._checks.check_xattr(wanted, found, name)
+        return found
+
+    async def _open(self, path: Path, flags: int = os.O_RDONLY) -> AsyncFile:
+        tree, found = self._tree, await self._paths.known(path)
+        assert tree is not None
+        if self._checks is not None and flags == os.O_RDONLY:
+            await self._checks.check(READ, found)
+        opened = await settled(tree.vfs.open(found.inode, flags))
+        return AsyncFile(tree, tree.vfs, found.inode, opened.handle, flags, str(path))

@@ -1,0 +1,149 @@
+"""Restores and copies snapshots without a mount, by the steps of ``tidefs snapshot restore``."""
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple, TypeAlias
+
+import trio
+from msgspec.structs import replace as replaced
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import Lookup
+from ....fs.messages.volumes import ListVolumes
+from ....fs.permissions import SEARCH
+from ....fs.snapshot_inodes import DIRECTORY, NAME, inode_in, is_in_snapshot
+from ...admin import results
+from ...admin.restores import steps
+from ...admin.restores.snapshot_restore import SnapshotRestore, replaces
+from ...admin.snapshots import requests
+from ...exits import Exit, Failure
+from ..files.errors import os_errors
+from ..files.tree import Tree
+from .server_files import ServerFiles, in_thread
+from .server_paths import TOP, ServerPaths
+
+Progress: TypeAlias = Callable[[int, int], None]
+
+
+class Source(NamedTuple):
+    """The snapshot ``name`` of the directory ``path``, which begins at the inode ``top``."""
+
+    top: int
+    path: Path
+    name: str
+
+
+class SnapshotRestores:
+    """One restore or copy, into the tree that begins at the inode ``top``."""
+
+    def __init__(
+        self, tree: Tree, top: int, on_progress: Progress | None, *, as_user: bool
+    ) -> None:
+        self._leader = tree.vfs.core.meta
+        self._top = top
+        self._as_user = as_user
+        self._paths = ServerPaths(self._leader, as_user=as_user)
+        self._files = ServerFiles(self._paths, tree)
+        self._on_progress = on_progress
+
+    async def restore(
+        self, source: Source, entry: Path, to: Path | None, *, replace: bool
+    ) -> results.SnapshotRestore:
+        """Restore ``entry`` of a snapshot at its original path, or at ``to``."""
+        root = await self._attach(source)
+        if to is None:
+            work, only = await self._work(root, source.path), entry
+        else:
+            work, only = await self._work(root / entry, to), Path()
+        target, saved = work.target / only, None
+        found = await in_thread(lambda: steps.checked_differences(work, only, replace=replace))
+        if replaces(found):
+            saved = await self._save_state(source.path, work.directory_of(found))
+        await in_thread(lambda: steps.restore(work, found, saved))
+        previous = "" if saved is None else str(saved.path)
+        return results.SnapshotRestore(str(target), work.restored, work.copied_bytes, previous)
+
+    async def copy(self, source: Source, to: Path, *, replace: bool) -> results.SnapshotCopy:
+        """Make the directory ``to`` equal to a snapshot."""
+        root = await self._attach(source)
+        top = await _directory(self._paths, to)
+        if top.size and not replace:
+            raise Failure(
+                Exit.FAILURE,
+                f"the target {to} is not empty: pass replace=True to make it equal to the snapshot",
+                code=Code.NOT_EMPTY,
+            )
+        work = await self._work(root, to, top.caching.encode())
+        await in_thread(lambda: steps.restore(work, steps.checked_differences(work), None))
+        return results.SnapshotCopy(work.restored, work.copied_bytes)
+
+    async def _attach(self, source: Source) -> Path:
+        """Make both trees available, and return the path of the snapshot. That path is relative,
+        so that it differs from all paths of the target, and a real ``.snapshots`` hides nothing."""
+        await self._paths.add_top(TOP, self._top)
+        above = ServerPaths(self._leader, as_user=self._as_user)
+        await above.add_top(TOP, source.top)
+        directory = await _directory(above, source.path)
+        if above.permissions is not None:
+            with os_errors(str(source.path)):
+                await above.permissions.check(SEARCH, directory)
+        existing = await requests.listing(self._leader, directory.inode)
+        [name] = requests.stored_names(source.path, existing, [source.name])
+        found = await self._leader.call(Lookup(inode_in(DIRECTORY, directory.inode), name))
+        root = source.path.relative_to(TOP) / os.fsdecode(NAME) / os.fsdecode(name)
+        await self._paths.add_top(root, found.attributes.inode)
+        return root
+
+    async def _work(self, source: Path, target: Path, top_mode: bytes = b"") -> SnapshotRestore:
+        volumes = {self._top, *await self._volume_roots()}
+        await _directory(self._paths, target.parent)
+        with suppress(FileNotFoundError), os_errors(str(target)):
+            if (await self._paths.known(source)).kind is Kind.DIRECTORY:
+                volumes.discard((await self._paths.known(target)).inode)
+        return SnapshotRestore(self._files, source, target, volumes, self._report, top_mode)
+
+    async def _volume_roots(self) -> set[int]:
+        return {one.root for one in (await self._leader.call(ListVolumes())).volumes}
+
+    def _report(self, names: int, copied_bytes: int) -> None:
+        if self._on_progress is not None:
+            trio.from_thread.run_sync(self._on_progress, names, copied_bytes)
+
+    async def _save_state(self, preferred: Path, changed: Path) -> steps.SavedState:
+        """Create a snapshot that contains the directory ``changed``. If possible, it is one of
+        ``preferred``, because a directory with snapshots cannot be removed."""
+        user, holder = self._files.user(), changed
+        if changed.is_relative_to(preferred) and user.owns(await self._paths.known(preferred)):
+            between = (changed, *changed.parents)[: len(changed.parts) - len(preferred.parts)]
+            inodes = {(await self._paths.known(one)).inode for one in between}
+            if inodes.isdisjoint(await self._volume_roots()):
+                holder = preferred
+        directory = await self._paths.known(holder)
+        if not user.owns(directory):
+            raise Failure(
+                Exit.MISSING_PREREQUISITE,
+                f"{holder} belongs to another user, so its current state cannot be saved in a"
+                " snapshot. Nothing was changed: restore under another name",
+                code=Code.NOT_PERMITTED,
+            )
+        existing = await requests.listing(self._leader, directory.inode)
+        name = steps.name_for_state({os.fsdecode(one.snapshot.name) for one in existing.snapshots})
+        with requests.explained(holder, name):
+            request = replaced(requests.creation(directory.inode, name), uid=user.uid)
+            await requests.create(self._leader, request)
+        return steps.SavedState(holder, name)
+
+
+async def _directory(paths: ServerPaths, path: Path) -> Attributes:
+    """The live directory at a path."""
+    with os_errors(str(path)):
+        found = await paths.known(path)
+    if found.kind is not Kind.DIRECTORY:
+        raise TideError(Code.NOT_A_DIRECTORY, str(path))
+    if is_in_snapshot(found.inode):
+        message = f"{path} is in a snapshot or in the trash: name a live directory"
+        raise Failure(Exit.FAILURE, message, code=Code.READ_ONLY)
+    return found

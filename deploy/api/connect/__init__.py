@@ -1,0 +1,1 @@
+"""Connects the Python API (`deploy/api/files/`) to the cluster that a SOURCE names."""

@@ -1,0 +1,209 @@
+"""``tidefs.connect`` and ``tidefs.connect_async``: real ports, the identity, the root."""
+
+import errno
+import os
+import socket
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+
+import trio
+
+from ....client.client import Client, Identity, open_client
+from ....client.modes import Mode
+from ....fs.access.keyring import Keyring, Limits, client_network, keyring_directory
+from ....fs.errors import Code, TideError
+from ....fs.ids import ROOT
+from ....fs.limits import API_CONNECT_TIMEOUT_MS, SOFT_TIMEOUT_MS
+from ....fs.messages.volumes import ListVolumes
+from ....fs.ports import reactor
+from ....fs.ports.disk_real import RealDisk
+from ....fs.ports.network_real import wait_resolved
+from ...admin.leader.opening import open_target
+from ...admin.leader.target import Target, readdressed
+from ...admin.library_errors import library_errors
+from ...local_cluster.access import real_ports
+from ..files.async_file_system import AsyncFileSystem
+from ..files.clients import CLOSE_TO_OPEN, options_for
+from ..files.connection import Connection
+from ..files.errors import connection_errors, os_errors
+from ..files.file_system import FileSystem
+from ..files.loop import check_trio
+from ..files.tree import Tree, View
+from ..files.tree_lifetime import open_tree
+from .file_cache import file_cache
+from .settings import Settings, text_of
+
+TIMEOUT_S = SOFT_TIMEOUT_MS / 1000
+CONNECT_TIMEOUT_S = API_CONNECT_TIMEOUT_MS / 1000
+
+
+def connect(
+    source: str | os.PathLike[str],
+    *,
+    root: str | os.PathLike[str] = "/",
+    volume: str | None = None,
+    mode: str | None = None,
+    read_only: bool = False,
+    timeout: float | None = TIMEOUT_S,
+    connect_timeout: float = CONNECT_TIMEOUT_S,
+    token: str | None = None,
+    host: str | None = None,
+    follow_symlinks: bool = True,
+) -> FileSystem:
+    """Connect to a running cluster.
+
+    ``source`` is a SOURCE of ``tidefs mount``, a mount point, or ``tidefs://host:port/root``. Paths
+    start at the directory ``root`` of ``volume``, and cannot leave it. ``mode`` is the consistency
+    mode of open files; by default that of their directory, or else close-to-open. A call that waits
+    ``timeout`` seconds for the servers raises TimeoutError; None waits for ever. ``token`` enrols
+    this user in a secured cluster. Reads prefer the replicas on ``host``, by default this machine.
+    Without ``follow_symlinks``, a path through a symbolic link fails with ELOOP.
+
+    Raises ValueError for a bad argument, ConnectionError if no leader answers within
+    ``connect_timeout`` seconds, and PermissionError if the cluster refuses this machine.
+    """
+    settings = (
+        Settings(
+            text_of(source),
+            os.fsdecode(root),
+            volume,
+            mode,
+            read_only,
+            timeout,
+            connect_timeout,
+            host,
+        )
+        ._replace(follow_symlinks=follow_symlinks)
+        .checked()
+    )
+    connection = Connection(partial(_connected, settings, token))
+    settings = settings._replace(source=connection.fs.source, top=connection.fs.top)
+    origin = connection.fs.cluster_id, connection.fs._tree.walker.root
+    return FileSystem(_Reconnect(settings, origin), connection)
+
+
+def check_top(expected: int | None, found: int | None) -> None:
+    """Refuse the copy of a connection if its paths would name other files."""
+    if expected not in (None, found):
+        raise PermissionError(
+            errno.EACCES,
+            "paths would start at another directory than in the original connection, because this"
+            " machine has another access or the volume was replaced: connect again",
+        )
+
+
+def connect_async(
+    source: str | os.PathLike[str],
+    *,
+    root: str | os.PathLike[str] = "/",
+    volume: str | None = None,
+    mode: str | None = None,
+    read_only: bool = False,
+    timeout: float | None = TIMEOUT_S,
+    connect_timeout: float = CONNECT_TIMEOUT_S,
+    token: str | None = None,
+    host: str | None = None,
+    follow_symlinks: bool = True,
+) -> AbstractAsyncContextManager[AsyncFileSystem]:
+    """Like ``connect``, for ``async with`` in a trio program."""
+    settings = (
+        Settings(
+            text_of(source),
+            os.fsdecode(root),
+            volume,
+            mode,
+            read_only,
+            timeout,
+            connect_timeout,
+            host,
+        )
+        ._replace(follow_symlinks=follow_symlinks)
+        .checked()
+    )
+    return _connected(settings, token)
+
+
+@dataclass(frozen=True)
+class _Reconnect:
+    """Opens a further connection. This is what a pickle of a ``FileSystem`` contains."""
+
+    settings: Settings
+    origin: tuple[str, int] | None = None
+    """The cluster and the root inode of the original. Only equal copies share a session."""
+
+    @property
+    def top(self) -> int | None:
+        return self.settings.top
+
+    def __call__(self) -> AbstractAsyncContextManager[AsyncFileSystem]:
+        return _connected(self.settings, None)
+
+    def __repr__(self) -> str:
+        return f"{self.settings.source!r} root={self.settings.root!r}"
+
+
+@asynccontextmanager
+async def _connected(settings: Settings, token: str | None) -> AsyncIterator[AsyncFileSystem]:
+    check_trio()
+    reactor.decline()
+    target = await _target_of(settings, token)
+    with ExitStack() as caches:
+        async with _tree_of(target, settings, caches) as tree:
+            yield AsyncFileSystem(tree, target.source)
+
+
+async def _target_of(settings: Settings, token: str | None) -> Target:
+    with library_errors():
+        target = await open_target(settings.source, token)
+        target.check_running()
+    return target
+
+
+@asynccontextmanager
+async def _tree_of(target: Target, settings: Settings, caches: ExitStack) -> AsyncIterator[Tree]:
+    addresses, limits = target.metaserver_addresses(), Limits()
+    if target.cluster is None:
+        limits = Keyring(keyring_directory()).limits(addresses)
+    read_only = settings.read_only or limits.read_only
+    readdress = None if target.cluster is None else readdressed(target.cluster.directory)
+    host = settings.host or socket.gethostname()
+    identity = Identity(addresses, host, os.getpid(), readdress, target.memory())
+    ports = real_ports()
+    network = client_network(ports, target.connection_settings.identity)
+
+    async def open_in(tasks: trio.Nursery, mode: Mode) -> Client:
+        if mode is CLOSE_TO_OPEN:  # the first client
+            tasks.start_soon(network.keep_renewed, addresses)
+        with connection_errors():
+            disk = RealDisk(caches.enter_context(file_cache())) if mode.sessions else ports.disk
+        options = options_for(mode, settings.timeout_ms, read_only=read_only)
+        timeout_ms = round(settings.connect_timeout * 1000)
+        own_ports = ports._replace(network=network, disk=disk)
+        await wait_resolved(addresses)
+        return await open_client(own_ports, identity, options, tasks, timeout_ms=timeout_ms)
+
+    view = View(limits.volume or ROOT, settings.mode, read_only, settings.follow_symlinks)
+    async with open_tree(open_in, view, ports.randomness) as tree:
+        await _choose_root(tree, settings)
+        yield tree
+
+
+async def _choose_root(tree: Tree, settings: Settings) -> None:
+    with os_errors(settings.root):
+        if settings.volume is not None:
+            listed = (await tree.vfs.core.meta.call(ListVolumes())).volumes
+            roots = {one.name: one.root for one in listed if not one.removed}
+            if settings.volume not in roots:
+                reason = f"there is no such volume; there are: {', '.join(roots)}"
+                raise FileNotFoundError(errno.ENOENT, reason, settings.volume)
+            tree.walker.root = roots[settings.volume]
+        check_top(settings.top, tree.walker.root)
+        try:
+            await tree.change_root(settings.root)
+        except TideError as error:
+            if error.code is not Code.STALE_HANDLE:
+                raise
+            reason = "the volume or directory was removed, or this machine has no access to it"
+            raise FileNotFoundError(errno.ENOENT, reason, settings.volume or "/") from None

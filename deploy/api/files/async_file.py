@@ -1,0 +1,306 @@
+"""An open file for trio programs: binary, and without a buffer besides the client's cache."""
+
+from __future__ import annotations
+
+import errno
+import io
+import logging
+import operator
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from ....client.servers.future import settled
+from ....client.vfs.interface import NewAttributes
+from ....client.vfs.vfs import Vfs
+from ....fs.codec import Buffer
+from ....fs.errors import Code, TideError
+from ....fs.limits import API_REQUEST_MAX_BYTES, CLONE_MIN_BYTES, FILE_MAX_BYTES
+from .errors import os_error, os_errors
+from .fence import renew_session
+from .permissions import is_superuser
+from .read_stream import ReadStream
+from .results import Stat, stat_of
+from .tree import Tree
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer, WriteableBuffer
+
+log = logging.getLogger(__name__)
+
+PROCESS = 1
+"""The owner of all writes. Locks have other owners, so closing a file releases no other lock."""
+
+
+def checked_offset(offset: int, name: str) -> int:
+    """An offset or a size that a system call would accept."""
+    if operator.index(offset) < 0:
+        raise OSError(errno.EINVAL, os.strerror(errno.EINVAL), name)
+    return operator.index(offset)
+
+
+def seek_target(offset: int, whence: int, position: int, size: int, name: str) -> int:
+    """The position after a seek."""
+    if whence not in (os.SEEK_SET, os.SEEK_CUR, os.SEEK_END):
+        raise ValueError(f"invalid whence ({whence}, should be 0, 1 or 2)")
+    return checked_offset((0, position, size)[whence] + operator.index(offset), name)
+
+
+class AsyncFile(trio.abc.AsyncResource):
+    """An open file. Tasks that share it should use the methods that take an offset."""
+
+    _is_atomic = False
+
+    def __init__(
+        self, tree: Tree, vfs: Vfs, inode: int, handle: int, flags: int, name: str
+    ) -> None:
+        self.name = name
+        self.closed = False
+        self.is_readable = flags & os.O_ACCMODE != os.O_WRONLY
+        self.is_writable = flags & os.O_ACCMODE != os.O_RDONLY
+        self._tree = tree
+        self._vfs = vfs
+        self._inode = inode
+        self._handle = handle
+        self._fence = tree.clients.fence
+        opened = self._opened = vfs.core.open_files.handles.get(handle)
+        self._file = opened.file
+        self._stream = ReadStream(tree, opened)
+        self._may_stream = vfs is tree.vfs
+        self._appends = bool(flags & os.O_APPEND)
+        self._position = self._file.size if self._appends else 0
+        self._has_ended = trio.Event()
+        self._failure: TideError | None = None
+        tree.resources[self] = None
+        if self.is_writable:
+            self._fence.bind(self, entirely=True)
+
+    def __repr__(self) -> str:
+        return f"<tidefs.{type(self).__name__} {self.name!r}>"
+
+    def _check(self, *, reads: bool = False, writes: bool = False) -> None:
+        if self.closed:
+            raise ValueError("I/O operation on closed file")
+        if (reads and not self.is_readable) or (writes and not self.is_writable):
+            raise io.UnsupportedOperation(f"File not open for {'reading' if reads else 'writing'}")
+
+    @asynccontextmanager
+    async def _changing(self) -> AsyncIterator[None]:
+        self._check(writes=True)
+        with os_errors(self.name):
+            async with self._tree.changing(self._inode), self._fence.changing(self):
+                core = self._vfs.core
+                if (self._appends or core.mode.write_through) and core.locks.in_doubt():
+                    await renew_session(self._vfs)  # these writes would fail with an expired one
+                self._check()
+                self._fence.bind(self, entirely=self._is_atomic)
+                yield
+
+    # --- at an offset
+
+    async def _read(self, offset: int, size: int, take: Callable[[int, Buffer], object]) -> int:
+        """Pass each piece to ``take``, with its distance from ``offset``. A piece may be a view of
+        the cache, which is valid only during that call."""
+        offset, done = checked_offset(offset, self.name), 0
+        self._check(reads=True)
+        with os_errors(self.name):
+            while done < size:
+                await trio.lowlevel.checkpoint()  # lets the read-ahead proceed
+                self._check()
+                at, wanted = offset + done, min(size - done, API_REQUEST_MAX_BYTES)
+                piece = await self._stream.read(at, wanted) if self._may_stream else None
+                if piece is None:
+                    self._check()
+                    reading = self._vfs.read(self._handle, at, wanted)
+                    piece = await reading if isinstance(reading, Awaitable) else reading
+                    self._stream.follow(at, len(piece))
+                    size = size if len(piece) == wanted else 0
+                take(done, piece)
+                done += len(piece)
+        return done
+
+    async def read_at(self, offset: int, size: int = -1) -> bytes:
+        """Read ``size`` bytes, or fewer at the end of the file; with -1, all up to the end."""
+        found = io.BytesIO()
+        await self._read(
+            offset, FILE_MAX_BYTES if size < 0 else size, lambda _, piece: found.write(piece)
+        )
+        return found.getvalue()
+
+    async def readinto_at(self, offset: int, buffer: WriteableBuffer) -> int:
+        """Fill a buffer, unless the file ends first. Returns the number of bytes read."""
+        with memoryview(buffer) as whole, whole.cast("B") as view:
+
+            def take(at: int, piece: Buffer) -> None:
+                view[at : at + len(piece)] = piece
+
+            return await self._read(offset, len(view), take)
+
+    async def write_at(self, offset: int, data: ReadableBuffer) -> int:
+        """Write all of ``data``; in append mode, at the end of the file. Returns the offset after
+        the last byte."""
+        offset, view = checked_offset(offset, self.name), memoryview(data).cast("B")
+        async with self._changing():
+            await self._write(offset, view)
+            if self._appends and self._vfs.core.backend.buffers:  # a pause ends the append lock
+                await settled(self._vfs.flush(self._handle, PROCESS))
+        return self._file.size if self._appends else offset + len(view)
+
+    async def _write(self, offset: int, view: memoryview) -> None:
+        write = partial(self._vfs.write, kill_privileges=not is_superuser(), owner=PROCESS)
+        for at in range(0, len(view), API_REQUEST_MAX_BYTES):
+            if at:
+                await trio.lowlevel.checkpoint()  # lets the write-behind proceed
+            await settled(write(self._handle, offset + at, view[at : at + API_REQUEST_MAX_BYTES]))
+
+    # --- at the position
+
+    async def read(self, size: int = -1) -> bytes:
+        """Read ``size`` bytes, or fewer at the end of the file; with -1, all up to the end."""
+        data = await self.read_at(self._position, size)
+        self._position += len(data)
+        return data
+
+    async def write(self, data: ReadableBuffer) -> int:
+        """Write all of ``data``, and return its length."""
+        self._position = await self.write_at(self._position, data)
+        return memoryview(data).nbytes
+
+    async def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        """Change the position, and return it."""
+        self._check()
+        if whence in (os.SEEK_DATA, os.SEEK_HOLE):
+            with os_errors(self.name):
+                seeking = self._vfs.lseek(self._handle, checked_offset(offset, self.name), whence)
+                offset, whence = await settled(seeking), os.SEEK_SET
+        size = (await self.stat()).st_size if whence == os.SEEK_END else 0
+        self._position = seek_target(offset, whence, self._position, size, self.name)
+        return self._position
+
+    def tell(self) -> int:
+        """The position."""
+        return self._position
+
+    # --- the whole file
+
+    async def stat(self) -> Stat:
+        """The current attributes, also after the file was renamed or removed."""
+        self._check()
+        with os_errors(self.name):
+            return stat_of((await settled(self._vfs.getattr(self._inode, self._handle))).attributes)
+
+    async def truncate(self, size: int | None = None) -> int:
+        """Cut or extend the file to ``size``, by default to the position. Returns the size."""
+        size = self._position if size is None else checked_offset(size, self.name)
+        new = NewAttributes(size=size, kill_privileges=not is_superuser())
+        async with self._changing():
+            await settled(self._vfs.setattr(self._inode, new, self._handle))
+        return size
+
+    async def flush(self) -> None:
+        """Commit all written data, so that it outlasts this process."""
+        self._check()
+        with os_errors(self.name):
+            async with self._tree.changing(self._inode):
+                self._check()
+                await settled(self._vfs.flush(self._handle, PROCESS))
+            await self._finish_appending()
+
+    async def fsync(self) -> None:
+        """Put all written data on stable storage on every replica."""
+        self._check()
+        with os_errors(self.name):
+            await settled(self._vfs.fsync(self._handle, False))
+
+    async def aclose(self) -> None:
+        """Commit all written data, so that every later open sees it, and close the file. If the
+        call is cancelled, that continues in the background."""
+        self._start_closing()
+        await self._has_ended.wait()
+        failure, self._failure = self._failure, None
+        if failure is not None:
+            del self._tree.resources[self]
+            raise os_error(failure, self.name)
+
+    def _start_closing(self, writes: Sequence[tuple[int, bytes]] = ()) -> None:
+        """Close in the background, after these last ``writes`` (offset, data)."""
+        if not self.closed:
+            self.closed = True
+            self._stream.stop()
+            self._tree.nursery.start_soon(self._close, writes)
+
+    async def _close(self, writes: Sequence[tuple[int, bytes]]) -> None:
+        """A failure is reported at once, since the release would wait for the servers again. A lack
+        of space is reported after the release, which drops the refused data from the file's size.
+        The file remains among the resources until a caller has received the failure."""
+        try:
+            try:
+                await self._fence.before_close(self)
+                await self._flush(writes)
+            except TideError as error:
+                self._failure = error
+                if error.code not in (Code.OVER_QUOTA, Code.NO_SPACE):
+                    self._has_ended.set()
+            else:
+                del self._tree.resources[self]
+            await settled(self._vfs.release(self._handle))
+        except TideError as error:
+            log.warning("%s: %s", self.name, error)
+        finally:
+            self._fence.closed(self)
+            self._has_ended.set()
+
+    async def _flush(self, writes: Sequence[tuple[int, bytes]]) -> None:
+        async with self._tree.changing(self._inode):
+            for offset, data in writes:
+                async with self._fence.changing(self):
+                    self._fence.bind(self, entirely=True)
+                    await self._write(offset, memoryview(data))
+            await settled(self._vfs.flush(self._handle, PROCESS))
+        await self._finish_appending()
+
+    async def _finish_appending(self) -> None:
+        if self._appends:  # a process that stops now must not hold the append lock
+            await self._vfs.core.locks.appender.finish(self._file)
+
+    async def _seek(self, offset: int, whence: int) -> int | None:
+        """SEEK_DATA or SEEK_HOLE; None if no data follows."""
+        try:
+            return await settled(self._vfs.lseek(self._handle, offset, whence))
+        except TideError as error:
+            if error.code is not Code.NO_SUCH_POSITION:
+                raise
+            return None
+
+
+async def copy_contents(source: AsyncFile, target: AsyncFile) -> None:
+    """Copy a whole file into an empty one. The chunkservers clone what they can, and holes remain
+    holes. Raises TideError or OSError."""
+    size, offset, written = source._file.size, 0, 0
+    try:
+        while source._vfs is target._vfs and size - offset >= CLONE_MIN_BYTES:
+            ends = source._handle, offset, target._handle, offset
+            if not (count := await settled(target._vfs.copy_file_range(*ends, size - offset))):
+                break
+            written = offset = offset + count
+    except TideError as error:
+        if error.code is not Code.NOT_SUPPORTED:
+            raise
+    data_end = min(size, offset + API_REQUEST_MAX_BYTES)  # a small file needs no search for holes
+    while offset < size:
+        if offset >= data_end:
+            if (start := await source._seek(offset, os.SEEK_DATA)) is None:
+                break
+            offset, data_end = start, await source._seek(start, os.SEEK_HOLE) or size
+        if not (piece := await source.read_at(offset, API_REQUEST_MAX_BYTES)):
+            size = offset  # another client has truncated the source
+            break
+        if piece != bytes(len(piece)):  # the metaserver knows no holes within a chunk
+            written = await target.write_at(offset, piece.rstrip(b"\0"))
+        offset += len(piece)
+    if written < size:
+        await target.truncate(size)

@@ -1,0 +1,114 @@
+"""The public interface for trio programs. Each operation is a function of a ``Tree``."""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import nullcontext
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from ....fs.errors import Code, TideError
+from . import attributes, listings, locks, names, opening, staging, watching, xattrs
+from . import locations as _locations
+from . import snapshots as _snapshots
+from .errors import closed_error, os_error
+from .tree import Tree
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+ATTEMPTS_MAX = 32
+"""How often a path is resolved if other clients keep replacing its inodes before they are used."""
+_PATHS = ("path", "source", "destination")
+
+
+def _method(
+    operation: Callable[Concatenate[Tree, P], Awaitable[T]],
+    *,
+    changes: bool = False,
+) -> Callable[Concatenate[AsyncFileSystem, P], Coroutine[Any, Any, T]]:
+    """The method for an operation. A TideError becomes an OSError that names the arguments
+    ``path``, or ``source`` and ``destination``. After ESTALE the operation is repeated.
+    ``changes``: the loss of a lock stops the operation."""
+    signature = inspect.signature(operation)
+
+    @wraps(operation)
+    async def method(self: AsyncFileSystem, /, *arguments: P.args, **named: P.kwargs) -> T:
+        attempts = 0
+        while not self._tree.is_closed:
+            try:
+                async with self._tree.clients.fence.changing() if changes else nullcontext():
+                    return await operation(self._tree, *arguments, **named)
+            except TideError as error:
+                attempts += 1
+                if error.code is not Code.STALE_HANDLE or attempts == ATTEMPTS_MAX:
+                    given = signature.bind(self._tree, *arguments, **named)
+                    given.apply_defaults()
+                    paths = (given.arguments[name] for name in _PATHS if name in given.arguments)
+                    raise os_error(error, *map(os.fspath, paths)) from None
+        raise closed_error()
+
+    return method
+
+
+class AsyncFileSystem:
+    """A connection that ``tidefs.connect_async`` has opened. Any number of tasks may share it."""
+
+    def __init__(self, tree: Tree, source: str) -> None:
+        self.source = source
+        """SOURCE without a token, valid in any working directory."""
+        self.cluster_id = tree.clients.own.meta.cluster
+        """Identifies a file together with its ``st_ino``."""
+        self.top = tree.top
+        """The inode in which the path of the root was resolved. The access determines it."""
+        self._tree = tree
+
+    def __repr__(self) -> str:
+        return f"<tidefs.AsyncFileSystem {self.source!r}>"
+
+    stat = _method(attributes.stat)
+    lstat = _method(attributes.lstat)
+    exists = _method(attributes.exists)
+    statvfs = _method(attributes.statvfs)
+    chmod = _method(attributes.chmod, changes=True)
+    chown = _method(attributes.chown, changes=True)
+    utime = _method(attributes.utime, changes=True)
+    getxattr = _method(xattrs.getxattr)
+    listxattr = _method(xattrs.listxattr)
+    setxattr = _method(xattrs.setxattr, changes=True)
+    removexattr = _method(xattrs.removexattr, changes=True)
+
+    scandir = _method(listings.scandir)
+    listdir = _method(listings.listdir)
+    mkdir = _method(names.mkdir, changes=True)
+    makedirs = _method(names.makedirs, changes=True)
+    symlink = _method(names.symlink, changes=True)
+    readlink = _method(names.readlink)
+    link = _method(names.link, changes=True)
+    rename = replace = _method(names.rename, changes=True)
+    remove = _method(names.remove, changes=True)
+    rmdir = _method(names.rmdir, changes=True)
+    rmtree = _method(listings.rmtree, changes=True)
+
+    open = _method(opening.open_binary)
+    read_bytes = _method(opening.read_bytes)
+    read_range = _method(opening.read_range)
+    truncate = _method(opening.truncate)
+    stage = _method(staging.stage, changes=True)
+    put = _method(staging.put)
+    copy = _method(staging.copy, changes=True)
+    locations = _method(_locations.locations)
+
+    watch = _method(watching.watch)
+    lock = _method(locks.lock)
+    create_snapshot = _method(_snapshots.create_snapshot, changes=True)
+    snapshots = _method(_snapshots.snapshots)
+    remove_snapshot = _method(_snapshots.remove_snapshot, changes=True)
+
+
+async def wait_unreachable(fs: AsyncFileSystem) -> str:
+    """For closing: return the cause once the servers have been unavailable for too long. This is
+    no method, because the methods are the public interface."""
+    return await fs._tree.clients.wait_unreachable()

@@ -1,0 +1,113 @@
+"""Operations that read and change attributes, with the checks of Linux (fs/attr.c)."""
+
+import operator
+import os
+import stat as bits
+
+from ....client.fuse.translation import STATFS_UNIT_BYTES, statfs_figures
+from ....client.servers.future import settled
+from ....client.vfs.interface import NewAttributes
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.limits import NAME_MAX_BYTES
+from ....fs.permissions import WRITE
+from .paths import AnyPath
+from .permissions import UNCHANGED, check_chown, check_owner, current_user, is_in_group
+from .results import NS_PER_S, Stat, stat_of
+from .tree import Tree
+
+ID_END = (1 << 32) - 1
+_MISSING = (Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.SYMLINK_LOOP)
+
+
+async def stat(tree: Tree, path: AnyPath, *, follow_symlinks: bool = True) -> Stat:
+    """The current attributes of a file."""
+    place = await tree.resolve(path, follow_symlinks=follow_symlinks)
+    found = place.existing()
+    vfs = tree.clients.opened(tree.mode_at(place)) if found.kind is Kind.FILE else None
+    if vfs is not None and vfs is not tree.vfs and vfs.unwritten_bytes:
+        found = (await settled(vfs.getattr(found.inode, None))).attributes
+    return stat_of(found)
+
+
+async def lstat(tree: Tree, path: AnyPath) -> Stat:
+    """Like ``stat``, but a symbolic link at the end of the path is not followed."""
+    return await stat(tree, path, follow_symlinks=False)
+
+
+async def exists(tree: Tree, path: AnyPath, *, follow_symlinks: bool = True) -> bool:
+    """Whether a path exists. Unlike ``os.path.exists``, this raises an error if the answer is
+    unknown, for example for lack of permission or of a connection."""
+    try:
+        await tree.resolve(path, follow_symlinks=follow_symlinks)
+    except TideError as error:
+        if error.code not in _MISSING:
+            raise
+        return False
+    return True
+
+
+async def statvfs(tree: Tree, path: AnyPath = "/") -> os.statvfs_result:
+    """The total and free space for the volume of a path, as ``os.statvfs`` gives them."""
+    found = (await tree.walk(path)).existing()
+    blocks, free, inodes, free_inodes = statfs_figures(await settled(tree.vfs.statfs(found.inode)))
+    sizes = STATFS_UNIT_BYTES, STATFS_UNIT_BYTES, blocks, free, free
+    return os.statvfs_result((*sizes, inodes, free_inodes, free_inodes, 0, NAME_MAX_BYTES))
+
+
+async def _changeable(tree: Tree, path: AnyPath, *, follow_symlinks: bool = True) -> Attributes:
+    place = await tree.resolve(path, follow_symlinks=follow_symlinks)
+    tree.permissions.check_writable()
+    return place.existing()
+
+
+async def _change(tree: Tree, found: Attributes, new: NewAttributes) -> None:
+    async with tree.changing(found.inode):
+        await settled(tree.vfs.setattr(found.inode, new, None))
+
+
+async def chmod(tree: Tree, path: AnyPath, mode: int) -> None:
+    """Change the permission bits, as ``os.chmod`` does."""
+    mode = bits.S_IMODE(mode)
+    found = await _changeable(tree, path)
+    check_owner(found)
+    if not is_in_group(found.gid):
+        mode &= ~bits.S_ISGID
+    await _change(tree, found, NewAttributes(mode=mode))
+
+
+async def chown(
+    tree: Tree, path: AnyPath, uid: int, gid: int, *, follow_symlinks: bool = True
+) -> None:
+    """Change the owner and the group, as ``os.chown`` does; -1 leaves one unchanged."""
+    if not all(UNCHANGED <= operator.index(one) < ID_END for one in (uid, gid)):
+        raise TideError(Code.INVALID, "an id is -1 or a 32-bit number")
+    found = await _changeable(tree, path, follow_symlinks=follow_symlinks)
+    check_chown(found, uid, gid)
+    owner, group = (None if one == UNCHANGED else int(one) for one in (uid, gid))
+    await _change(tree, found, NewAttributes(uid=owner, gid=group))
+
+
+async def utime(
+    tree: Tree,
+    path: AnyPath,
+    times: tuple[float, float] | None = None,
+    *,
+    ns: tuple[int, int] | None = None,
+    follow_symlinks: bool = True,
+) -> None:
+    """Set atime and mtime, as ``os.utime`` does: in seconds, in nanoseconds, or to the present."""
+    if times is not None:
+        if ns is not None:
+            raise ValueError("utime: give either times or ns, not both")
+        atime_s, mtime_s = times
+        ns = round(atime_s * NS_PER_S), round(mtime_s * NS_PER_S)
+    found = await _changeable(tree, path, follow_symlinks=follow_symlinks)
+    if ns is not None:
+        check_owner(found)
+        atime_ns, mtime_ns = map(operator.index, ns)
+        await _change(tree, found, NewAttributes(atime_ns=atime_ns, mtime_ns=mtime_ns))
+        return
+    if not current_user().owns(found):
+        await tree.permissions.check(WRITE, found)
+    await _change(tree, found, NewAttributes(atime_now=True, mtime_now=True))

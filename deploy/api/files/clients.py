@@ -1,0 +1,107 @@
+"""The clients of one connection: one for names, and one for each other consistency mode in use.
+
+All clients send each change before its call returns, because no process outlives the application to
+write changes back.
+"""
+
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from ....client.client import Client
+from ....client.modes import MODES, Mode, Validity, ValidityBasis, mode_named
+from ....client.options import MountOptions
+from ....client.vfs.vfs import Vfs
+from ....fs.errors import TideError
+from ....fs.limits import API_CACHE_BYTES, API_CLOSE_UNREACHABLE_MS
+from .fence import Fence
+
+_NEVER = Validity(ValidityBasis.NEVER)
+CLOSE_TO_OPEN = MODES["nfs"]._replace(attributes=_NEVER, entries=_NEVER)
+"""Mode ``nfs`` without cached names and attributes. It holds no leases, so other clients never wait
+for it."""
+
+POLL_MS = 100
+
+
+def api_mode(name: str) -> Mode:
+    """The mode in which files of the named mode are opened. A connection never works offline, and a
+    connected ``coda`` client behaves like ``afs``."""
+    if name == CLOSE_TO_OPEN.name:
+        return CLOSE_TO_OPEN
+    mode = mode_named(name)
+    return MODES["afs"] if mode.disconnects else mode
+
+
+def options_for(mode: Mode, timeout_ms: int | None, *, read_only: bool) -> MountOptions:
+    """The options of a client. Its file cache, if it has one, ends with the connection, so fsync
+    must reach the servers."""
+    return MountOptions(
+        mode=mode,
+        timeout_ms=timeout_ms,
+        cache_bytes=None if mode.sessions else API_CACHE_BYTES,
+        fsync_publishes=True,
+        read_only=read_only,
+        write_back=False,
+    )
+
+
+class Clients:
+    """``own`` is in mode CLOSE_TO_OPEN. The others serve only open files."""
+
+    def __init__(self, own: Client, opener: Callable[[Mode], Awaitable[Client]]) -> None:
+        self.own = own
+        self.fence = Fence()
+        self.fence.cover(own.vfs)
+        self._opener = opener
+        self._by_mode = {CLOSE_TO_OPEN.name: own}
+        self._opening = trio.Lock()
+        self._unreachable_ms = 0
+        self._trouble = ""
+
+    def opened(self, name: str) -> Vfs | None:
+        """The vfs for the named mode, if it is open."""
+        client = self._by_mode.get(api_mode(name).name)
+        return None if client is None else client.vfs
+
+    async def vfs_for(self, name: str) -> Vfs:
+        """The vfs for the named mode, which is opened at its first use."""
+        mode = api_mode(name)
+        if mode.name not in self._by_mode:
+            async with self._opening:
+                if mode.name not in self._by_mode:
+                    self._by_mode[mode.name] = await self._opener(mode)
+                    self.fence.cover(self._by_mode[mode.name].vfs)
+        return self._by_mode[mode.name].vfs
+
+    @property
+    def unwritten_bytes(self) -> int:
+        """The number of written bytes that no server has."""
+        return sum(client.vfs.unwritten_bytes for client in self._by_mode.values())
+
+    async def wait_unreachable(self) -> str:
+        """Return the cause once the servers have been unavailable for API_CLOSE_UNREACHABLE_MS,
+        counted over all calls. Slow servers do not count."""
+        while self._unreachable_ms < API_CLOSE_UNREACHABLE_MS:
+            await trio.sleep(POLL_MS / 1000)
+            for client in self._by_mode.values():
+                if trouble := client.meta.trouble:
+                    self._trouble = trouble
+                    self._unreachable_ms += POLL_MS
+                    break
+        return self._trouble
+
+    async def close(self) -> list[TideError]:
+        """End all sessions, also if cancelled. Returns the errors of unreported writes."""
+        failures: list[TideError] = []
+
+        async def close(client: Client) -> None:
+            try:
+                await client.close()
+            except TideError as error:
+                failures.append(error)
+
+        async with trio.open_nursery() as nursery:
+            for client in self._by_mode.values():
+                nursery.start_soon(close, client)
+        return failures

@@ -1,0 +1,223 @@
+"""A blocking connection in one process, and its end: by close, garbage collection, exit or fork."""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import io
+import logging
+import multiprocessing.util
+import os
+import sys
+import threading
+import weakref
+import zipfile
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import cache, partial
+from typing import Any, NamedTuple, Protocol, TypeAlias
+
+import trio
+
+from ....fs.errors import Code, TideError
+from ....fs.limits import API_LINGER_MS
+from .async_file_system import AsyncFileSystem, wait_unreachable
+from .errors import is_error, os_error
+from .loop import Loop
+
+log = logging.getLogger(__name__)
+
+Opener: TypeAlias = Callable[[], AbstractAsyncContextManager[AsyncFileSystem]]
+
+
+class Reopener(Protocol):
+    """Opens further connections with the same paths. A pickle of a ``FileSystem`` contains it."""
+
+    @property
+    def top(self) -> int | None:
+        """The ``AsyncFileSystem.top`` of the first connection."""
+        ...
+
+    def __call__(self) -> AbstractAsyncContextManager[AsyncFileSystem]: ...
+
+
+class _Layers(NamedTuple):
+    """The objects of an open file: the one that the application has, and those below it.
+
+    The collector finalizes a reference cycle in any order, and could close a lower layer before the
+    upper one is flushed. So the lower layers are kept reachable.
+    """
+
+    connection: weakref.ref[Connection]
+    outer: weakref.ref[io.IOBase]
+    inner: tuple[io.IOBase, ...]
+
+    def all(self) -> list[io.IOBase]:
+        """The layers that exist, the outermost first."""
+        return [layer for layer in (self.outer(), *self.inner) if layer is not None]
+
+
+_connections: weakref.WeakSet[Connection] = weakref.WeakSet()
+_files: dict[int, _Layers] = {}
+"""The open files of all connections, by the id of their raw file."""
+_shared: weakref.WeakValueDictionary[Opener, Connection] = weakref.WeakValueDictionary()
+_sharing: dict[int, threading.RLock] = {}
+
+before_exit: list[Callable[[BaseException | None], None]] = []
+"""Called before an exit closes the files, with the uncaught error that ends the program, if any."""
+
+
+def sharing_lock() -> threading.RLock:
+    """The lock under which a shared connection is found or made. Each process has its own, since a
+    child may inherit one that is held."""
+    return _sharing.setdefault(os.getpid(), threading.RLock())
+
+
+class Connection:
+    """An ``AsyncFileSystem`` in a thread. Its files and locks refer to it, so it lasts as long as
+    they do. A connection with a ``host`` uses the thread and the session of that one."""
+
+    def __init__(self, opener: Opener, host: Connection | None = None) -> None:
+        self.loop: Loop[AsyncFileSystem] = Loop(opener) if host is None else host.loop
+        self.fs = self.loop.resource
+        self.is_closed = False
+        self.resources: weakref.WeakSet[trio.abc.AsyncResource] = weakref.WeakSet()
+        """The locks and staged files."""
+        self._host = host
+        self._guests: weakref.WeakSet[Connection] = weakref.WeakSet()
+        if host is None:
+            weakref.finalize(self, self.loop.stop).atexit = False
+            _connections.add(self)
+            _close_at_worker_exit(os.getpid())
+        else:
+            weakref.finalize(self, self.loop.start, _linger, host).atexit = False
+            host._guests.add(self)
+
+    @staticmethod
+    def shared(opener: Opener) -> Connection:
+        """A connection in the session that this process has for equal openers."""
+        with sharing_lock():
+            host = _shared.get(opener)
+            if host is None or not (host.is_usable and host.loop.is_running):
+                host = _shared[opener] = Connection(opener)
+            return Connection(opener, host)
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the connection is open, and belongs to this process."""
+        return not (self.is_closed or (self._host or self).is_closed or self.loop.is_inherited)
+
+    def add_file(self, *layers: io.IOBase) -> None:
+        """Record an open file by its layers, from the outermost to the raw file."""
+        _files[id(layers[-1])] = _Layers(weakref.ref(self), weakref.ref(layers[0]), layers[1:])
+
+    @staticmethod
+    def remove_file(raw: io.IOBase) -> None:
+        """Record that a file was closed."""
+        _files.pop(id(raw), None)
+
+    def close(self, *, with_wrappers: bool = False) -> None:
+        """Flush and close all files, and end the session unless others share it. Raises the first
+        error.
+
+        ``with_wrappers``: first close the application's own objects around the files, such as an
+        ``io.TextIOWrapper``, which the interpreter would flush too late.
+        """
+        if not self.is_usable:
+            return
+        self.is_closed = True
+        ends_session = True
+        if (host := self._host) is not None:
+            with sharing_lock():
+                ends_session = host.is_closed = len(host._guests) == 1
+        failures: list[Exception] = []
+        try:
+            owners = {self, *self._guests}
+            own = [one for one in list(_files.values()) if one.connection() in owners]
+            files = [file for one in own for file in one.all()]
+            steps = [one.close for one in [*(_wrappers_of(files) if with_wrappers else ()), *files]]
+            if ends_session:
+                self.loop.start(_stop_when_unreachable, self.loop)
+            else:
+                steps += [partial(self.loop.run, one.aclose) for one in self.resources]
+            for step in steps:
+                try:
+                    with suppress(ValueError):  # the application has detached this layer
+                        step()
+                except OSError as error:
+                    failures.append(error)
+        finally:
+            if ends_session:
+                self.loop.close()
+            elif host is not None:
+                host._guests.discard(self)
+        if failures:
+            raise failures[0]
+
+
+async def _linger(host: Connection) -> None:
+    """Refer to a connection for a while."""
+    await trio.sleep(API_LINGER_MS / 1000)
+
+
+async def _stop_when_unreachable(loop: Loop[AsyncFileSystem]) -> None:
+    cause = await wait_unreachable(loop.resource)
+    detail = f"the data of files that were still open is lost: {cause}"
+    loop.stop(lambda: os_error(TideError(Code.DISCONNECTED, detail)))
+
+
+def _wrappers_of(files: list[Any]) -> list[Any]:
+    """The file objects and archives that refer to these files, the outermost first."""
+    known, found = {id(one) for one in files}, list[Any]()
+    while files:
+        holders: list[Any] = gc.get_referrers(*files)
+        if attributes := [one for one in holders if type(one) is dict]:
+            holders += gc.get_referrers(*attributes)
+        files = [one for one in holders if issubclass(type(one), io.IOBase | zipfile.ZipFile)]
+        files = [one for one in files if id(one) not in known]
+        known.update(map(id, files))
+        found = files + found
+    return found
+
+
+@cache
+def _close_at_worker_exit(pid: int) -> None:
+    """A forked worker of multiprocessing runs its own finalizers, but not those of atexit."""
+
+    def close() -> None:
+        threading._shutdown()  # type: ignore[attr-defined]  # the worker's next step: join threads
+        _close_all(sys.exception())
+
+    if multiprocessing.parent_process() is not None:
+        multiprocessing.util.Finalize(None, close, exitpriority=-sys.maxsize)
+
+
+def _close_all(ending: BaseException | None = None) -> None:
+    for reference in reversed(logging._handlerList) if _files else ():  # type: ignore[attr-defined]
+        with suppress(Exception):  # as in ``logging.shutdown``, which would find closed files
+            reference().flush()
+    for function in before_exit:
+        function(ending if is_error(ending) else uncaught_error())
+    for connection in list(_connections):
+        try:
+            connection.close(with_wrappers=True)
+        except (OSError, ValueError) as error:
+            log.error("tidefs: closing %s at exit: %s", connection.fs.source, error)
+
+
+def uncaught_error() -> BaseException | None:
+    """The last error that the interpreter has printed. It does not end an interactive session."""
+    return None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+
+
+def _close_inherited_files() -> None:
+    """Mark the parent's files as closed, so that the child never flushes its copies of their
+    buffers."""
+    for layers in list(_files.values()):
+        for raw in layers.all()[-1:]:
+            io.RawIOBase.close(raw)
+    _files.clear()
+
+
+atexit.register(_close_all)
+os.register_at_fork(after_in_child=_close_inherited_files)

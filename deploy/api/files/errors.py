@@ -1,0 +1,78 @@
+"""The exceptions of the Python API: the OSError that stands for a TideError."""
+
+import errno
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from ....fs.errors import Code, TideError
+
+_PLAIN = frozenset({Code.NO_ENTRY, Code.EXISTS, Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY})
+"""The details of these errors name only inodes, which say less than the path."""
+_UNREACHABLE = frozenset({Code.DISCONNECTED, Code.NOT_LEADER, Code.UNAVAILABLE})
+_CHECK_CLUSTER = "check the address, and the cluster with `tidefs status`"
+_UPGRADE = "the metaservers run an earlier release, which cannot do this: upgrade them first"
+
+
+class ConflictError(OSError):
+    """A conditional write found another version of the file, or none. The errno is ESTALE."""
+
+
+class CursorExpiredError(OSError):
+    """The change feed has dropped events after a cursor. The errno is ESTALE."""
+
+
+def os_error(error: TideError, filename: Any = None, filename2: Any = None) -> OSError:
+    """The exception for an application: the subclass of OSError that Python has for the errno."""
+    code, detail = error.code, error.detail
+    kind, number = OSError, error.errno
+    if code in _UNREACHABLE:
+        kind, number = ConnectionError, errno.ENOTCONN
+        text = f"the cluster is unreachable ({detail or error}); {_CHECK_CLUSTER}"
+    elif code is Code.TIMED_OUT:
+        text = f"{detail or error}; {_CHECK_CLUSTER}"
+    elif error.data.crosses_volumes:
+        text = f"{os.strerror(number)} (the paths are in different volumes: copy the files instead)"
+    elif code is Code.CURSOR_EXPIRED:
+        kind, text = CursorExpiredError, str(error)
+    elif code is Code.UNKNOWN_METHOD:
+        text = _UPGRADE
+    elif error.data.lacks_access:
+        number, text = errno.EACCES, detail
+    elif code in _PLAIN or not detail:
+        text = os.strerror(number)
+    else:
+        text = f"{os.strerror(number)} ({detail})"
+    return kind(number, text) if filename is None else kind(number, text, filename, None, filename2)
+
+
+@contextmanager
+def os_errors(filename: Any = None, filename2: Any = None) -> Iterator[None]:
+    """Raise each TideError of the body as an OSError about these paths."""
+    try:
+        yield
+    except TideError as error:
+        raise os_error(error, filename, filename2) from None
+
+
+@contextmanager
+def connection_errors() -> Iterator[None]:
+    """For a connection that a call on a file opens implicitly. If the cluster, the volume or the
+    cache is missing, the caller must not conclude that the file is: zarr would invent its data."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ELOOP):
+            raise
+        raise ConnectionError(errno.ENOTCONN, error.strerror, error.filename) from error
+
+
+def is_error(ending: BaseException | None) -> bool:
+    """Whether the exception that ends a block is a failure. ``sys.exit(0)`` is not."""
+    return ending is not None and not (isinstance(ending, SystemExit) and ending.code in (None, 0))
+
+
+def closed_error() -> ValueError:
+    """The error for a call after ``close``, of the type that a closed file raises."""
+    return ValueError("the connection to TideFS is closed")

@@ -1,0 +1,125 @@
+"""Stops the changes of a connection that has lost a lock.
+
+The rules are those for a process on a mount (`client/locks/processes.py`). But a connection has a
+session for each mode in use, so the expiry of any of them ends all its locks.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any, cast
+
+import trio
+
+from ....client.servers.interface import SessionEvents
+from ....client.vfs.vfs import Vfs
+from ....fs.errors import Code, TideError
+
+if TYPE_CHECKING:
+    from .async_file import AsyncFile
+
+
+class _Listener:
+    """Passes the events of a session to its vfs, and an expiry also to ``on_expiry``."""
+
+    def __init__(self, vfs: Vfs, on_expiry: Callable[[], None]) -> None:
+        self._vfs = vfs
+        self._on_expiry = on_expiry
+
+    def expired(self, session: int) -> None:
+        self._vfs.expired(session)
+        self._on_expiry()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._vfs, name)
+
+
+class Fence:
+    """The locks of one connection, and what it is changing under them."""
+
+    def __init__(self) -> None:
+        self.locks: list[AsyncFile] = []
+        """The open files that hold a lock, or have lost it."""
+        self._clients: list[Vfs] = []
+        self._calls: set[trio.CancelScope] = set()
+        self._files: dict[AsyncFile, bool] = {}
+
+    def cover(self, vfs: Vfs) -> None:
+        """Include the session of a client."""
+        self._clients.append(vfs)
+        vfs.core.meta.listen(cast(SessionEvents, _Listener(vfs, self._expired)))
+
+    def bind(self, file: AsyncFile, *, entirely: bool) -> None:
+        """If a lock is held, its loss will drop the uncommitted data of this file. ``entirely``: it
+        will also make the open file unusable."""
+        if self.locks and file not in self._files:
+            self._files[file] = entirely
+            file._vfs.core.locking_processes.bound[file._inode] += 1
+
+    @asynccontextmanager
+    async def changing(self, file: AsyncFile | None = None) -> AsyncIterator[None]:
+        """Raise FENCED if a lock is lost before or during the body, which may write to ``file``."""
+        locks = [lock for lock in self.locks if not lock.closed]
+        if not locks:
+            yield
+            return
+        if any(lock._opened.lost for lock in locks):
+            raise _refusal()
+        with trio.CancelScope() as scope:
+            self._calls.add(scope)
+            try:
+                for vfs in self._clients:  # a request does not reveal the end of another session
+                    is_beside = len(self._clients) > 1 and any(one._vfs is vfs for one in locks)
+                    if is_beside or vfs.core.locks.in_doubt():
+                        await renew_session(vfs)
+                await trio.lowlevel.checkpoint_if_cancelled()
+                yield
+            finally:
+                self._calls.remove(scope)
+        if file is not None and scope.cancel_called:  # it ran until it would have had to wait
+            file._vfs.core.locking_processes.discard(file._inode)
+            raise _refusal()
+        if scope.cancelled_caught:
+            raise _refusal()
+
+    async def before_close(self, file: AsyncFile) -> None:
+        """If a file holds a lock, commit the writes under it: the next holder's must come later."""
+        for other in list(self._files) if file in self.locks else ():
+            core = other._vfs.core
+            if core.backend.buffers and other._file.modified and other._file is not file._file:
+                try:
+                    await core.writer.write_back(other._file)
+                except TideError as error:
+                    core.writer.lose(other._file, error)
+
+    def closed(self, file: AsyncFile) -> None:
+        """Forget a file, and its lock."""
+        if file in self.locks:
+            self.locks.remove(file)
+        for one in [file] if self.locks else list(self._files):
+            if self._files.pop(one, None) is not None:
+                one._vfs.core.locking_processes.bound -= Counter([one._inode])
+
+    def _expired(self) -> None:
+        for lock in self.locks:
+            lock._opened.lost = True
+        for file, entirely in self._files.items():
+            file._opened.lost |= entirely
+            file._vfs.core.locking_processes.discard(file._inode)
+        for scope in self._calls:
+            scope.cancel()
+
+
+async def renew_session(vfs: Vfs) -> None:
+    """Return when the session has renewed its lease, or has been replaced."""
+    try:
+        await vfs.core.meta.renew(vfs.core.meta.session)
+    except TideError as error:
+        if error.code is not Code.SESSION_EXPIRED:
+            raise
+
+
+def _refusal() -> TideError:
+    return TideError(Code.FENCED, "a lock of this connection was lost with its session: release it")

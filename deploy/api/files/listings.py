@@ -1,0 +1,165 @@
+"""Operations that read directories: scandir, listdir, rmtree."""
+
+from __future__ import annotations
+
+import operator
+import os
+import sys
+from collections import deque
+from contextlib import suppress
+from typing import NamedTuple
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.limits import READDIR_ENTRIES_MAX
+from ....fs.messages.meta import DirectoryEntry, ReadDirectory
+from ....fs.permissions import READ, SEARCH
+from .errors import os_errors
+from .names import removable_place, remove_entry
+from .paths import AnyPath
+from .results import DirEntry
+from .tree import Tree
+
+POSITION_END = 1 << 64
+
+
+class Part(NamedTuple):
+    """At most ``limit`` entries after a position."""
+
+    after: int = 0
+    limit: int = sys.maxsize
+
+
+_WHOLE = Part()
+
+
+class Scan:
+    """An async iterator over a directory. It holds one page of entries, and nothing that needs
+    closing. Like a mount, it returns at most as many entries as the directory had at first."""
+
+    def __init__(
+        self, tree: Tree, path: str, directory: Attributes, part: Part, *, may_search: bool
+    ) -> None:
+        self.path = path
+        self.may_search = may_search
+        self._tree = tree
+        self._inode = directory.inode
+        self._cookie, self._limit = part
+        self._left: int | None = None
+        self._page: deque[DirEntry] = deque()
+
+    async def next_raw_page(self) -> list[DirectoryEntry]:
+        """The next entries as the leader sent them; none at the end."""
+        if self._left == 0:
+            return []
+        core = self._tree.vfs.core
+        try:
+            reply = await core.meta.call(
+                ReadDirectory(self._inode, self._cookie, min(self._limit, READDIR_ENTRIES_MAX))
+            )
+        except TideError as error:
+            if error.code is not Code.STALE_HANDLE:
+                raise
+            return []  # the directory was removed, so it was empty
+        if self._left is None:
+            self._left = min(self._limit, max(reply.directory.size, len(reply.entries)))
+            core.metadata.absorb(reply.directory)
+            core.metadata.was_read(self._inode)
+        entries = reply.entries[: self._left]
+        self._left = 0 if reply.end else self._left - len(entries)
+        if entries:
+            self._cookie = entries[-1].cookie
+        return entries
+
+    async def next_page(self) -> list[DirEntry]:
+        """The next entries; none at the end."""
+        shown = self._tree.walker.with_local_writes
+        with os_errors(self.path):
+            return [
+                DirEntry(
+                    self.path,
+                    one.name,
+                    one.cookie,
+                    shown(one.attributes) if self.may_search else None,
+                )
+                for one in await self.next_raw_page()
+            ]
+
+    def __aiter__(self) -> Scan:
+        return self
+
+    async def __anext__(self) -> DirEntry:
+        if not self._page:
+            self._page += await self.next_page()
+        if not self._page:
+            raise StopAsyncIteration
+        return self._page.popleft()
+
+
+async def _scan(tree: Tree, path: str, directory: Attributes, part: Part = _WHOLE) -> Scan:
+    await tree.permissions.check(READ, directory)
+    return Scan(
+        tree, path, directory, part, may_search=await tree.permissions.allows(SEARCH, directory)
+    )
+
+
+async def scandir(
+    tree: Tree, path: AnyPath = "/", *, after: int = 0, limit: int | None = None
+) -> Scan:
+    """An iterator over the entries of a directory, with their attributes, in the order of their
+    creation: at most ``limit``, beginning after the entry with the ``position`` ``after``."""
+    part = Part(after) if limit is None else Part(after, limit)
+    if not (0 <= operator.index(after) < POSITION_END and operator.index(part.limit) > 0):
+        raise ValueError("after must be the position of an entry, and limit at least 1")
+    return await _scan(tree, os.fsdecode(path), (await tree.walk(path)).existing_directory(), part)
+
+
+async def listdir(tree: Tree, path: AnyPath = "/") -> list[str]:
+    """The names in a directory, in the order of their creation."""
+    scan, names = await scandir(tree, path), list[str]()
+    while page := await scan.next_raw_page():
+        names += [os.fsdecode(one.name) for one in page]
+    return names
+
+
+class _Level(NamedTuple):
+    """A directory that ``rmtree`` is emptying."""
+
+    parent: Attributes
+    name: bytes
+    directory: Attributes
+    scan: Scan
+    page: deque[DirectoryEntry]
+
+
+async def rmtree(tree: Tree, path: AnyPath) -> None:
+    """Remove a directory with everything in it. No symbolic link is followed, even if one replaces
+    a directory meanwhile. The first error ends the removal, and names its entry."""
+    place = await removable_place(tree, path)
+    top = place.existing_directory()
+    scan = await _scan(tree, os.fsdecode(path), top)
+    levels = [_Level(place.directory, place.name, top, scan, deque())]
+    while levels:
+        parent, name, directory, scan, page = levels[-1]
+        if not page:
+            page += await scan.next_raw_page()
+        if not page:
+            levels.pop()
+            await _remove(tree, scan.path, parent, name, directory)
+            continue
+        entry = page.popleft()
+        below, found = os.path.join(scan.path, os.fsdecode(entry.name)), entry.attributes
+        if found.kind is Kind.DIRECTORY and found.size:
+            with os_errors(below):
+                await tree.permissions.check(SEARCH, directory)
+                inner = await _scan(tree, below, found)
+            levels.append(_Level(directory, entry.name, found, inner, deque()))
+        else:
+            await _remove(tree, below, directory, entry.name, found)
+
+
+async def _remove(
+    tree: Tree, path: str, directory: Attributes, name: bytes, found: Attributes
+) -> None:
+    with suppress(FileNotFoundError), os_errors(path):  # another client may have removed it
+        await remove_entry(tree, directory, name, found, as_directory=found.kind is Kind.DIRECTORY)

@@ -1,0 +1,160 @@
+"""Operations that create, remove and rename names. Errors have the precedence that Linux gives
+them (fs/namei.c)."""
+
+import os
+import stat
+
+from ....client.servers.future import settled
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import RenameFlags
+from ....fs.permissions import WRITE
+from .paths import AnyPath, Follow, Place, encoded
+from .permissions import current_caller
+from .tree import Tree
+
+DIRECTORY_MODE_BITS = 0o777 | stat.S_ISVTX
+
+
+async def _free_place(tree: Tree, path: AnyPath, *, for_directory: bool = False) -> Place:
+    place = await tree.walk(path, Follow.NEVER)
+    place.check_name()
+    if place.found is not None:
+        raise TideError(Code.EXISTS)
+    if place.has_slash and not for_directory:
+        raise TideError(Code.NO_ENTRY)
+    tree.permissions.check_writable()
+    return place
+
+
+async def mkdir(tree: Tree, path: AnyPath, mode: int = 0o777) -> None:
+    """Create a directory, as ``os.mkdir`` does."""
+    place = await _free_place(tree, path, for_directory=True)
+    await tree.permissions.check_create(place.directory)
+    mode &= DIRECTORY_MODE_BITS
+    await settled(tree.vfs.mkdir(place.directory.inode, place.name, mode, current_caller()))
+
+
+async def makedirs(tree: Tree, path: AnyPath, mode: int = 0o777, exist_ok: bool = False) -> None:
+    """Create a directory and its missing ancestors, as ``os.makedirs`` does."""
+    missing = [encoded(path)]
+    while missing:
+        is_last = len(missing) == 1
+        try:
+            await mkdir(tree, missing[-1], mode if is_last else 0o777)
+        except TideError as error:
+            parent = os.path.dirname(missing[-1].rstrip(b"/"))
+            if error.code is Code.NO_ENTRY and parent.strip(b"/"):
+                missing.append(parent)
+                continue
+            if error.code is not Code.EXISTS or (is_last and not exist_ok):
+                raise
+            found = (await tree.walk(missing[-1])).found
+            if found is None or (is_last and found.kind is not Kind.DIRECTORY):
+                raise
+        missing.pop()
+
+
+async def symlink(tree: Tree, target: AnyPath, path: AnyPath) -> None:
+    """Create the symbolic link ``path``, which points to ``target``."""
+    text = encoded(target)
+    place = await _free_place(tree, path)
+    await tree.permissions.check_create(place.directory)
+    await settled(tree.vfs.symlink(place.directory.inode, place.name, text, current_caller()))
+
+
+async def readlink(tree: Tree, path: AnyPath) -> str:
+    """The target of a symbolic link."""
+    found = (await tree.walk(path, Follow.WITH_SLASH)).existing()
+    if found.kind is not Kind.SYMLINK:
+        raise TideError(Code.INVALID, "not a symbolic link")
+    return os.fsdecode(await settled(tree.vfs.readlink(found.inode)))
+
+
+async def link(tree: Tree, source: AnyPath, destination: AnyPath) -> None:
+    """Create a hard link. A symbolic link at the end of ``source`` is not followed."""
+    found = (await tree.walk(source, Follow.WITH_SLASH)).existing()
+    place = await _free_place(tree, destination)
+    await tree.permissions.check_link(found)
+    await tree.permissions.check_create(place.directory)
+    if found.kind is Kind.DIRECTORY:
+        raise TideError(Code.NOT_PERMITTED)
+    await settled(tree.vfs.link(found.inode, place.directory.inode, place.name))
+
+
+async def remove(tree: Tree, path: AnyPath) -> None:
+    """Remove a name of anything but a directory, as ``os.remove`` does."""
+    place = await tree.walk(path, Follow.NEVER)
+    if not place.is_entry:
+        raise TideError(Code.IS_A_DIRECTORY)
+    tree.permissions.check_writable()
+    found = place.existing()
+    if place.has_slash:
+        raise TideError(Code.IS_A_DIRECTORY)
+    await remove_entry(tree, place.directory, place.name, found, as_directory=False)
+
+
+async def rmdir(tree: Tree, path: AnyPath) -> None:
+    """Remove an empty directory."""
+    place = await removable_place(tree, path)
+    await remove_entry(tree, place.directory, place.name, place.existing(), as_directory=True)
+
+
+async def removable_place(tree: Tree, path: AnyPath) -> Place:
+    """Resolve the path of a directory that is to be removed."""
+    place = await tree.walk(path, Follow.NEVER)
+    if not place.is_entry:
+        raise TideError({b"": Code.IN_USE, b".": Code.INVALID, b"..": Code.NOT_EMPTY}[place.name])
+    tree.permissions.check_writable()
+    return place._replace(has_slash=False)
+
+
+async def remove_entry(
+    tree: Tree, directory: Attributes, name: bytes, found: Attributes, *, as_directory: bool
+) -> None:
+    """Remove a name that was looked up."""
+    await tree.permissions.check_remove(directory, found, as_directory=as_directory)
+    removal = tree.vfs.rmdir if as_directory else tree.vfs.unlink
+    await settled(removal(directory.inode, name, os.getpid()))
+
+
+async def rename(
+    tree: Tree, source: AnyPath, destination: AnyPath, *, if_absent: bool = False
+) -> None:
+    """Rename atomically, as ``os.replace`` does. With ``if_absent``, an existing destination raises
+    FileExistsError."""
+    old, new = await tree.walk(source, Follow.NEVER), await tree.walk(destination, Follow.NEVER)
+    if not (old.is_entry and new.is_entry):
+        raise TideError(Code.EXISTS if old.is_entry and if_absent else Code.IN_USE)
+    tree.permissions.check_writable()
+    moved = old._replace(has_slash=False).existing()
+    new.check_name()
+    if if_absent and new.found is not None:
+        raise TideError(Code.EXISTS)
+    if (old.has_slash or new.has_slash) and moved.kind is not Kind.DIRECTORY:
+        raise TideError(Code.NOT_A_DIRECTORY)
+    if _leads_through(new, moved):
+        raise TideError(Code.INVALID, "a directory cannot move into itself")
+    if new.found is not None and _leads_through(old, new.found):
+        raise TideError(Code.NOT_EMPTY)
+    if new.found is not None and new.found.inode == moved.inode:
+        return
+    await _check_rename(tree, old, new, moved)
+    flags = RenameFlags.NOREPLACE if if_absent else RenameFlags.NONE
+    names = old.directory.inode, old.name, new.directory.inode, new.name
+    await settled(tree.vfs.rename(*names, int(flags)))
+
+
+def _leads_through(place: Place, directory: Attributes) -> bool:
+    return any(one.inode == directory.inode for one in place.directories)
+
+
+async def _check_rename(tree: Tree, old: Place, new: Place, moved: Attributes) -> None:
+    permissions, is_directory = tree.permissions, moved.kind is Kind.DIRECTORY
+    await permissions.check_remove(old.directory, moved, as_directory=is_directory)
+    if new.found is None:
+        await permissions.check_create(new.directory)
+    else:
+        await permissions.check_remove(new.directory, new.found, as_directory=is_directory)
+    if is_directory and old.directory.inode != new.directory.inode:
+        await permissions.check(WRITE, moved)  # its entry ``..`` changes

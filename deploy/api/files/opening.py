@@ -1,0 +1,137 @@
+"""Operations that open files, with the checks of open(2)."""
+
+import os
+from contextlib import nullcontext
+
+from ....client.servers.future import settled
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.permissions import READ, WRITE
+from .async_file import AsyncFile, checked_offset
+from .paths import AnyPath, Follow, Place
+from .permissions import creation_mode, current_caller, is_superuser
+from .tree import Tree
+
+FILE_PERMISSIONS = 0o666
+_FLAGS = {
+    "r": 0,
+    "w": os.O_CREAT | os.O_TRUNC,
+    "x": os.O_CREAT | os.O_EXCL,
+    "a": os.O_CREAT | os.O_APPEND,
+}
+_WANTED = {os.O_RDONLY: READ, os.O_WRONLY: WRITE, os.O_RDWR: READ | WRITE}
+
+
+def flags_of(mode: str) -> int:
+    """The flags of open(2) for a mode of Python's ``open``."""
+    if not isinstance(mode, str):
+        raise TypeError(f"mode must be str, not {type(mode).__name__}")
+    letters = set(mode)
+    kinds = letters & set(_FLAGS)
+    is_valid = len(kinds) == 1 and len(letters) == len(mode) and letters <= {*kinds, *"bt+"}
+    if not is_valid or letters >= set("bt"):
+        raise ValueError(
+            f"invalid mode: {mode!r}; give one of r, w, x and a, and optionally + or b"
+        )
+    access = os.O_RDWR if "+" in letters else os.O_RDONLY if "r" in letters else os.O_WRONLY
+    return access | _FLAGS[kinds.pop()]
+
+
+async def open_binary(
+    tree: Tree, path: AnyPath, mode: str = "rb", *, permissions: int = FILE_PERMISSIONS
+) -> AsyncFile:
+    """Open a file in a binary mode of Python's ``open``. A new file gets ``permissions``, less the
+    umask."""
+    flags = flags_of(mode)
+    if "b" not in mode:
+        raise ValueError(f"invalid mode: {mode!r}; async files are binary, so add b")
+    async with tree.clients.fence.changing() if flags & os.O_CREAT else nullcontext():
+        return await open_path(tree, path, flags, permissions)
+
+
+async def open_path(
+    tree: Tree, path: AnyPath, flags: int, permissions: int = FILE_PERMISSIONS
+) -> AsyncFile:
+    """open(2)."""
+    name = os.fsdecode(path)
+    if not flags & os.O_CREAT:
+        return await open_place(tree, await tree.walk(path), flags, name)
+    while True:
+        place = await place_to_create(tree, path, exclusive=bool(flags & os.O_EXCL))
+        if place.found is not None:
+            return await open_place(tree, place, flags, name)
+        try:
+            return await _create(tree, place, flags, permissions, name)
+        except TideError as error:
+            # If another client was faster, the permissions of its file apply.
+            if error.code is not Code.EXISTS or flags & os.O_EXCL:
+                raise
+
+
+async def place_to_create(tree: Tree, path: AnyPath, *, exclusive: bool) -> Place:
+    """Resolve the path of a file that is created unless it exists."""
+    place = await tree.walk(path, Follow.NEVER if exclusive else Follow.WITHOUT_SLASH)
+    if place.has_slash and place.is_entry:
+        raise TideError(Code.IS_A_DIRECTORY)
+    if place.found is None:
+        place.check_name()
+        await tree.permissions.check_create(place.directory)
+    elif exclusive:
+        raise TideError(Code.EXISTS)
+    else:
+        tree.permissions.check_reuse(place.directory, place.existing_file())
+    return place
+
+
+async def checked_file(tree: Tree, place: Place, flags: int) -> Attributes:
+    """The regular file at a place, if the user may open it with these flags."""
+    found, wanted = place.existing(), _WANTED[flags & os.O_ACCMODE]
+    if found.kind is not Kind.DIRECTORY or wanted == READ:
+        await tree.permissions.check(wanted, found)
+    return place.existing_file()
+
+
+async def open_place(tree: Tree, place: Place, flags: int, name: str) -> AsyncFile:
+    """Open an existing file in its consistency mode."""
+    found = await checked_file(tree, place, flags)
+    return await _open_inode(tree, place, found.inode, flags, name)
+
+
+async def _open_inode(tree: Tree, place: Place, inode: int, flags: int, name: str) -> AsyncFile:
+    vfs = await tree.clients.vfs_for(tree.mode_at(place))
+    if flags & os.O_TRUNC:
+        async with tree.changing(inode):
+            opened = await settled(vfs.open(inode, flags, kill_privileges=not is_superuser()))
+    else:
+        opened = await settled(vfs.open(inode, flags))
+    return AsyncFile(tree, vfs, inode, opened.handle, flags, name)
+
+
+async def _create(tree: Tree, place: Place, flags: int, permissions: int, name: str) -> AsyncFile:
+    vfs, directory = await tree.clients.vfs_for(tree.mode_at(place)), place.directory
+    what = directory.inode, place.name
+    mode, caller = creation_mode(directory, permissions), current_caller()
+    if vfs is not tree.vfs:  # names belong to one client, so that no other holds their leases
+        made = await settled(tree.vfs.mknod(*what, Kind.FILE, mode, 0, caller))
+        return await _open_inode(tree, place, made.attributes.inode, flags & ~os.O_TRUNC, name)
+    made, opened = await settled(vfs.create(*what, mode, flags | os.O_EXCL, caller))
+    return AsyncFile(tree, vfs, made.attributes.inode, opened.handle, flags, name)
+
+
+async def read_range(tree: Tree, path: AnyPath, offset: int, length: int = -1) -> bytes:
+    """Read ``length`` bytes at ``offset``, or fewer at the end of the file; with -1, all up to the
+    end."""
+    async with await open_path(tree, path, os.O_RDONLY) as file:
+        return await file.read_at(offset, length)
+
+
+async def read_bytes(tree: Tree, path: AnyPath) -> bytes:
+    """The contents of a file."""
+    return await read_range(tree, path, 0)
+
+
+async def truncate(tree: Tree, path: AnyPath, length: int) -> None:
+    """Cut or extend a file to ``length`` bytes."""
+    length = checked_offset(length, os.fsdecode(path))
+    async with await open_path(tree, path, os.O_WRONLY) as file:
+        await file.truncate(length)

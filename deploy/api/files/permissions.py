@@ -1,0 +1,194 @@
+"""The permission checks that the kernel makes for a mount (fs/namei.c of Linux).
+
+The user is the effective user of this process at the time of the call. User 0 has all capabilities,
+and other users have none. These checks protect against mistakes; only the servers can restrain a
+hostile program (`docs/reference/access-control.md`).
+"""
+
+import os
+import stat
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from ....client.servers.future import settled
+from ....client.servers.maybe_awaitable import MaybeAwaitable
+from ....client.vfs.interface import Caller
+from ....fs import acl
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.permissions import READ, SEARCH, SUPERUSER, WRITE, User, permits
+
+UNCHANGED = -1
+"""In place of a user or group id."""
+UMASK_WITHOUT_PROC = 0o077
+RUNS_AS_GROUP = stat.S_ISGID | stat.S_IXGRP
+_USER, _TRUSTED, _SECURITY = b"user.", b"trusted.", b"security."
+
+
+def current_user() -> User:
+    """The effective user and groups of this process."""
+    return User(os.geteuid(), (os.getegid(), *os.getgroups()))
+
+
+def is_superuser() -> bool:
+    """Whether this process has all permissions."""
+    return os.geteuid() == SUPERUSER
+
+
+def is_in_group(gid: int) -> bool:
+    """Whether this process may act for a group."""
+    return is_superuser() or gid in current_user().groups
+
+
+def current_caller() -> Caller:
+    """This process, as the creator of a file."""
+    return Caller(os.geteuid(), os.getegid(), os.getpid(), _umask())
+
+
+def _umask() -> int:
+    """Read the umask (proc_pid_status(5)). umask(2) would change it for the other threads."""
+    with suppress(OSError, IndexError), open("/proc/self/status", "rb", buffering=0) as status:
+        return int(status.read(512).partition(b"\nUmask:")[2].split()[0], 8)
+    return UMASK_WITHOUT_PROC
+
+
+def _protection(name: str) -> int:
+    """The level of a protection of this machine (proc_sys_fs(5))."""
+    try:
+        return int(Path(f"/proc/sys/fs/protected_{name}").read_text())
+    except (OSError, ValueError):
+        return 1
+
+
+def check_owner(attributes: Attributes) -> None:
+    """Raise NOT_PERMITTED unless the user owns an inode."""
+    if not current_user().owns(attributes):
+        raise TideError(Code.NOT_PERMITTED)
+
+
+def check_chown(found: Attributes, uid: int, gid: int) -> None:
+    """Raise NOT_PERMITTED unless the user may give an inode this owner and group."""
+    has_privileges = acl.without_privileges(found.mode) != found.mode
+    if (uid, gid) != (UNCHANGED, UNCHANGED) or (has_privileges and found.kind is Kind.FILE):
+        check_owner(found)
+    if uid not in (UNCHANGED, found.uid) and not is_superuser():
+        raise TideError(Code.NOT_PERMITTED)
+    if gid not in (UNCHANGED, found.gid) and not is_in_group(gid):
+        raise TideError(Code.NOT_PERMITTED)
+
+
+def visible_xattrs(names: list[bytes]) -> list[bytes]:
+    """The names that listxattr(2) shows to the user."""
+    return [name for name in names if is_superuser() or not name.startswith(_TRUSTED)]
+
+
+def creation_mode(directory: Attributes, mode: int) -> int:
+    """The mode of a new file: no program runs as a group that its creator is not in."""
+    inherits_group = directory.mode & stat.S_ISGID
+    if mode & RUNS_AS_GROUP == RUNS_AS_GROUP and inherits_group and not is_in_group(directory.gid):
+        mode &= ~stat.S_ISGID
+    return stat.S_IMODE(mode)
+
+
+class Permissions:
+    """The checks for one connection. Each ``check`` method raises TideError."""
+
+    def __init__(
+        self, getxattr: Callable[[int, bytes], MaybeAwaitable[bytes]], *, read_only: bool
+    ) -> None:
+        self._getxattr = getxattr
+        self._read_only = read_only
+        self._protected_symlinks = _protection("symlinks")
+        self._protected_hardlinks = _protection("hardlinks")
+        self._protected_regular = _protection("regular")
+
+    def check_writable(self) -> None:
+        """Check that the connection may change anything."""
+        if self._read_only:
+            raise TideError(
+                Code.READ_ONLY, "the connection, or this machine's access, is read-only"
+            )
+
+    async def acl_of(self, attributes: Attributes) -> bytes | None:
+        """The access ACL of an inode, if it has one."""
+        if not attributes.has_xattrs:
+            return None
+        try:
+            return await settled(self._getxattr(attributes.inode, acl.ACCESS))
+        except TideError as error:
+            if error.code is not Code.NO_ATTRIBUTE:
+                raise
+            return None
+
+    async def allows(self, wanted: int, attributes: Attributes) -> bool:
+        """Whether the user has all ``wanted`` permissions."""
+        user = current_user()
+        value = None if user.owns(attributes) else await self.acl_of(attributes)
+        return permits(user, wanted, attributes, None if value is None else acl.decode(value))
+
+    async def check(self, wanted: int, attributes: Attributes) -> None:
+        """Check that the user has all ``wanted`` permissions."""
+        if wanted & WRITE:
+            self.check_writable()
+        if not await self.allows(wanted, attributes):
+            raise TideError(Code.ACCESS_DENIED)
+
+    async def check_create(self, directory: Attributes) -> None:
+        """Check that the user may add a name."""
+        await self.check(WRITE | SEARCH, directory)
+
+    async def check_remove(
+        self, directory: Attributes, victim: Attributes, *, as_directory: bool
+    ) -> None:
+        """Check that the user may remove a name, and that its inode is of the expected kind."""
+        await self.check(WRITE | SEARCH, directory)
+        if directory.mode & stat.S_ISVTX and not current_user().owns(directory):
+            check_owner(victim)
+        if as_directory != (victim.kind is Kind.DIRECTORY):
+            raise TideError(Code.NOT_A_DIRECTORY if as_directory else Code.IS_A_DIRECTORY)
+
+    async def check_xattr(self, wanted: int, found: Attributes, name: bytes) -> None:
+        """Check that the user may READ or WRITE an extended attribute (xattr(7))."""
+        writes = wanted == WRITE
+        refusal = TideError(Code.NOT_PERMITTED if writes else Code.NO_ATTRIBUTE)
+        if writes:
+            self.check_writable()
+        if name in acl.NAMES:
+            if writes:
+                check_owner(found)
+        elif name.startswith((_TRUSTED, _SECURITY)):
+            if not is_superuser() and (writes or name.startswith(_TRUSTED)):
+                raise refusal
+        elif name.startswith(_USER):
+            if found.kind not in (Kind.FILE, Kind.DIRECTORY):
+                raise refusal
+            if writes and found.kind is Kind.DIRECTORY and found.mode & stat.S_ISVTX:
+                check_owner(found)
+            await self.check(wanted, found)
+        else:
+            raise TideError(Code.NOT_SUPPORTED, "a name begins with user., trusted. or security.")
+
+    def check_follow(self, directory: Attributes, link: Attributes) -> None:
+        """Refuse another user's symbolic link in a directory like /tmp, at the end of a path."""
+        if self._protected_symlinks and _is_planted(directory, link, stat.S_IWOTH):
+            raise TideError(Code.ACCESS_DENIED)
+
+    def check_reuse(self, directory: Attributes, found: Attributes) -> None:
+        """Refuse another user's file in a directory like /tmp, if the user meant to create one."""
+        writers = (0, stat.S_IWOTH, stat.S_IWOTH | stat.S_IWGRP)[min(self._protected_regular, 2)]
+        if _is_planted(directory, found, writers):
+            raise TideError(Code.ACCESS_DENIED)
+
+    async def check_link(self, source: Attributes) -> None:
+        """Check that the user may give an inode another name."""
+        if not self._protected_hardlinks or current_user().owns(source):
+            return
+        is_plain = source.kind is Kind.FILE and acl.without_privileges(source.mode) == source.mode
+        if not (is_plain and await self.allows(READ | WRITE, source)):
+            raise TideError(Code.NOT_PERMITTED)
+
+
+def _is_planted(directory: Attributes, found: Attributes, writers: int) -> bool:
+    is_shared = directory.mode & stat.S_ISVTX and directory.mode & writers
+    return bool(is_shared) and found.uid not in (os.geteuid(), directory.uid)

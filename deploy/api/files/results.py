@@ -1,0 +1,143 @@
+"""The values that the Python API returns."""
+
+import errno
+import os
+import stat
+from typing import NamedTuple
+
+from ....client.fuse.st_ino import st_ino_of
+from ....client.fuse.translation import FORMAT_BITS, blocks_of
+from ....fs.attributes import Attributes
+
+NS_PER_S = 10**9
+
+
+class Stat(NamedTuple):
+    """The attributes of a file, named as in ``os.stat_result``.
+
+    ``version`` is an opaque text that changes when the contents change or the file is replaced.
+    """
+
+    st_mode: int
+    st_ino: int
+    st_nlink: int
+    st_uid: int
+    st_gid: int
+    st_size: int
+    st_blocks: int
+    st_rdev: int
+    st_atime_ns: int
+    st_mtime_ns: int
+    st_ctime_ns: int
+    version: str
+
+    @property
+    def st_atime(self) -> float:
+        return self.st_atime_ns / NS_PER_S
+
+    @property
+    def st_mtime(self) -> float:
+        return self.st_mtime_ns / NS_PER_S
+
+    @property
+    def st_ctime(self) -> float:
+        return self.st_ctime_ns / NS_PER_S
+
+    def is_dir(self) -> bool:
+        return stat.S_ISDIR(self.st_mode)
+
+    def is_file(self) -> bool:
+        return stat.S_ISREG(self.st_mode)
+
+    def is_symlink(self) -> bool:
+        return stat.S_ISLNK(self.st_mode)
+
+
+def version_of(attributes: Attributes) -> str:
+    """The version of a file. Inode numbers are never reused."""
+    return f"{attributes.inode:x}-{attributes.data_version:x}"
+
+
+def stat_of(attributes: Attributes) -> Stat:
+    """The attributes as a mount shows them."""
+    return Stat(
+        FORMAT_BITS[attributes.kind] | attributes.mode,
+        st_ino_of(attributes.inode),
+        attributes.links,
+        attributes.uid,
+        attributes.gid,
+        attributes.size,
+        blocks_of(attributes),
+        attributes.device,
+        attributes.atime_ns,
+        attributes.mtime_ns,
+        attributes.ctime_ns,
+        version_of(attributes),
+    )
+
+
+class DirEntry:
+    """An entry of a directory. Its methods send no request, and do not follow symbolic links."""
+
+    __slots__ = ("_stat", "name", "path", "position")
+
+    def __init__(
+        self, directory: str, name: bytes, position: int, attributes: Attributes | None
+    ) -> None:
+        """``attributes`` is None if the directory may be read but not searched."""
+        self.name = os.fsdecode(name)
+        self.path = os.path.join(directory, self.name)
+        self.position = position
+        """``scandir`` continues after this entry, even once the entry is removed."""
+        self._stat = None if attributes is None else stat_of(attributes)
+
+    def stat(self) -> Stat:
+        """The attributes at the time of the listing."""
+        if self._stat is None:
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), self.path)
+        return self._stat
+
+    def is_dir(self) -> bool:
+        return self.stat().is_dir()
+
+    def is_file(self) -> bool:
+        return self.stat().is_file()
+
+    def is_symlink(self) -> bool:
+        return self.stat().is_symlink()
+
+    def __fspath__(self) -> str:
+        return self.path
+
+    def __repr__(self) -> str:
+        return f"<tidefs.DirEntry {self.name!r}>"
+
+
+class Replica(NamedTuple):
+    """A chunkserver: the name of its machine, and its ``tcp:host:port`` or ``unix:/path``
+    addresses."""
+
+    host: str
+    addresses: tuple[str, ...]
+
+
+class Location(NamedTuple):
+    """A range of a file, and its reachable replicas. A hole has none, nor has a file that is small
+    enough to be stored on the metaservers."""
+
+    offset: int
+    length: int
+    replicas: tuple[Replica, ...]
+
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """The names of the machines that hold the range."""
+        return tuple(dict.fromkeys(replica.host for replica in self.replicas))
+
+
+class Snapshot(NamedTuple):
+    """A snapshot of a directory. Its files are below ``path``."""
+
+    name: str
+    path: str
+    created_ns: int

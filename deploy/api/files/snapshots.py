@@ -1,0 +1,54 @@
+"""Operations on the snapshots of a directory, on behalf of its owner."""
+
+import os
+
+from ....fs.errors import Code, TideError
+from ....fs.messages import snapshots as messages
+from ....fs.messages.own_snapshots import (
+    NONCE_BYTES,
+    CreateOwnSnapshot,
+    ListOwnSnapshots,
+    RemoveOwnSnapshot,
+)
+from ....fs.permissions import READ
+from ....fs.snapshot_inodes import NAME
+from .paths import AnyPath
+from .results import Snapshot
+from .tree import Tree
+
+
+def _snapshot_of(path: AnyPath, snapshot: messages.Snapshot) -> Snapshot:
+    name = os.fsdecode(snapshot.name)
+    return Snapshot(name, os.path.join(os.fsdecode(path), NAME.decode(), name), snapshot.made_ns)
+
+
+async def create_snapshot(tree: Tree, path: AnyPath, name: str) -> Snapshot:
+    """Create a snapshot of a directory that the user owns. It has the data of all closed files."""
+    directory = (await tree.walk(path)).existing_directory()
+    tree.permissions.check_writable()
+    nonce = tree.randomness.bytes(NONCE_BYTES)
+    request = CreateOwnSnapshot(directory.inode, os.geteuid(), os.fsencode(name), nonce)
+    return _snapshot_of(path, await tree.vfs.core.meta.call(request))
+
+
+async def snapshots(tree: Tree, path: AnyPath) -> list[Snapshot]:
+    """The snapshots of a directory, the oldest first."""
+    directory = (await tree.walk(path)).existing_directory()
+    await tree.permissions.check(READ, directory)
+    found: list[Snapshot] = []
+    after = 0
+    while True:
+        page = await tree.vfs.core.meta.call(ListOwnSnapshots(directory.inode, after))
+        found += [_snapshot_of(path, one.snapshot) for one in page.snapshots]
+        if not (after := page.after):
+            return found
+
+
+async def remove_snapshot(tree: Tree, path: AnyPath, name: str) -> None:
+    """Delete a snapshot of a directory that the user owns."""
+    directory = (await tree.walk(path)).existing_directory()
+    tree.permissions.check_writable()
+    if os.fsdecode(name) not in (one.name for one in await snapshots(tree, path)):
+        raise TideError(Code.NO_ENTRY)
+    request = RemoveOwnSnapshot(directory.inode, os.geteuid(), os.fsencode(name))
+    await tree.vfs.core.meta.call(request)

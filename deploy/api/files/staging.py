@@ -1,0 +1,305 @@
+"""Atomic writes: a file is written without a name, synced, and then named by one log entry.
+
+Until then no other process can find the file. The leader retains it beyond the session, so that a
+paused process can continue. The client for names writes it, whatever the mode of its directory.
+"""
+
+from __future__ import annotations
+
+import errno
+import inspect
+import os
+import re
+import stat
+from collections.abc import AsyncIterable, Iterable, Iterator, Sequence
+from contextlib import aclosing, suppress
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
+
+import trio
+
+from ....client.servers.future import settled
+from ....client.vfs.interface import NewAttributes
+from ....fs import acl
+from ....fs.attributes import Attributes
+from ....fs.errors import Code, TideError
+from ....fs.limits import API_REQUEST_MAX_BYTES
+from ....fs.messages.meta import DiscardUpload, KeepUpload
+from ....fs.messages.replace import Replace
+from .async_file import AsyncFile, copy_contents
+from .errors import ConflictError, is_error
+from .opening import FILE_PERMISSIONS, checked_file, open_path, place_to_create
+from .paths import AnyPath, Place
+from .permissions import creation_mode, current_caller, is_in_group, is_superuser
+from .results import Stat, stat_of, version_of
+from .tree import Tree
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+_VERSION = re.compile(r"[0-9a-f]{1,16}-[0-9a-f]{1,16}")
+DISCARD_TIMEOUT_S = 2.0
+LINK_CHECK_S = 1.0
+RENEWAL_S = 600.0
+_RACES = (Code.EXISTS, Code.LAYOUT_CHANGED)
+"""Another client has changed the name since it was looked up."""
+
+
+class Readable(Protocol):
+    """A binary file."""
+
+    def read(self, size: int, /) -> Any: ...
+
+
+Data: TypeAlias = "ReadableBuffer | Readable | Iterable[ReadableBuffer]"
+
+
+def pieces_of(data: Data) -> Iterator[Any]:
+    """The parts of bytes, of a file or of an iterable. Raises TypeError at once for other data."""
+    with suppress(TypeError):
+        return iter([memoryview(data)])  # type: ignore[arg-type]
+    if hasattr(data, "read"):
+        return iter(partial(data.read, API_REQUEST_MAX_BYTES), b"")
+    if isinstance(data, str) or not isinstance(data, Iterable):
+        kind = type(data).__name__
+        raise TypeError(f"data must be bytes, a binary file or an iterable of bytes, not {kind}")
+    return iter(data)
+
+
+class _Goal(NamedTuple):
+    """The name that a staged file will get, and the conditions for that."""
+
+    path: str
+    if_absent: bool
+    if_version: str | None
+    permissions: int | None
+
+    async def place(self, tree: Tree) -> Place:
+        """Resolve the path, and check the conditions. Replacing a file needs the permissions to
+        write it and to remove it."""
+        place = await place_to_create(tree, self.path, exclusive=self.if_absent)
+        found = place.found
+        if found is not None:
+            await checked_file(tree, place, os.O_WRONLY)
+            await tree.permissions.check_remove(place.directory, found, as_directory=False)
+        if self.if_version is not None and self.if_version != (found and version_of(found)):
+            state = "does not exist" if found is None else f"has version {version_of(found)}"
+            reason = f"the file {state}, but version {self.if_version} was expected"
+            raise ConflictError(errno.ESTALE, reason, self.path)
+        return place
+
+
+class AsyncStagedFile(AsyncFile):
+    """A file that has no name until ``commit``. ``aclose`` discards it. ``async with`` commits it,
+    unless the body fails."""
+
+    _is_atomic = True
+
+    def __init__(self, tree: Tree, attributes: Attributes, handle: int, goal: _Goal) -> None:
+        super().__init__(tree, tree.vfs, attributes.inode, handle, os.O_RDWR, goal.path)
+        self._attributes = attributes
+        self._goal = goal
+        self._may_have_name = False
+
+    async def _retain(self, task_status: trio.TaskStatus[None]) -> None:
+        """Renew the retention before it expires, and on each link: a new leader lacks it."""
+        meta, epoch, due_s = self._tree.clients.own.meta, None, 0.0
+        while epoch is None or not self.closed:
+            if epoch != meta.generations.epoch or trio.current_time() > due_s:
+                epoch, due_s = meta.generations.epoch, trio.current_time() + RENEWAL_S
+                with suppress(TideError):  # then the file lasts as long as the session
+                    await meta.call(KeepUpload(self._inode))
+                task_status.started()
+                task_status = trio.TASK_STATUS_IGNORED
+            with trio.move_on_after(LINK_CHECK_S):
+                await self._has_ended.wait()
+
+    async def commit(self) -> Stat:
+        """Make the data durable, give the file its name, and close it. Returns its attributes.
+        After an error the file is discarded."""
+        try:
+            await self.fsync()
+            async with self._changing():
+                self._opened.check_not_lost()
+                self._may_have_name = True
+                named = await self._name_when_unchanged()
+        except BaseException:
+            await self.aclose()
+            raise
+        self._start_closing()
+        return stat_of(named)
+
+    async def aclose(self) -> None:
+        """Delete the file, unless it was committed. After a brief wait, that continues in the
+        background."""
+        if not self.closed or self._tree.is_closed:
+            self._start_closing()
+            with trio.move_on_after(DISCARD_TIMEOUT_S):
+                await self._has_ended.wait()
+
+    async def _flush(self, writes: Sequence[tuple[int, bytes]]) -> None:
+        """Empty a discarded file. The servers would free its space only later, and a write that
+        follows an exceeded quota needs the space now."""
+        if self._file.size and not self._may_have_name:
+            with suppress(TideError), trio.move_on_after(DISCARD_TIMEOUT_S):
+                async with self._tree.changing(self._inode):
+                    emptying = self._vfs.setattr(self._inode, NewAttributes(size=0), self._handle)
+                    await settled(emptying)
+        with suppress(TideError):
+            await self._vfs.core.meta.call(DiscardUpload(self._inode))
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if not (is_error(error) or self.closed):
+            await self.commit()
+        else:
+            await self.aclose()
+
+    async def _name_when_unchanged(self) -> Attributes:
+        while True:
+            place = await self._goal.place(self._tree)
+            try:
+                if place.found is not None:
+                    return await self._replace(place, place.found)
+                linking = self._vfs.link(self._inode, place.directory.inode, place.name)
+                return (await settled(linking)).attributes
+            except TideError as error:
+                if error.code is Code.SESSION_EXPIRED:  # the request may have been executed
+                    found = (await self._tree.walk(self.name)).found
+                    if found is not None and found.inode == self._inode:
+                        return found
+                    if (await self.stat()).st_nlink:
+                        raise
+                elif error.code not in _RACES:
+                    raise
+
+    async def _replace(self, place: Place, old: Attributes) -> Attributes:
+        await self._inherit(old)
+        expected = (0, 0) if self._goal.if_version is None else (old.inode, old.data_version)
+        core = self._vfs.core
+        try:
+            request = Replace(self._inode, place.directory.inode, place.name, *expected)
+            reply = await core.meta.call(request)
+        except TideError as error:
+            if error.code is not Code.UNKNOWN_METHOD or self._goal.if_version is not None:
+                raise
+            return await self._replace_by_rename(place)
+        core.metadata.absorb(reply.attributes, own=True)
+        core.metadata.lost_name(reply.displaced)
+        return reply.attributes
+
+    async def _replace_by_rename(self, place: Place) -> Attributes:
+        """Replace a file before cluster version 3. A crash can leave the temporary name behind."""
+        vfs, directory = self._vfs, place.directory.inode
+        temporary = b".tidefs-put-%x" % self._inode
+        await settled(vfs.link(self._inode, directory, temporary))
+        try:
+            await settled(vfs.rename(directory, temporary, directory, place.name, 0))
+        except TideError:
+            with suppress(TideError):
+                await settled(vfs.unlink(directory, temporary))
+            raise
+        return (await settled(vfs.getattr(self._inode, None))).attributes
+
+    async def _inherit(self, old: Attributes) -> None:
+        """Take over the owner, group, mode and ACL of the replaced file, as far as the user may.
+        Another group gets no permission that others lack."""
+        vfs, own = self._vfs, self._attributes
+        uid = old.uid if is_superuser() else own.uid
+        gid = old.gid if is_in_group(old.gid) else own.gid
+        mode = None
+        if self._goal.permissions is None:
+            mode = old.mode & acl.PERMISSIONS
+            if gid != old.gid:
+                mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
+            if (value := await self._tree.permissions.acl_of(old)) is not None:
+                await settled(vfs.setxattr(own.inode, acl.ACCESS, value, 0))
+            elif await self._tree.permissions.acl_of(own) is not None:
+                await settled(vfs.removexattr(own.inode, acl.ACCESS))
+        if (uid, gid) != (own.uid, own.gid) or mode not in (None, own.mode) or old.has_xattrs:
+            changing = vfs.setattr(own.inode, NewAttributes(mode, uid, gid), self._handle)
+            self._attributes = (await settled(changing)).attributes
+
+
+async def stage(
+    tree: Tree,
+    path: AnyPath,
+    *,
+    if_absent: bool = False,
+    if_version: str | None = None,
+    permissions: int | None = None,
+) -> AsyncStagedFile:
+    """Open a new file that ``commit`` puts at ``path`` atomically. See ``put`` for the options."""
+    if if_version is not None:
+        if if_absent:
+            raise ValueError("if_absent and if_version exclude each other")
+        if not (isinstance(if_version, str) and _VERSION.fullmatch(if_version)):
+            raise ValueError(f"{if_version!r} is not a version: use the `version` of a Stat")
+    goal = _Goal(os.fsdecode(path), if_absent, if_version, permissions)
+    directory = (await goal.place(tree)).directory
+    mode = creation_mode(directory, FILE_PERMISSIONS if permissions is None else permissions)
+    creating = tree.vfs.tmpfile(directory.inode, mode, os.O_RDWR, current_caller())
+    made, opened = await settled(creating)
+    file = AsyncStagedFile(tree, made.attributes, opened.handle, goal)
+    try:
+        await tree.nursery.start(file._retain)
+    except BaseException:
+        file._start_closing()
+        raise
+    return file
+
+
+async def put(
+    tree: Tree,
+    path: AnyPath,
+    data: Data | AsyncIterable[ReadableBuffer],
+    *,
+    if_absent: bool = False,
+    if_version: str | None = None,
+    permissions: int | None = None,
+) -> Stat:
+    """Create or replace a file atomically and durably, and return its attributes.
+
+    ``data`` is bytes, a binary file or an iterable of bytes; both may be async. With ``if_absent``,
+    an existing file raises FileExistsError. With ``if_version``, a file of another ``Stat.version``
+    raises ConflictError. Without ``permissions``, a replaced file passes on its mode and ACL.
+    """
+    read = getattr(data, "read", None)
+    is_async = inspect.iscoroutinefunction(read) or isinstance(data, AsyncIterable)
+    pieces = () if is_async else pieces_of(data)  # type: ignore[arg-type]
+    async with aclosing(
+        await stage(tree, path, if_absent=if_absent, if_version=if_version, permissions=permissions)
+    ) as file:
+        if is_async and read is not None:
+            while piece := await read(API_REQUEST_MAX_BYTES):
+                await file.write(piece)
+        elif isinstance(data, AsyncIterable):
+            async for piece in data:
+                await file.write(piece)
+        for piece in pieces:
+            await file.write(piece)
+        return await file.commit()
+
+
+async def copy(
+    tree: Tree,
+    source: AnyPath,
+    destination: AnyPath,
+    *,
+    if_absent: bool = False,
+    permissions: int | None = None,
+) -> Stat:
+    """Copy the contents of a file as ``put`` writes them. Large files are copied by the servers."""
+    async with (
+        await open_path(tree, source, os.O_RDONLY) as original,
+        aclosing(
+            await stage(tree, destination, if_absent=if_absent, permissions=permissions)
+        ) as file,
+    ):
+        await copy_contents(original, file)
+        return await file.commit()

@@ -1,0 +1,1 @@
+"""The tools that test a file system: semantics, stress and bench."""

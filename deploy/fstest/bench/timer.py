@@ -1,0 +1,64 @@
+"""Times one row, and ends its loop at the time limit."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from typing import TypeVar
+
+from ....fs.ports.clock import Clock
+from ...interruption import interruption
+
+T = TypeVar("T")
+
+FIRST_BATCH = 4
+BATCH_GROWTH = 8
+
+
+class Timer:
+    """Runs from its creation. ``done``: the number of completed items. ``is_cut``: whether the time
+    limit left items undone."""
+
+    def __init__(self, clock: Clock, limit_s: float) -> None:
+        self._now_ns = clock.monotonic_ns
+        self._limit_ns = limit_s * 1e9
+        self._start_ns = self._now_ns()
+        self.done = 0
+        self.is_cut = False
+
+    def seconds(self) -> float:
+        """The time so far, without pauses."""
+        return max(self._now_ns() - self._start_ns, 1) / 1e9
+
+    def each(self, items: Iterable[T]) -> Iterator[T]:
+        """Yield and count items until the time limit; at least one."""
+        for item in items:
+            interruption.check()
+            if self.done and self._now_ns() - self._start_ns > self._limit_ns:
+                self.is_cut = True
+                return
+            yield item
+            self.done += 1
+
+    def batches(self, total: int) -> Iterator[range]:
+        """Yield and count ranges of items, each sized from the rate so far to fit the time limit.
+
+        For work whose cost shows only at its end: a cache accepts in a moment the writes that a
+        slow disk needs minutes to sync.
+        """
+        size = total if self._limit_ns == float("inf") else FIRST_BATCH
+        while self.done < total:
+            interruption.check()
+            if size < 1:
+                self.is_cut = True
+                return
+            batch = range(self.done, min(total, self.done + size))
+            yield batch
+            self.done = batch.stop
+            fitting = self.done * (self._limit_ns / 1e9 / self.seconds() - 1)
+            size = int(min(fitting, self.done * BATCH_GROWTH))
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Exclude the block from the time."""
+        began_ns = self._now_ns()
+        yield
+        self._start_ns += self._now_ns() - began_ns

@@ -1,0 +1,80 @@
+"""Runs the steps of each mount in a dedicated thread (a lane), in sequence or in parallel.
+
+A call on a mount whose servers do not answer may block indefinitely, and a thread that is blocked
+in the kernel does not receive Ctrl-C. The main thread therefore only waits, and the lanes are
+daemon threads.
+"""
+
+from __future__ import annotations
+
+import queue
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from functools import partial
+from typing import TypeVar
+
+from ....fs.errors import Code, TideError
+
+LANE_MAX_S = 120
+
+T = TypeVar("T")
+Work = Callable[[], None]
+
+
+class Lane:
+    """The thread of one mount."""
+
+    def __init__(self, name: str) -> None:
+        self._work: queue.SimpleQueue[Work | None] = queue.SimpleQueue()
+        self._thread = threading.Thread(target=self._run, name=f"litmus {name}", daemon=True)
+        self._thread.start()
+
+    def start(self, function: Callable[[], T]) -> Future[T]:
+        """Run the function in the thread, after those that were started before."""
+        future: Future[T] = Future()
+
+        def work() -> None:
+            try:
+                future.set_result(function())
+            except BaseException as error:  # raised where the result is used
+                future.set_exception(error)
+
+        self._work.put(work)
+        return future
+
+    def do(self, function: Callable[[], T]) -> T:
+        """Run the function in the thread and wait for its result; TIMED_OUT."""
+        return awaited(self.start(function))
+
+    def close(self) -> None:
+        """End the thread when it has finished its work."""
+        self._work.put(None)
+
+    def _run(self) -> None:
+        while (work := self._work.get()) is not None:
+            work()
+
+
+def awaited(future: Future[T]) -> T:
+    """Wait for the result of a future; TIMED_OUT after LANE_MAX_S."""
+    try:
+        return future.result(LANE_MAX_S)
+    except TimeoutError:
+        raise TideError(
+            Code.TIMED_OUT,
+            f"a step did not return within {LANE_MAX_S} s: check with `tidefs status` whether the"
+            " servers answer",
+        ) from None
+
+
+def at_once(works: Sequence[tuple[Lane, Callable[[], T]]]) -> list[T]:
+    """Run each function in its lane, released together by a barrier."""
+    barrier = threading.Barrier(len(works))
+
+    def released(work: Callable[[], T]) -> T:
+        barrier.wait(LANE_MAX_S)
+        return work()
+
+    futures = [lane.start(partial(released, work)) for lane, work in works]
+    return [awaited(future) for future in futures]

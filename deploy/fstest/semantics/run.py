@@ -1,0 +1,196 @@
+"""Executes and records one run of a litmus test."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple, Protocol
+
+from ....fs.ports.clock import Clock
+from .actor import Actor
+from .lanes import Lane, at_once
+from .model import ERROR_PREFIX, Event, Litmus, Run, Trips, outcome_of
+from .stats import Meter
+from .steps import KillLeader, Race, Step, Until
+
+UNTIL_MAX_MS = 10_000
+"""The maximum time that a run waits for the new state to become visible."""
+POLL_MS = 5
+POLL_SHARE = 0.02
+"""The pause between two attempts grows to this share of the time waited, which is therefore the
+precision of a measured staleness."""
+HEAD_STARTS_MS = (0, 1, 2, 5, 10, 20, 40)
+"""The delays of one mount in a race. Each mount is delayed in turn."""
+LEADER_DIES = "the leader is killed"
+
+
+class StoppedError(Exception):
+    """The run was abandoned, because of an interruption or the failure of another run."""
+
+
+class Faults(Protocol):
+    """Injects faults into the servers."""
+
+    def kill_leader(self) -> None:
+        """Kill the leader, and restart it in the background."""
+        ...
+
+    def maybe_inject(self) -> bool:
+        """Possibly inject a fault before a step. Returns whether one was injected."""
+        ...
+
+
+class Stage(NamedTuple):
+    """The environment of a run: a lane, an actor and a mount point for each mount."""
+
+    lanes: Sequence[Lane]
+    actors: Sequence[Actor]
+    points: Sequence[Path]
+    clock: Clock
+    faults: Faults
+    stop: threading.Event
+
+
+class _Observation(NamedTuple):
+    seen: str
+    began_us: int
+    ended_us: int
+
+
+class OneRun:
+    """One run of a test. ``number`` counts the runs from 0."""
+
+    def __init__(self, stage: Stage, test: Litmus, number: int) -> None:
+        self._stage = stage
+        self._test = test
+        self._number = number
+        self._began_ns = stage.clock.monotonic_ns()
+        self._meters: Sequence[Meter] = ()
+        self._events: list[Event] = []
+        self._seen: dict[str, str] = {}
+        self._stale_us: int | None = None
+        self._fresh = True
+
+    def run(self, *, measure: bool) -> Run:
+        """Execute the steps. Steps that only measure staleness are executed only with
+        ``measure``."""
+        self._make_ready()
+        for part in self._test.program:
+            pause(self._stage.stop, 0)
+            if self._stage.faults.maybe_inject():
+                self._note_death(self._now_us())
+            match part:
+                case Step():
+                    self._step(part)
+                case Race():
+                    self._race(part)
+                case Until() if measure:
+                    self._until(part)
+                case KillLeader():
+                    began_us = self._now_us()
+                    self._stage.faults.kill_leader()
+                    self._note_death(began_us)
+        outcome = outcome_of(self._test, self._seen)
+        return Run(outcome, self._seen, self._events, self._stale_us, self._fresh)
+
+    def _make_ready(self) -> None:
+        """Execute the setup steps, which are recorded only if they fail, and then start the
+        clock."""
+        for step in self._test.before:
+            observation = self._stage.lanes[step.who].do(partial(self._execute, step))
+            self._note(step._replace(seen=""), observation)
+        self._meters = [
+            lane.do(partial(Meter, point))
+            for lane, point in zip(self._stage.lanes, self._stage.points, strict=True)
+        ]
+        self._began_ns = self._stage.clock.monotonic_ns()
+
+    def _now_us(self) -> int:
+        return (self._stage.clock.monotonic_ns() - self._began_ns) // 1_000
+
+    def _note_death(self, began_us: int) -> None:
+        self._events.append(Event(None, LEADER_DIES, "", began_us, self._now_us()))
+
+    def _trips(self, who: int) -> Trips | None:
+        return self._stage.lanes[who].do(self._meters[who].read)
+
+    def _execute(self, step: Step | Until) -> _Observation:
+        """Execute and time a step. Runs in the lane of the step's mount."""
+        began_us = self._now_us()
+        seen = self._stage.actors[step.who].do(step.action)
+        return _Observation(seen, began_us, self._now_us())
+
+    def _note(self, step: Step, observation: _Observation) -> None:
+        if step.seen or observation.seen.startswith(ERROR_PREFIX):
+            self._seen[step.seen or step.action.description] = observation.seen
+
+    def _step(self, step: Step) -> None:
+        observation = self._stage.lanes[step.who].do(partial(self._execute, step))
+        trips = self._trips(step.who)
+        self._note(step, observation)
+        self._events.append(Event(step.who, step.action.description, *observation, trips))
+
+    def _race(self, race: Race) -> None:
+        runners = sorted({step.who for step in race.steps})
+
+        def run(who: int) -> list[tuple[Step, _Observation]]:
+            threading.Event().wait(head_start_ms(who, len(runners), self._number) / 1000)
+            return [(step, self._execute(step)) for step in race.steps if step.who == who]
+
+        done = at_once([(self._stage.lanes[who], partial(run, who)) for who in runners])
+        events: list[Event] = []
+        for who, attempts in zip(runners, done, strict=True):
+            trips = self._trips(who)
+            for step, observation in attempts:
+                self._note(step, observation)
+                events.append(Event(who, step.action.description, *observation, raced=True))
+            events[-1] = events[-1]._replace(trips=trips, trips_of=len(attempts))
+        self._events += sorted(events, key=lambda event: event.began_us)
+
+    def _until(self, until: Until) -> None:
+        """Measure for how long the old state is visible after the last change of another mount."""
+        changed_us = max(event.ended_us for event in self._events if event.who != until.who)
+        attempts = self._stage.lanes[until.who].do(partial(self._poll_until, until))
+        trips = self._trips(until.who)
+        first, last = attempts[0], attempts[-1]
+        earlier = [
+            _Observation(event.seen, event.began_us, event.ended_us)
+            for event in self._events
+            if event.description == until.action.description and event.began_us >= changed_us
+        ]
+        stale = [
+            observation.ended_us
+            for observation in (*earlier, *attempts)
+            if observation.seen != until.wanted
+        ]
+        self._stale_us = max(stale, default=changed_us) - changed_us
+        self._fresh = last.seen == until.wanted
+        if len(attempts) == 1:
+            return  # the new state was visible at once
+        words = f"{until.action.description} repeatedly"
+        event = Event(until.who, words, last.seen, first.began_us, last.ended_us, trips)
+        self._events.append(event._replace(attempts=len(attempts)))
+
+    def _poll_until(self, until: Until) -> list[_Observation]:
+        attempts = [self._execute(until)]
+        while attempts[-1].seen != until.wanted:
+            waited_ms = (attempts[-1].ended_us - attempts[0].began_us) / 1_000
+            if waited_ms > UNTIL_MAX_MS:
+                break
+            pause(self._stage.stop, max(POLL_MS, waited_ms * POLL_SHARE))
+            attempts.append(self._execute(until))
+        return attempts
+
+
+def pause(stop: threading.Event, duration_ms: float) -> None:
+    """Wait for the duration; StoppedError as soon as ``stop`` is set."""
+    if stop.wait(duration_ms / 1000):
+        raise StoppedError
+
+
+def head_start_ms(who: int, mounts: int, number: int) -> int:
+    """How long mount ``who`` waits in run ``number`` of a race, so that the timing varies. Pure."""
+    turn, whose = divmod(number, mounts)
+    return HEAD_STARTS_MS[turn % len(HEAD_STARTS_MS)] if who == whose else 0

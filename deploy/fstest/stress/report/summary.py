@@ -1,0 +1,215 @@
+"""The sentences and tables that the text and the page share. No text is escaped here."""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ....console import count
+from ..latencies import Histogram, combined
+from ..model import Check, Fault, Step, Verdict
+from ..outcome import Outcome
+
+AROUND_S = 5.0
+"""A fault that ended at most this long before a step is shown with the step."""
+MEDIAN, TAIL = 0.5, 0.99
+NO_VALUE = "-"
+
+
+class Table(NamedTuple):
+    """``numeric``: the indexes of the columns that are aligned to the right."""
+
+    heading: list[str]
+    rows: list[list[str]]
+    numeric: tuple[int, ...] = ()
+
+
+def duration_text(seconds: float) -> str:
+    """``0.04 ms``, ``3.1 ms``, ``120 ms``, ``2.4 s``."""
+    if seconds >= 0.9995:
+        return f"{seconds:,.1f} s"
+    return f"{seconds * 1000:.{2 if seconds < 0.001 else 1 if seconds < 0.01 else 0}f} ms"
+
+
+def totals(outcome: Outcome) -> dict[str, Histogram]:
+    """The operations of each workload."""
+    return {name: outcome.series.total(name) for name in outcome.plan.workloads}
+
+
+def findings(outcome: Outcome) -> list[Check]:
+    """The checks that did not pass, violations first."""
+    failed = [check for check in outcome.checks if check.verdict is not Verdict.PASSED]
+    return sorted(failed, key=lambda check: check.verdict is not Verdict.VIOLATED)
+
+
+def verdict_sentence(outcome: Outcome) -> str:
+    """The verdict of the whole test."""
+    verdicts = Counter(check.verdict for check in outcome.checks)
+    checks = count(verdicts.total(), "check")
+    if violated := verdicts[Verdict.VIOLATED]:
+        ending = ", and the test was interrupted" * outcome.is_interrupted
+        return f"Violated: {count(violated, 'check')} found a violation{ending}."
+    if outcome.is_interrupted:
+        return "Unknown: the test was interrupted, and had found no violation until then."
+    if not verdicts:
+        return "Unknown: nothing was checked."
+    if unknown := verdicts[Verdict.UNKNOWN]:
+        return f"Unknown: {count(unknown, 'check')} could not finish; no violation was found."
+    operations = count(combined(totals(outcome).values()).count, "operation")
+    faults = count(len(outcome.faults), "fault") if outcome.faults else "no faults"
+    bugs = sum(bool(usage.excuse.bug_test) for usage in outcome.excuses)
+    ending = f", apart from {count(bugs, 'known bug')}" * bool(bugs)
+    return f"Passed: {checks} found no violation in {operations} with {faults}{ending}."
+
+
+def setup_sentence(outcome: Outcome) -> str:
+    """What was tested, and for how long."""
+    plan = outcome.plan
+    if plan.paths:
+        tested = f"{', '.join(plan.paths)}, checked against mode {plan.guarantees}"
+    else:
+        cluster = plan.source or "a temporary cluster"
+        tested = f"{count(plan.mounts, 'mount')} of {cluster} in mode {plan.mode}"
+    elapsed_s = outcome.ended_s - outcome.began_s
+    return f"Tested {tested}: {count(len(outcome.rounds), 'round')} in {elapsed_s:,.0f} s."
+
+
+def as_if_note(outcome: Outcome) -> str:
+    """What a violation means if the guarantees are those of another mode; otherwise empty."""
+    plan = outcome.plan
+    if plan.mode in ("", plan.guarantees):
+        return ""
+    return (
+        f"Mode {plan.mode} was checked against the guarantees of {plan.guarantees}. A violation of"
+        f" a guarantee that {plan.mode} does not give shows a difference between the modes, not a"
+        " defect."
+    )
+
+
+def check_table(outcome: Outcome) -> Table:
+    """The checks. Workloads that passed the same check share a row."""
+    groups: dict[tuple[str, str], list[Check]] = {}
+    order = {name: at for at, name in enumerate(outcome.plan.workloads)}
+    for check in sorted(
+        outcome.checks, key=lambda one: (order.get(one.subject, len(order)), one.subject)
+    ):
+        is_shared = check.verdict is Verdict.PASSED and check.subject in order
+        groups.setdefault((check.guarantee, "" if is_shared else check.subject), []).append(check)
+    rows = [
+        [
+            group[0].subject if len(group) == 1 else count(len(group), "workload"),
+            group[0].guarantee,
+            group[0].verdict.value,
+            f"{sum(check.count for check in group):,}",
+        ]
+        for group in sorted(groups.values(), key=lambda group: len(group) == 1)
+    ]
+    return Table(["subject", "guarantee", "verdict", "checked"], rows, (3,))
+
+
+def excuse_table(outcome: Outcome) -> Table:
+    """The excuses that the checks have needed."""
+    rows = [
+        [
+            usage.excuse.name,
+            "known bug" if usage.excuse.bug_test else "allowed",
+            f"{usage.count:,}",
+            f"{usage.first.began_s - outcome.began_s:.2f}",
+            usage.first.mount,
+            usage.first.file,
+        ]
+        for usage in outcome.excuses
+    ]
+    return Table(["excuse", "kind", "used", "first (s)", "mount", "file"], rows, (2, 3))
+
+
+def excuse_sentences(outcome: Outcome) -> list[str]:
+    """What each of those excuses accepts."""
+    excuses = [usage.excuse for usage in outcome.excuses]
+    sentences = [f"{one.name}: {one.allows} (docs/{one.source})." for one in excuses]
+    return sentences or ["No excuse was counted."]
+
+
+def events_heading(check: Check) -> str:
+    """The line above the events of a violation."""
+    return f"Recorded events of {', '.join(check.paths)}:" if check.paths else "Recorded events:"
+
+
+def latencies_s(histogram: Histogram) -> tuple[float, float, float]:
+    """The median, the 99th percentile and the longest latency."""
+    return histogram.quantile_s(MEDIAN), histogram.quantile_s(TAIL), histogram.longest_s
+
+
+def workload_table(outcome: Outcome) -> Table:
+    """The operations and latencies of each workload."""
+    rows = [
+        [
+            name,
+            f"{total.count:,}",
+            f"{total.failed:,}",
+            *(duration_text(value) if total.count else NO_VALUE for value in latencies_s(total)),
+        ]
+        for name, total in totals(outcome).items()
+    ]
+    heading = ["workload", "operations", "interrupted", "median", "99th percentile", "longest"]
+    return Table(heading, rows, (1, 2, 3, 4, 5))
+
+
+def fault_sentences(outcome: Outcome) -> list[str]:
+    """The number of faults of each kind, and the planned kinds that were never injected."""
+    kinds = Counter(fault.kind for fault in outcome.faults)
+    injected = ", ".join(f"{number:,} {kind}" for kind, number in sorted(kinds.items()))
+    missed = ", ".join(kind for kind in outcome.plan.faults if kind not in kinds)
+    sentences = [f"Faults injected: {injected or 'none'}."]
+    return sentences + [f"Faults that did not come up in the time: {missed}."] * bool(missed)
+
+
+def omission_sentences(outcome: Outcome) -> list[str]:
+    """What was omitted, with one sentence for each reason."""
+    names: dict[str, list[str]] = {}
+    for name, reason in outcome.omitted.items():
+        names.setdefault(reason, []).append(name)
+    return [f"Omitted {', '.join(group)}: {reason}." for reason, group in names.items()]
+
+
+def step_table(outcome: Outcome, steps: Sequence[Step]) -> Table:
+    """The numbered steps, with their times in seconds since the start of the test."""
+    rows = [
+        [
+            str(number),
+            f"{step.began_s - outcome.began_s:.4f}",
+            "never" if step.ended_s is None else f"{step.ended_s - outcome.began_s:.4f}",
+            step.mount,
+            step.what,
+            step.result,
+        ]
+        for number, step in enumerate(steps, 1)
+    ]
+    heading = ["#", "called (s)", "returned (s)", "mount", "operation", "result"]
+    return Table(heading, rows, (0, 1, 2))
+
+
+def fault_table(outcome: Outcome, faults: Sequence[Fault]) -> Table:
+    """The faults, with their times in seconds since the start of the test."""
+    rows = [
+        [
+            f"{fault.began_s - outcome.began_s:.2f}",
+            "never" if fault.ended_s is None else f"{fault.ended_s - outcome.began_s:.2f}",
+            fault.kind,
+            fault.description,
+        ]
+        for fault in faults
+    ]
+    return Table(["began (s)", "ended (s)", "fault", "description"], rows, (0, 1))
+
+
+def faults_around(outcome: Outcome, steps: Sequence[Step]) -> list[Fault]:
+    """The faults that were active between the first and the last step, or shortly before."""
+    if not steps:
+        return []
+    first_s = min(step.began_s for step in steps) - AROUND_S
+    last_s = max(outcome.ended_s if step.ended_s is None else step.ended_s for step in steps)
+    return [
+        fault
+        for fault in outcome.faults
+        if fault.began_s <= last_s and (fault.ended_s is None or fault.ended_s >= first_s)
+    ]

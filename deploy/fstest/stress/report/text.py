@@ -1,0 +1,70 @@
+"""The result of a stress test as text."""
+
+import textwrap
+from collections.abc import Iterable
+from itertools import zip_longest
+
+from ....console import on_one_line, table
+from ..model import Check
+from ..outcome import Outcome
+from . import summary
+from .invocation import command_line
+
+WIDTH = 100
+CELL_WIDTH = 72
+INDENT = "  "
+
+
+def lines(outcome: Outcome) -> list[str]:
+    """The tables, then the checks that did not pass. The last line is the verdict."""
+    blocks = [
+        _wrapped([summary.setup_sentence(outcome)]),
+        _aligned(summary.check_table(outcome)),
+        _aligned(summary.workload_table(outcome)),
+        _wrapped(summary.fault_sentences(outcome) + summary.omission_sentences(outcome)),
+        _aligned(summary.excuse_table(outcome)) + _wrapped(summary.excuse_sentences(outcome)),
+        *(_finding(outcome, check) for check in summary.findings(outcome)),
+        [
+            *_wrapped([summary.as_if_note(outcome)]),
+            f"To repeat the test: {command_line(outcome)}",
+            summary.verdict_sentence(outcome),
+        ],
+    ]
+    return [line for block in blocks if block for line in ("", *block)][1:]
+
+
+def _wrapped(sentences: Iterable[str]) -> list[str]:
+    wrapper = textwrap.TextWrapper(
+        WIDTH, subsequent_indent=INDENT, break_long_words=False, break_on_hyphens=False
+    )
+    return [line for sentence in sentences for line in wrapper.wrap(on_one_line(sentence))]
+
+
+def _folded(row: list[str]) -> list[list[str]]:
+    """Continue long cells in further rows, so that one cell does not widen the whole table."""
+    cells = [textwrap.wrap(on_one_line(cell), CELL_WIDTH, break_on_hyphens=False) for cell in row]
+    return [[*line] for line in zip_longest(*cells, fillvalue="")]
+
+
+def _aligned(content: summary.Table) -> list[str]:
+    if not content.rows:
+        return []
+    rows = [line for row in (content.heading, *content.rows) for line in _folded(row)]
+    for column in content.numeric:
+        width = max(len(row[column]) for row in rows)
+        for row in rows:
+            row[column] = row[column].rjust(width)
+    return table(rows)
+
+
+def _finding(outcome: Outcome, check: Check) -> list[str]:
+    body = [*map(on_one_line, check.detail.splitlines())]
+    body += _aligned(summary.step_table(outcome, check.steps))
+    if faults := summary.faults_around(outcome, check.steps):
+        body += ["Faults around these steps:", *_aligned(summary.fault_table(outcome, faults))]
+    elif check.steps and outcome.faults:
+        body.append("No fault was active around these steps.")
+    if check.events:
+        body += map(on_one_line, [summary.events_heading(check), *check.events])
+    title = f"{check.verdict.value.upper()} {check.subject}: {check.guarantee}"
+    return [on_one_line(title), *(INDENT + line for line in body)]

@@ -1,0 +1,52 @@
+"""Runs a stress test from set-up to clean-up, and ends it early on a signal."""
+
+import trio
+
+from ...interruption import SIGNALS
+from ..testbed.base import Testbed
+from ..testbed.opening import open_testbed
+from ..testbed.recordings import around
+from .model import Plan, Verdict
+from .outcome import Outcome
+from .report.progress import ProgressDisplay
+from .rounds import Rounds
+from .time_source import now_s, wall_s
+
+
+async def run(plan: Plan, omitted: dict[str, str]) -> Outcome:
+    """Run the test. A signal cancels it; further signals do not disturb the clean-up."""
+    outcome = Outcome(plan, omitted, now_s(), wall_s())
+    display = ProgressDisplay(outcome.began_s)
+    test = trio.CancelScope()
+
+    async def cancel_on_signal(task_status: trio.TaskStatus[None]) -> None:
+        with trio.open_signal_receiver(*SIGNALS) as signals:
+            task_status.started()
+            async for _ in signals:
+                display.say("interrupted: cleaning up")
+                outcome.is_interrupted = True
+                test.cancel()
+
+    async with trio.open_nursery() as nursery:
+        await nursery.start(cancel_on_signal)
+        nursery.start_soon(display.run)
+        with test:
+            async with open_testbed(plan, display.say, outcome.began_s) as testbed:
+                try:
+                    await Rounds(testbed, outcome, display).run()
+                    # After a failure, the faults of a temporary cluster may not have been repaired.
+                    if outcome.verdict is not Verdict.VIOLATED or not plan.is_temporary:
+                        await testbed.unmount()
+                finally:
+                    outcome.ended_s = now_s()
+                    outcome.add(testbed.check_processes())
+                    _add_events(outcome, testbed)
+        nursery.cancel_scope.cancel()
+    return outcome
+
+
+def _add_events(outcome: Outcome, testbed: Testbed) -> None:
+    violations = [one for one in outcome.checks if one.verdict is Verdict.VIOLATED and one.paths]
+    recorded = testbed.recorded() if violations else []
+    for check in violations:
+        outcome.set_events(check, around(check, recorded, outcome.began_s))

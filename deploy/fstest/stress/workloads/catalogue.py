@@ -1,0 +1,87 @@
+"""The workloads by name. A workload's module is imported only in its own process."""
+
+import shutil
+from importlib import import_module
+from typing import NamedTuple
+
+from .....fs.limits import CHUNK_BYTES
+from ..model import Plan
+from .base import Workload
+
+RUN = "run"
+"""The workload of ``--run``."""
+HOLE_BYTES = {"data": CHUNK_BYTES}
+"""The holes that a workload creates within chunks, which count against a quota."""
+MIXED = "mixed"
+"""The workload that needs ``Setting.laptop``."""
+WATCHERS = "watchers"
+REFERENCE = "reference"
+
+
+class Entry(NamedTuple):
+    """``implementation``: MODULE:CLASS. ``program``: a program that must be installed."""
+
+    summary: str
+    implementation: str
+    program: str = ""
+
+
+WORKLOADS = {
+    "data": Entry("random writes, truncations, mappings and holes, against a model", "data:Data"),
+    "namespace": Entry(
+        "random creates, renames, links and removals, against a model", "namespace:Namespace"
+    ),
+    "durability": Entry(
+        "synced files, which are read back on the other mounts", "durability:Durability"
+    ),
+    "registers": Entry("all mounts read and overwrite the same files", "registers:Registers"),
+    "appends": Entry("all mounts append to the same files", "appends:Appends"),
+    "counters": Entry("all mounts increment counters under locks", "counters:Counters"),
+    "sqlite": Entry("transfers between accounts in one SQLite database", "transfers:Transfers"),
+    WATCHERS: Entry(
+        "inotify on all mounts, also on the files of the other workloads", "watchers:Watchers"
+    ),
+    MIXED: Entry(
+        "users, volumes, quotas, snapshots, the trash and offline periods", "mixed.workload:Mixed"
+    ),
+    REFERENCE: Entry(
+        "random system calls, compared with a local disk", "reference.workload:Reference"
+    ),
+    "fio": Entry("fio with verification, if installed", "programs:Fio", "fio"),
+    "stress-ng": Entry(
+        "the file system stressors of stress-ng, if installed", "programs:StressNg", "stress-ng"
+    ),
+}
+_OF_RUN = Entry("the commands of --run", "programs:Commands")
+
+
+def obstacle(name: str, plan: Plan) -> str:
+    """Why the workload cannot run; empty if it can."""
+    program = WORKLOADS[name].program
+    if program and shutil.which(program) is None:
+        return f"{program} is not installed"
+    if name in (MIXED, WATCHERS) and plan.paths:
+        return "it needs TideFS mounts of its own, not --path"
+    return ""
+
+
+def exclusion(name: str, plan: Plan) -> str:
+    """Why the workload runs only if the user names it; empty if it is among ``all``."""
+    if name != REFERENCE:
+        return ""
+    if plan.paths:
+        reason = "other file systems can differ"
+    elif not plan.is_temporary:
+        reason = "the clocks of several machines can make timestamps differ"
+    else:
+        return ""
+    return f"{reason} from a local disk; --workload {name} shows how"
+
+
+def load(name: str) -> type[Workload]:
+    """Import the implementation of a workload."""
+    module, _, attribute = (_OF_RUN if name == RUN else WORKLOADS[name]).implementation.partition(
+        ":"
+    )
+    found: type[Workload] = getattr(import_module(f".{module}", __package__), attribute)
+    return found

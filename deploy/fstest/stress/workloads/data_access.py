@@ -1,0 +1,369 @@
+"""The operations of the workload ``data``: the calls of one mount on one file."""
+
+import errno
+import fcntl
+import mmap
+import os
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
+from math import inf
+
+from .....fs.limits import CHECKSUM_BLOCK_BYTES, INLINE_MAX_BYTES
+from .....fs.linux import fallocate
+from ..checkers import excused
+from ..checkers.exposure import Exposure
+from ..model import Setting, Step, ViolationError
+from ..time_source import now_s
+from ..worker import Worker
+from . import file_calls
+from .allowances import has_sessions, shows_writes_at_once
+from .data_model import FileModel
+from .versions import contradiction, overwritten, resized
+
+READS = "a read returns what was written"
+BOUNDARIES = (0, 4096, INLINE_MAX_BYTES, CHECKSUM_BLOCK_BYTES, 2 * CHECKSUM_BLOCK_BYTES)
+LENGTHS = (200, 200, 5_000, 9_000, 20_000, 70_000)
+SIZE_MAX_BYTES = 250_000
+"""Only an append, which is then followed by a truncation, makes a file larger."""
+UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOSYS, errno.ENODEV, errno.ENOLCK)
+FLAGS = {
+    "O_RDONLY": os.O_RDONLY,
+    "O_RDWR": os.O_RDWR,
+    "O_APPEND": os.O_WRONLY | os.O_APPEND,
+    "O_DSYNC": os.O_RDWR | os.O_DSYNC,
+}
+
+
+class Access:
+    """One worker's descriptors of a file. The caller holds the lock of ``file``.
+
+    ``syncs_locally``: fsync does not publish, and other mounts read the file during the load.
+    ``reads``: the number of results that were compared with the model.
+    """
+
+    def __init__(
+        self, worker: Worker, file: FileModel, setting: Setting, *, syncs_locally: bool
+    ) -> None:
+        self.file = file
+        self.reads = 0
+        self._worker = worker
+        self._mount = worker.mount.name
+        self._rng = worker.rng
+        self._path = worker.directory / file.name
+        self._mounts = setting.mounts
+        self._scratch = setting.scratch
+        self._is_coherent = shows_writes_at_once(setting.plan)
+        self._has_current_paths = self._is_coherent or has_sessions(setting.plan)
+        self._syncs_locally = syncs_locally
+        self._descriptors: dict[str, int] = {}
+
+    def write(self) -> None:
+        """Write anywhere, also beyond the end."""
+        self._write(self._rng.choice(("O_RDWR", "O_RDWR", "O_RDWR", "O_DSYNC")))
+
+    def write_locked(self) -> None:
+        """Write under a lock."""
+        descriptor, lock = self._open("O_RDWR"), self._rng.choice((fcntl.flock, fcntl.lockf))
+        with suppress(OSError):
+            with self._operation(lock.__name__, UNSUPPORTED, reports=True):
+                lock(descriptor, fcntl.LOCK_EX)
+            self._write("O_RDWR")
+            with self._operation("unlock", reports=True):
+                lock(descriptor, fcntl.LOCK_UN)
+
+    def append(self) -> None:
+        """Append."""
+        data, descriptor = self._rng.randbytes(self._length()), self._open("O_APPEND")
+        with self._change(f"append {len(data)} bytes", self.file.contents + data):
+            file_calls.write_all(descriptor, data, None)
+
+    def truncate(self) -> None:
+        """Shrink or extend the file."""
+        size = self._offset()
+        by_name = self._has_current_paths and self._rng.random() < 0.5
+        target = self._path if by_name else self._open("O_RDWR")
+        end = self.file.base + size
+        with self._change(f"truncate to {end} bytes", resized(self.file.contents, size)):
+            os.truncate(target, end)
+
+    def allocate(self) -> None:
+        """Call fallocate(2), which can extend the file."""
+        offset, length = self._extent()
+        contents = self.file.contents.ljust(offset + length, b"\0")
+        self._fallocate("allocate", 0, offset, length, contents)
+
+    def punch(self) -> None:
+        """Punch a hole."""
+        (offset, length), old = self._extent(), self.file.contents
+        contents = overwritten(old, offset, bytes(length))[: len(old)]
+        self._fallocate("punch a hole of", file_calls.PUNCH_HOLE, offset, length, contents)
+
+    def write_mapped(self) -> None:
+        """Write through a shared mapping. The kernel writes whole pages back, so the pages must
+        first show the changes of other mounts."""
+        offset, length = self._inner_extent()
+        if length:
+            start = offset - offset % mmap.PAGESIZE
+            end = min(offset + length + mmap.PAGESIZE, len(self.file.contents))
+            if self.file.writer != self._mount or self._mount not in self.file.informed:
+                self._check_mapping(start, end - start)
+                self.stat()
+            data, descriptor = self._rng.randbytes(length), self._open("O_RDWR")
+            what = f"write {self._range(offset, length)} through a mapping"
+            contents = overwritten(self.file.contents, offset, data)
+            with suppress(OSError), self._change(what, contents, UNSUPPORTED, syncs=True):
+                file_calls.write_mapped(descriptor, data, self.file.base + offset, self._scratch)
+
+    def read_mapped(self) -> None:
+        """Read through a shared mapping."""
+        offset, length = self._inner_extent()
+        if length:
+            self._check_mapping(offset, length)
+
+    def _check_mapping(self, offset: int, length: int) -> None:
+        """A page fault does not update the kernel's size. Without leases, only a call on the file
+        updates its pages."""
+        file, descriptor = self.file, self._open("O_RDONLY")
+        if self._is_coherent and self._worker.mount.mode != "strict":
+            with self._operation("read 1 byte"):
+                os.pread(descriptor, 1, 0)
+        may_fail = self._mount not in file.informed
+        step, found = self._read_mapping(offset, length, [errno.EIO] if may_fail else ())
+        if step.error == errno.EIO:
+            self.stat()
+            first, (step, found) = step, self._read_mapping(offset, length, ())
+            self._worker.ledger.use(excused.OLD_SIZE, first.scope(file.name))
+        if step.error not in UNSUPPORTED:
+            self._compare(step, found, offset, length)
+
+    def _read_mapping(
+        self, offset: int, length: int, expected: Collection[int]
+    ) -> tuple[Step, bytes]:
+        descriptor, found = self._open("O_RDONLY"), b""
+        what = f"read {self._range(offset, length)} through a mapping"
+        with suppress(OSError), self._operation(what, [*UNSUPPORTED, *expected]) as step:
+            found = file_calls.read_mapped(
+                descriptor, length, self.file.base + offset, self._scratch
+            )
+        return step, found
+
+    def read(self) -> None:
+        """Read anywhere, also beyond the end."""
+        self._read(self._rng.choice(("O_RDONLY", "O_RDONLY", "O_RDWR")), *self._extent())
+
+    def verify(self, *, is_settled: bool = False) -> None:
+        """Read the whole file. ``is_settled``: all mounts have published their synced data."""
+        self._read("O_RDONLY", 0, max(map(len, self.file.versions)) + 1, is_settled=is_settled)
+        if self._syncs_locally and self.file.writer != self._mount and not self.file.in_doubt:
+            self.file.note_publication()
+
+    def stat(self) -> None:
+        """Compare the size."""
+        target = self._path if self._has_current_paths else self._open("O_RDONLY")
+        with self._operation("stat") as step:
+            size = os.stat(target).st_size
+            step.result = f"{size} bytes"
+        sizes = [self.file.base + len(version) for version in self._allowed(is_settled=False)]
+        self._judge(step, "" if min(sizes) <= size <= max(sizes) else f"{size}, not {sizes[-1]}")
+        self.file.informed.add(self._mount)
+        if size != sizes[-1]:
+            self._excuse_loss(step)
+
+    def change_attributes(self) -> None:
+        """Change the permissions and times, which must not affect the contents."""
+        with self._operation("chmod and utimens"):
+            self._path.chmod(self._rng.choice((0o600, 0o644)))
+            os.utime(self._path, (1, self._rng.randrange(10**9)))
+
+    def sync(self) -> None:
+        """Call fsync(2)."""
+        descriptor = self._open("O_RDWR")
+        with self._operation("fsync", syncs=True):
+            os.fsync(descriptor)
+        self.file.note_faults(self._worker.log)
+        self.file.note_sync(self._mount, is_local=self._syncs_locally)
+
+    def check_gap(self) -> None:
+        """If a fault has left the file shorter than one of its versions, write beyond them all.
+        The gap must read as zeros."""
+        file, descriptor = self.file, self._open("O_RDWR")
+        with self._operation("fsync, stat", syncs=True):
+            os.fsync(descriptor)
+            size, end = os.fstat(descriptor).st_size - file.base, max(map(len, file.versions))
+        if size < end:
+            contents = overwritten(file.contents, end, b"x")
+            with self._change(f"write {self._range(end, 1)}, fsync", contents, syncs=True):
+                file_calls.write_all(descriptor, b"x", file.base + end)
+                os.fsync(descriptor)
+            if any(self._read("O_RDWR", size, end - size)):
+                self._judge(file.steps[-1], "data in a hole")
+
+    def rewrite(self) -> None:
+        """Overwrite every byte that the file can have, durably. The model is then exact."""
+        data = self._rng.randbytes(max(1, *map(len, self.file.versions)))
+        descriptor, began_s = self._open("O_RDWR"), now_s()
+        with self._change(f"write {self._range(0, len(data))}, fsync", data, syncs=True):
+            file_calls.write_all(descriptor, data, self.file.base)
+            os.fsync(descriptor)
+        self.file.note_rewrite(self._mount, began_s, is_local=self._syncs_locally)
+
+    def close_some(self) -> None:
+        """Close one descriptor, or all if the mode lets only then another mount use the file."""
+        if not self._is_coherent:
+            self.close()
+        elif self._descriptors:
+            self._close(self._rng.choice(sorted(self._descriptors)))
+
+    def close(self) -> None:
+        """Close all descriptors."""
+        for kind in [*self._descriptors]:
+            self._close(kind)
+
+    def abandon(self) -> None:
+        """Close all descriptors after a fault, whatever the result."""
+        while self._descriptors:
+            with suppress(OSError):
+                os.close(self._descriptors.popitem()[1])
+        self._release()
+
+    def _open(self, kind: str) -> int:
+        if kind not in self._descriptors:
+            with self._operation(f"open with {kind}"):
+                self._descriptors[kind] = os.open(self._path, FLAGS[kind])
+            self.file.informed.add(self._mount)
+            self.file.holder = "" if self._is_coherent else self._mount
+        return self._descriptors[kind]
+
+    def _close(self, kind: str) -> None:
+        with self._operation(f"close the {kind} descriptor", reports=True):
+            os.close(self._descriptors.pop(kind))
+        if not self._descriptors:
+            self._release()
+
+    def _release(self) -> None:
+        if self.file.holder == self._mount:
+            self.file.holder = ""
+
+    def _write(self, kind: str) -> None:
+        (offset, length), descriptor = self._extent(), self._open(kind)
+        data = self._rng.randbytes(length)
+        contents = overwritten(self.file.contents, offset, data)
+        with self._change(
+            f"write {self._range(offset, length)} with {kind}", contents, syncs=kind == "O_DSYNC"
+        ):
+            file_calls.write_all(descriptor, data, self.file.base + offset)
+
+    def _fallocate(self, verb: str, mode: int, offset: int, length: int, contents: bytes) -> None:
+        descriptor, what = self._open("O_RDWR"), f"{verb} {self._range(offset, length)}"
+        with suppress(OSError), self._change(what, contents, UNSUPPORTED):
+            fallocate(descriptor, mode, self.file.base + offset, length)
+
+    def _inner_extent(self) -> tuple[int, int]:
+        size = len(self.file.contents)
+        if not size:
+            return 0, 0
+        offset = self._offset() % size
+        return offset, min(self._length(), size - offset)
+
+    def _read(self, kind: str, offset: int, length: int, *, is_settled: bool = False) -> bytes:
+        descriptor = self._open(kind)
+        with self._operation(f"read {self._range(offset, length)} with {kind}") as step:
+            found = file_calls.read_all(descriptor, length, self.file.base + offset)
+        self._compare(step, found, offset, length, is_settled=is_settled)
+        return found
+
+    def _compare(
+        self, step: Step, found: bytes, offset: int, length: int, *, is_settled: bool = False
+    ) -> None:
+        step.result = f"{len(found)} bytes"
+        versions = self._allowed(is_settled=is_settled)
+        self._judge(step, contradiction(versions, found, offset, length, self.file.base))
+        if found != self.file.contents[offset : offset + length]:
+            self._excuse_loss(step)
+
+    def _excuse_loss(self, read: Step) -> None:
+        exposure = Exposure(self._worker.log.faults())
+        retained = {exposure.is_retained(one, read) for one in self.file.at_risk(self._mounts)}
+        is_refused = any(step.error == errno.ENOSPC for step in self.file.steps)
+        if retained == {True} and not is_refused:
+            self._judge(read, "a version without changes that were accepted on full disks")
+        self._worker.ledger.use(excused.LOST_CHANGE, read.scope(self.file.name))
+
+    def _allowed(self, *, is_settled: bool) -> list[bytes]:
+        self.file.note_faults(self._worker.log)
+        return self.file.allowed(sees_synced=is_settled or self.file.writer == self._mount)
+
+    def _judge(self, step: Step, wrong: str) -> None:
+        self.reads += 1
+        if wrong:
+            step.result = wrong
+            detail = f"{step.what} on {self._mount} returned {wrong}"
+            raise ViolationError(READS, detail, self.file.steps, [self.file.name])
+
+    @contextmanager
+    def _operation(
+        self,
+        what: str,
+        expected: Collection[int] = (),
+        *,
+        reports: bool = False,
+        syncs: bool = False,
+    ) -> Iterator[Step]:
+        what, since_s = f"{self.file.name}: {what}", 0 if syncs else inf
+        with self._worker.operation(
+            what, expected, file=self.file.name, reports=reports, syncs_since_s=since_s
+        ) as step:
+            self.file.steps.append(step)
+            yield step
+
+    @contextmanager
+    def _change(
+        self, what: str, contents: bytes, expected: Collection[int] = (), *, syncs: bool = False
+    ) -> Iterator[None]:
+        self.file.change(self._mount, contents)
+        try:
+            with self._operation(what, expected, reports=True, syncs=syncs):
+                yield
+        except OSError:
+            self.file.retract()
+            raise
+
+    def _range(self, offset: int, length: int) -> str:
+        return f"{length} bytes at {self.file.base + offset}"
+
+    def _length(self) -> int:
+        return self._rng.randint(1, self._rng.choice(LENGTHS))
+
+    def _offset(self) -> int:
+        """An offset at a boundary, near the end of the file, or anywhere in it."""
+        rng, size = self._rng, len(self.file.contents)
+        offset = rng.choice(
+            (
+                rng.choice(BOUNDARIES[: rng.randint(1, len(BOUNDARIES))]) + rng.randint(-1, 1),
+                size + rng.choice((-1, 0, 1)) * self._length(),
+                rng.randint(0, size),
+            )
+        )
+        return min(max(offset, 0), SIZE_MAX_BYTES - max(LENGTHS))
+
+    def _extent(self) -> tuple[int, int]:
+        return self._offset(), self._length()
+
+
+OPERATIONS: dict[Callable[[Access], None], int] = {
+    Access.write: 20,
+    Access.write_locked: 2,
+    Access.write_mapped: 4,
+    Access.append: 7,
+    Access.truncate: 8,
+    Access.allocate: 2,
+    Access.punch: 3,
+    Access.read: 22,
+    Access.read_mapped: 4,
+    Access.verify: 6,
+    Access.stat: 4,
+    Access.change_attributes: 1,
+    Access.sync: 7,
+    Access.close_some: 10,
+}
+"""The relative frequency of each operation."""

@@ -1,0 +1,66 @@
+"""Requests to the process of a ``coda`` mount. Errors are OSError, as for calls on the mount."""
+
+import errno
+from threading import Event
+from typing import TypeVar
+
+from ......client.coda.disconnected.connectivity import Order, State
+from ......client.fuse import mountinfo
+from ......client.mount import status_file
+from ......fs.errors import Code, TideError
+from ......fs.limits import TAKEOVER_COMMIT_MS
+from ......fs.messages.base import Message, Request
+from ......fs.messages.mount import ConflictEntry, ConnectionStatus, ListConflicts, OrderConnection
+from .....admin.mounts.call import call_mount
+from .....admin.mounts.client import REPEATABLE, RETRY_S, may_get_successor
+from ...model import Mount
+from ...time_source import now_s
+
+R = TypeVar("R", bound=Message)
+
+OFFLINE_MODE = "coda"
+TIMEOUT_MS = 600_000
+"""A paused client answers when it is resumed."""
+
+
+def ask(mount: Mount, request: Request[R]) -> R:
+    """Send a request, and return the reply."""
+    found = mountinfo.mount_at(mount.point)
+    if found is None:
+        raise OSError(errno.ENOTCONN, "it is not mounted", mount.point)
+    until_s = None
+    while True:
+        try:
+            return call_mount(status_file.socket_of(found), request, TIMEOUT_MS)
+        except TideError as error:
+            until_s = until_s or now_s() + TAKEOVER_COMMIT_MS / 1000
+            may_repeat = error.code is Code.DISCONNECTED and isinstance(request, REPEATABLE)
+            if not (may_repeat and now_s() < until_s and may_get_successor(found)):
+                raise OSError(errno.ENOTCONN, str(error), mount.point) from None
+        Event().wait(RETRY_S)
+
+
+def order(mount: Mount, wanted: Order) -> None:
+    """Disconnect the mount, or let it reconnect."""
+    ask(mount, OrderConnection(wanted.value))
+
+
+def has_sent_all(status: ConnectionStatus) -> bool:
+    """Whether the servers have processed all changes that the mount has synced."""
+    return not status.changes and status.state in (State.CONNECTED.value, State.WEAK.value)
+
+
+def was_connected_for(status: ConnectionStatus, seconds: float) -> bool:
+    """Whether the mount has behaved like ``afs`` for this long."""
+    return status.state == State.CONNECTED.value and status.state_ms >= seconds * 1000
+
+
+def conflicts_of(mount: Mount) -> list[ConflictEntry]:
+    """The unresolved conflicts of a mount, the oldest first."""
+    found: list[ConflictEntry] = []
+    while mount.mode == OFFLINE_MODE:
+        page = ask(mount, ListConflicts(found[-1].number if found else 0))
+        found += page.conflicts
+        if page.end:
+            break
+    return found

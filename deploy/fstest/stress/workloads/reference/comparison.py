@@ -1,0 +1,226 @@
+"""Runs programs in a local directory and on a site, and compares the results."""
+
+import errno
+import os
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import chain, count, zip_longest
+from pathlib import Path
+from typing import NamedTuple
+
+from ......client.fuse.notifications import linux_version
+from ...model import Step
+from ...time_source import now_s
+from ...tree_removal import remove_tree
+from .caller import Caller, Result
+from .calls import Place
+from .descriptions import Times, describe_times
+from .syntax import EVENTS, OF_OTHER_USER, PROCESSES, RECONNECT, REMOUNT, Program, events_of
+from .traveller import Traveller
+
+CLOCK_REALTIME_COARSE = 5
+TICK_POLL_S = 0.001
+TREE = "p0 tree"
+
+
+class View(NamedTuple):
+    """A directory, as the mount with the name ``mount`` shows it."""
+
+    mount: str
+    directory: Path
+
+
+class Site(NamedTuple):
+    """Where programs are tested: one directory on one or two mounts. ``traveller``: it executes the
+    events. ``is_foreign``: the site may be another file system, such as a local disk. For
+    ``is_unleased``, see ``Place``. ``linux``: the release whose features the mounts use."""
+
+    views: Sequence[View]
+    traveller: Traveller | None = None
+    is_foreign: bool = False
+    is_unleased: bool = False
+    linux: tuple[int, ...] = linux_version(os.uname().release)
+
+
+class Difference(NamedTuple):
+    """The last of the ``steps`` had a result other than ``expected``. ``name``: the directory of
+    the program within the site."""
+
+    program: Program
+    name: str
+    steps: list[Step]
+    expected: str
+
+    @property
+    def symptom(self) -> tuple[object, ...]:
+        """The call, its errno, and how many readings of the tree were right before it."""
+        *earlier, last = self.steps
+        error = last.result if last.result in errno.errorcode.values() else ""
+        return last.what.partition("|")[0], error, sum(step.what == TREE for step in earlier)
+
+    def describe(self) -> str:
+        """Both results. Of a tree, only the lines that differ are shown."""
+        last = self.steps[-1]
+        local, found = self.expected.split("\n"), last.result.split("\n")
+        return "\n".join(
+            [
+                f"{last.what}:",
+                *(f"  local disk: {line}" for line in _except(local, found)),
+                *(f"  {last.mount}: {line}" for line in _except(found, local)),
+            ]
+        )
+
+
+def _except(lines: list[str], others: list[str]) -> list[str]:
+    return [line for line in lines if line and line not in others] or ["(nothing)"]
+
+
+class _Run:
+    """One program. ``lines``: with the calls that close its files and read its tree."""
+
+    def __init__(self, program: Program, name: str, site: Site) -> None:
+        self.program, self.name = program, name
+        used = sorted({line.split()[0] for line in program if line not in EVENTS})
+        self.lines: list[str] = []
+        for line in program:
+            self.lines += [f"{one} close_all" for one in used if line == REMOUNT] + [line]
+        self.lines += [f"{one} close_all" for one in used]
+        self.lines += [f"{one} tree" for one in PROCESSES[: len(site.views)]]
+        self.lines += [RECONNECT, TREE] * (site.traveller is not None)
+        self.places: set[tuple[str, Place]] = set()
+        self.local: dict[int, Result] = {}
+        self.steps: list[Step] = []
+        self.returned_ns = 0
+        self.difference: Difference | None = None
+        self._times: dict[int, tuple[Times, Times]] = {}
+
+    def stages(self) -> Iterator[list[tuple["_Run", int]]]:
+        """The positions of the calls before each event, and after the last."""
+        ends = [at for at, line in enumerate(self.lines) if line in EVENTS]
+        for start, end in zip([-1, *ends], [*ends, len(self.lines)], strict=True):
+            yield [(self, at) for at in range(start + 1, end)]
+
+    def compare(self, step: Step, local: Result, found: Result) -> None:
+        """Record a step that has just returned, unless an earlier one has differed."""
+        if self.difference is not None:
+            return
+        if isinstance(local, Times) and isinstance(found, Times):
+            earlier = self._times.get(local.inode, (None, None))
+            self._times[local.inode] = local, found
+            local, found = describe_times(local, earlier[0]), describe_times(found, earlier[1])
+        step.ended_s, step.result = now_s(), str(found)
+        self.steps.append(step)
+        if local != found:
+            self.difference = Difference(self.program, self.name, self.steps, str(local))
+
+
+class Comparer:
+    """``local``: a directory on the local disk. ``other_user``: the user of ``OF_OTHER_USER``; None
+    for the user of this process."""
+
+    def __init__(self, local: Path, other_user: int | None) -> None:
+        self._local = View("local disk", local)
+        self._callers = {
+            name: Caller(other_user if name in OF_OTHER_USER else None) for name in PROCESSES
+        }
+        self._numbers = count(1)
+
+    def close(self) -> None:
+        """End the processes."""
+        for caller in self._callers.values():
+            caller.close()
+
+    def compare(self, site: Site, programs: Sequence[Program]) -> list[Difference]:
+        """Run each program in a directory of its own, which remains after a difference. Events take
+        seconds, so programs with equal events share them. OSError: a directory is unusable."""
+        batches: dict[Program, list[_Run]] = {}
+        for program in programs:
+            run = _Run(program, str(next(self._numbers)), site)
+            batches.setdefault(events_of(tuple(run.lines)), []).append(run)
+        for events, runs in batches.items():
+            try:
+                self._ask_oracle(site, runs)
+                self._test(site, events, runs)
+            finally:
+                self._end(runs)
+            for run in runs:
+                if run.difference is None:
+                    remove_tree(site.views[0].directory / run.name)
+        return [run.difference for runs in batches.values() for run in runs if run.difference]
+
+    def _ask_oracle(self, site: Site, runs: list[_Run]) -> None:
+        """The programs take turns, so that they share the waits for the kernel's tick."""
+        for run in runs:
+            _make_directory(self._local.directory / run.name)
+        turns = zip_longest(*(chain(*run.stages()) for run in runs))
+        for run, at in filter(None, chain(*turns)):
+            run.local[at] = self._call(site, self._local, run, run.lines[at])
+
+    def _test(self, site: Site, events: Program, runs: list[_Run]) -> None:
+        for run in runs:
+            _make_directory(site.views[0].directory / run.name)
+        stages = [run.stages() for run in runs]
+        for event in (*events, None):
+            for run, at in chain(*map(next, stages)):
+                line = run.lines[at]
+                view = site.views[PROCESSES.index(line.split()[0]) % len(site.views)]
+                if run.local[at] is not None:
+                    step = Step(view.mount, line, now_s())
+                    run.compare(step, run.local[at], self._call(site, view, run, line))
+            if event is not None:
+                assert site.traveller is not None, "only such a site gets events"
+                began_s, result = now_s(), site.traveller.execute(event)
+                for run in runs:
+                    run.compare(Step(site.views[0].mount, event, began_s), "ok", result)
+        if site.traveller is not None:
+            self._check_servers(site, site.traveller, runs)
+
+    def _check_servers(self, site: Site, traveller: Traveller, runs: list[_Run]) -> None:
+        servers, conflicts = View(*traveller.on_servers), traveller.take_conflicts()
+        names = {run.name for run in runs}
+        for run in runs:
+            own = [text for name, text in conflicts if name == run.name or name not in names]
+            run.compare(Step(site.views[0].mount, "conflicts", now_s()), "", "\n".join(own))
+            step, tree = Step(servers.mount, TREE, now_s()), run.local[len(run.lines) - 1]
+            run.compare(step, tree, self._call(site, servers, run, TREE))
+
+    def _call(self, site: Site, view: View, run: _Run, line: str) -> Result:
+        is_oracle, process = view is self._local, line.split(maxsplit=1)[0]
+        is_foreign = is_oracle or site.is_foreign
+        if is_foreign and any("times " in one for one in run.program):
+            _wait_for_tick(run.returned_ns or time.time_ns())
+        place = Place(
+            f"{view.directory}/{run.name}",
+            is_oracle,
+            is_foreign,
+            len(site.views) > 1,
+            site.is_unleased,
+            site.linux >= (6, 6),
+        )
+        run.places.add((process, place))
+        result = self._callers[process].call(place, line)
+        run.returned_ns = time.time_ns()
+        return result
+
+    def _end(self, runs: list[_Run]) -> None:
+        for run in runs:
+            for process, place in run.places:
+                self._callers[process].call(place, f"{process} exit")
+            with suppress(FileNotFoundError):
+                remove_tree(self._local.directory / run.name)
+
+
+def _make_directory(path: Path) -> None:
+    """Create a directory for all users."""
+    path.mkdir()
+    path.chmod(0o777)
+    path.touch()  # ctime equals mtime, whether or not a tick has passed
+
+
+def _wait_for_tick(after_ns: int) -> None:
+    """A local disk takes timestamps from the coarse clock, so two calls within one tick would get
+    the same time."""
+    while time.clock_gettime_ns(CLOCK_REALTIME_COARSE) <= after_ns:
+        threading.Event().wait(TICK_POLL_S)

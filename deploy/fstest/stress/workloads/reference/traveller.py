@@ -1,0 +1,89 @@
+"""The traveller: a ``coda`` mount that the events of programs act on, in a volume with a quota."""
+
+import signal
+from pathlib import Path, PurePath
+
+import trio
+
+from ......client.coda.disconnected.connectivity import Order
+from ......fs.errors import TideError
+from ......fs.limits import GIB, SESSION_LEASE_MS
+from ......fs.messages.mount import SettleConflict
+from ......fs.messages.volumes import Settings
+from .....admin import volumes
+from .....admin.leader.session import in_session
+from .....admin.leader.target import Target
+from .....exits import Failure
+from ....testbed.clients import Client
+from ....testbed.layout import Layout
+from ..mixed import control
+from . import syntax
+
+QUOTA_BYTES = 100 * GIB
+"""No program reaches it, but any quota changes how the mount sends its log."""
+PAUSES_S = {syntax.PAUSE: 1.5, syntax.SUSPEND: SESSION_LEASE_MS / 1000 + 2}
+"""Beyond the delay of write-back, and beyond the session lease."""
+EVENT_MAX_S = 100
+
+
+class Traveller:
+    """``directory``: the path of the new volume, relative to the root of ``source``. ``number``
+    makes the names of the mounts unique within ``scratch``."""
+
+    def __init__(self, source: str, scratch: Path, directory: PurePath, number: int) -> None:
+        self._source = source
+        self._directory = directory
+        self._client = Client(f"traveller-{number}", "coda", source, Layout(scratch))
+        self._observer = Client(f"servers-{number}", "uncached", source, Layout(scratch))
+        self.on_mount = self._client.name, Path(self._client.mount.point, directory)
+        self.on_servers = self._observer.name, Path(self._observer.mount.point, directory)
+
+    def start(self, volume: str) -> None:
+        """Create the volume, and mount. Failure, TideError."""
+        path, settings = f"/{self._directory}", Settings(bytes_max=QUOTA_BYTES)
+        in_session(Target(self._source), lambda one: volumes.create(one, volume, path, settings))
+        for client in self._client, self._observer:
+            trio.run(client.start)
+
+    def stop(self) -> None:
+        """Unmount."""
+        for client in self._client, self._observer:
+            trio.run(client.stop)
+
+    def execute(self, event: str) -> str:
+        """Execute an event, and return "ok" or the reason for its failure."""
+        try:
+            if event == syntax.DISCONNECT:
+                control.order(self._client.mount, Order.DISCONNECT)
+            else:
+                trio.run(self._execute, event)
+        except (Failure, TideError, OSError) as error:
+            return str(error)
+        except trio.TooSlowError:
+            return f"not finished after {EVENT_MAX_S} s"
+        return "ok"
+
+    async def _execute(self, event: str) -> None:
+        client = self._client
+        with trio.fail_after(EVENT_MAX_S):
+            if event == syntax.RECONNECT:
+                await client.reintegrate()
+            elif event == syntax.TAKEOVER:
+                await client.take_over()
+            elif event == syntax.REMOUNT:
+                await client.stop()
+                await client.start()
+            else:
+                await client.pause()
+                await trio.sleep(PAUSES_S[event])
+                client.signal(signal.SIGCONT)
+
+    def take_conflicts(self) -> list[tuple[str, str]]:
+        """Remove all conflicts from the mount's list. Returns the directory of the program, if it
+        is known, and a description for each."""
+        found = []
+        for conflict in control.conflicts_of(self._client.mount):
+            control.ask(self._client.mount, SettleConflict(conflict.number))
+            name, _, path = conflict.path.removeprefix(f"/{self._directory}/").partition("/")
+            found.append((name, f"{conflict.kind} {path}: {conflict.detail}"))
+        return found

@@ -1,0 +1,202 @@
+"""Runs random programs, or that of ``--call``, on the mounts and in a local directory.
+
+There is no model and no excuse. A program that overlaps a fault which may lose its changes is run
+again, whatever its results. All other faults must go unnoticed.
+"""
+
+import os
+import shlex
+import threading
+from contextlib import suppress
+from itertools import cycle, groupby
+from pathlib import Path, PurePath
+
+from ......fs import acl
+from ......fs.errors import TideError
+from .....exits import Failure
+from ...model import CannotContinueError, Check, Mount, Setting, Verdict, ViolationError
+from ...time_source import now_s
+from ...tree_removal import remove_tree
+from ...worker import POLL_S, InterruptedByFaultError, Worker
+from ..allowances import may_lose, shows_writes_at_once
+from ..base import Workload
+from ..catalogue import REFERENCE
+from ..file_calls import sync_directory
+from ..mixed.control import OFFLINE_MODE
+from ..mixed.layout import on_leader, remove_volumes
+from ..mixed.users import acting_as, can_act_as
+from .comparison import Comparer, Difference, Site, View
+from .generation import OTHER_USER, random_events, random_program
+from .shrinking import shrink
+from .syntax import Program, events_of, names_in, without_unopened
+from .traveller import Traveller
+
+ONE_MOUNT = "one mount gives the results of a local disk"
+TWO_MOUNTS = "two mounts give the results of one local disk"
+OFFLINE = "offline periods change no result and cause no conflict"
+PROGRAMS, VOLUME = "programs", "volume"
+BATCH = 25
+"""The number of programs that share events."""
+SHRINK_MAX_S = 120
+
+
+class Reference(Workload):
+    """One worker tests the sites in turn."""
+
+    STEPS_PER_S = 1_000
+
+    @classmethod
+    def mounts(cls, setting: Setting) -> list[Mount]:
+        """The worker also uses the second mount."""
+        return setting.mounts[:1]
+
+    def prepare(self) -> None:
+        """Start the processes, and in mode ``coda`` the traveller."""
+        setting, plan, (worker,) = self.setting, self.setting.plan, self.workers
+        top = PurePath(setting.directory, REFERENCE)
+        views = [View(one.name, Path(one.point, top, PROGRAMS)) for one in setting.mounts[:2]]
+        self._local = Path(setting.scratch, f"{REFERENCE}-{setting.number}")
+        self._sites = {ONE_MOUNT: Site(views[:1], is_foreign=bool(plan.paths))}
+        if len(views) > 1 and shows_writes_at_once(plan):
+            self._sites[TWO_MOUNTS] = Site(
+                views, is_foreign=bool(plan.paths), is_unleased=plan.guarantees == "uncached"
+            )
+        if events_of(plan.calls):
+            self._sites.clear()
+        with worker.operation("create the directories", counted=False):
+            for directory in self._local, views[0].directory:
+                _make_plain_directory(directory)
+            user = self._other_user([self._local, *(view.directory for view in views)])
+        if plan.mode == OFFLINE_MODE:
+            self._start_traveller(top / VOLUME)
+        self._comparer = Comparer(self._local, user)
+        self._turns = cycle(self._sites)
+        self._counts = dict.fromkeys(self._sites, 0)
+
+    def _other_user(self, directories: list[Path]) -> int | None:
+        reason = "it needs root"
+        if os.geteuid() == 0 and can_act_as(OTHER_USER):
+            try:
+                with acting_as(OTHER_USER):
+                    for directory in directories:
+                        (directory / "probe").mkdir()
+                        (directory / "probe").rmdir()
+            except PermissionError as error:
+                reason = f"user {OTHER_USER} cannot create {error.filename}"
+            else:
+                return OTHER_USER
+        self.omitted[f"second user of the workload {REFERENCE}"] = reason
+        return None
+
+    def _start_traveller(self, directory: PurePath) -> None:
+        setting = self.setting
+        traveller = Traveller(setting.source, Path(setting.scratch), directory, setting.number)
+        try:
+            traveller.start(_volume_name(setting))
+        except (TideError, Failure) as error:
+            if setting.plan.is_temporary:
+                raise ViolationError(OFFLINE, f"the traveller cannot start: {error}") from None
+            if not self._sites:
+                raise CannotContinueError(f"events need a volume: {error}") from None
+            self.omitted[f"offline periods of the workload {REFERENCE}"] = f"refused: {error}"
+        else:
+            self._sites[OFFLINE] = Site([View(*traveller.on_mount)], traveller)
+
+    def step(self, worker: Worker) -> None:
+        """Test the next site. Beside other workloads, pause for as long as that took."""
+        began_s = now_s()
+        self._test(next(self._turns))
+        worker.pause((now_s() - began_s) * (len(self.setting.plan.workloads) > 1))
+
+    def _test(self, guarantee: str) -> None:
+        site, rng = self._sites[guarantee], self.workers[0].rng
+        events = () if site.traveller is None else random_events(rng)
+        count = BATCH if OFFLINE in self._sites else 1
+        given = self.setting.plan.calls
+        programs = [given] if given else [random_program(rng, events) for _ in range(count)]
+        if found := self._compare(site, programs):
+            first = min(found, key=lambda difference: len(difference.steps))
+            raise self._violation(guarantee, first if given else self._shrunk(site, first))
+        self._counts[guarantee] += len(programs)
+
+    def _compare(self, site: Site, programs: list[Program]) -> list[Difference]:
+        """Compare programs with equal events; without events, one in each operation."""
+        batches = [programs] if site.traveller else [[program] for program in programs]
+        return [found for batch in batches for found in self._undisturbed(site, batch)]
+
+    def _undisturbed(self, site: Site, programs: list[Program]) -> list[Difference]:
+        (worker,) = self.workers
+
+        def is_disturbed(since_s: float) -> bool:
+            return any(may_lose(worker.log, view.mount, since_s) for view in site.views)
+
+        while True:
+            while is_disturbed(now_s()):
+                threading.Event().wait(POLL_S)
+            worker.wait_until_mounted()
+            what = f"run {'; '.join(programs[0])}"
+            with suppress(InterruptedByFaultError), worker.operation(what) as step:
+                try:
+                    found = self._comparer.compare(site, programs)
+                except OSError:
+                    if not is_disturbed(step.began_s):
+                        raise
+                if is_disturbed(step.began_s):
+                    raise InterruptedByFaultError(step, restarted=False)
+                return found
+
+    def _shrunk(self, site: Site, difference: Difference) -> Difference:
+        deadline_s = now_s() + SHRINK_MAX_S
+
+        def trial(programs: list[Program]) -> list[Difference]:
+            batches = groupby(sorted(programs, key=events_of), events_of)
+            due = ([*batch] for _, batch in batches if now_s() < deadline_s)
+            return [found for batch in due for found in self._compare(site, batch)]
+
+        return shrink(difference, trial)
+
+    def _violation(self, guarantee: str, difference: Difference) -> ViolationError:
+        plan, site = self.setting.plan, self._sites[guarantee]
+        words = [word for path in plan.paths[: len(site.views)] for word in ("--path", path)]
+        words = words or ["--mode", plan.mode, "--mounts", str(len(site.views))]
+        words += ["--as-if", plan.guarantees] * (plan.guarantees != plan.mode)
+        script = [shlex.join(["tidefs", "stress", *words, "--duration", "2s"])]
+        script += [f"  --call {shlex.quote(line)}" for line in without_unopened(difference.program)]
+        detail = f"{difference.describe()}\nThis script repeats the calls:\n" + " \\\n".join(script)
+        directory = PurePath(site.views[0].directory.name, difference.name)
+        files = [directory / name for name in names_in(difference.program)]
+        return ViolationError(guarantee, detail, difference.steps, files)
+
+    def check(self) -> list[Check]:
+        """Test each site that has had no turn. Remove what interrupted programs have left."""
+        for guarantee in [one for one, count in self._counts.items() if not count]:
+            self._test(guarantee)
+        self._comparer.close()
+        self._local.rmdir()
+        (worker,) = self.workers
+        with worker.operation("remove the directories", counted=False):
+            remove_tree(worker.directory / PROGRAMS)
+            for site in self._sites.values():
+                if site.traveller is not None:
+                    site.traveller.stop()
+                    self.clean(self.setting)
+        return [Check(REFERENCE, one, Verdict.PASSED, count) for one, count in self._counts.items()]
+
+    @classmethod
+    def clean(cls, setting: Setting) -> None:
+        """Remove the traveller's volume."""
+        if setting.plan.mode == OFFLINE_MODE:
+            on_leader(setting, lambda session: remove_volumes(session, {_volume_name(setting)}))
+
+
+def _volume_name(setting: Setting) -> str:
+    return f"{setting.directory}-{REFERENCE}"
+
+
+def _make_plain_directory(directory: Path) -> None:
+    """Create a directory for all users that passes on neither its group nor an ACL."""
+    directory.mkdir()
+    with suppress(OSError):
+        os.removexattr(directory, acl.DEFAULT)
+    directory.chmod(0o777)
+    sync_directory(directory)

@@ -1,0 +1,301 @@
+"""All mounts read and overwrite the same files, names and attributes, with unique values.
+
+The calls are the same in every mode. ``checkers/shared_register.py`` has the guarantees.
+"""
+
+import errno
+import os
+from collections import Counter
+from collections.abc import Collection
+from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import count, groupby
+
+from .....fs.limits import INLINE_MAX_BYTES
+from ..checkers.exposure import WHOLE_FILE_MODES, Change
+from ..checkers.shared_register import (
+    UNCHANGING,
+    UNTORN,
+    OpenFile,
+    ReadCall,
+    Register,
+    RegisterChecker,
+    WriteCall,
+    guarantee_of,
+)
+from ..model import Check, Setting, Verdict
+from ..time_source import now_s
+from ..worker import InterruptedByFaultError, Worker
+from .base import Workload
+from .sharing import SharedFiles, commit
+
+NAME = "registers"
+WORD_BYTES = 8
+SMALL_BYTES, LARGE_BYTES = 512, INLINE_MAX_BYTES + 4096
+FILES = {
+    "small-1": (SMALL_BYTES, 1.0),
+    "small-2": (SMALL_BYTES, 0.2),
+    "large-1": (LARGE_BYTES, 1.0),
+    "large-2": (LARGE_BYTES, 0.2),
+}
+"""The size of each file that is overwritten in place, and the chance that a close follows a
+call."""
+RENAMED, SYMLINK, XATTR = "file-1", "link-1", "xattr-1"
+ATTRIBUTE = "user.value"
+WRITABLE, WRITES, SYNCS = 0.7, 0.5, 0.4
+"""The chances that an open is for writing, that a call is a write, and that fsync follows it."""
+GARBAGE = -1
+"""The value of data that no write has produced."""
+FIRST_REVIEW_S = 2.0
+UNSUPPORTED = (errno.EOPNOTSUPP, errno.EPERM)
+
+
+def encoded(value: int, size: int) -> bytes:
+    """The data that represents a value."""
+    return b"%07d\n" % value * (size // WORD_BYTES)
+
+
+def decoded(data: bytes, size: int) -> tuple[int, ...]:
+    """The values in the data, without repetitions."""
+    if len(data) != size:
+        return (GARBAGE,)
+    uniform = data == data[:WORD_BYTES] * (size // WORD_BYTES)
+    words = (data[at : at + WORD_BYTES] for at in range(0, 1 if uniform else size, WORD_BYTES))
+    values = (
+        int(word) if word[:-1].isdigit() and word[-1:] == b"\n" else GARBAGE for word in words
+    )
+    return tuple(value for value, _ in groupby(values))
+
+
+def _described(values: tuple[int, ...], data: bytes) -> str:
+    if GARBAGE in values:
+        return f"{len(data)} bytes that begin with {data[:16]!r}"
+    return str(values[0]) if len(values) == 1 else f"parts of {', '.join(map(str, values[:4]))}"
+
+
+@dataclass
+class _Handle:
+    """An open file. ``is_synced``: fsync has followed the last of the ``changes``."""
+
+    descriptor: int
+    file: OpenFile
+    changes: list[Change] = field(default_factory=list)
+    is_synced: bool = False
+
+
+class Registers(Workload):
+    """Each worker has at most one descriptor for a file."""
+
+    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
+        super().__init__(setting, workers)
+        self._shared = SharedFiles(workers)
+        self._values = count(1)
+        self._registers = {
+            name: Register(name, is_data=True, in_chunks=size > INLINE_MAX_BYTES)
+            for name, (size, _) in FILES.items()
+        } | {name: Register(name) for name in (RENAMED, SYMLINK, XATTR)}
+        self._handles: dict[Worker, dict[str, _Handle]] = {worker: {} for worker in workers}
+        self._unsynced_names: dict[Worker, list[Change]] = {worker: [] for worker in workers}
+        self._began_s: float | None = None
+        self._review_after_s = FIRST_REVIEW_S
+
+    def prepare(self) -> None:
+        """Give each register its first value."""
+        first = self.workers[0]
+        for name, (size, _) in FILES.items():
+            value, change = next(self._values), self._shared.begin_change(first)
+            step = self._shared.create(name, encoded(value, size))
+            step.what += f" with {value}"
+            commit([change], synced=True)
+            self._registers[name].writes.append(WriteCall(value, step, change))
+        self._shared.create(XATTR, b"")
+        for name in (RENAMED, SYMLINK, XATTR):
+            try:
+                self._write_name(first, name, UNSUPPORTED if self.setting.plan.paths else ())
+            except OSError as error:
+                self.omitted[f"the register {name}"] = os.strerror(error.errno or 0)
+                del self._registers[name]
+        self._sync_names(first)
+        self._shared.probe_connections()
+
+    def step(self, worker: Worker) -> None:
+        """Read or write one register."""
+        name = worker.rng.choice([*self._registers])
+        if name in FILES:
+            self._use_file(worker, name)
+        elif worker.rng.random() < WRITES * WRITABLE:
+            self._write_name(worker, name)
+            if worker.rng.random() < SYNCS:
+                self._sync_names(worker)
+        else:
+            self._read_name(worker, name)
+        if worker is self.workers[0]:
+            self._review_if_due()
+        self._shared.probe_if_due(worker)
+
+    def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
+        """Forget the worker's open files."""
+        self._shared.abandon(worker)
+        self._handles[worker].clear()
+        self._unsynced_names[worker].clear()
+
+    def finish(self, worker: Worker) -> None:
+        """Close the worker's files."""
+        for name in [*self._handles[worker]]:
+            self._close(worker, name)
+        self._sync_names(worker)
+
+    # --- files that are overwritten in place -----------------------------------------------------
+
+    def _use_file(self, worker: Worker, name: str) -> None:
+        rng, handle = worker.rng, self._handles[worker].get(name)
+        handle = handle or self._open(worker, name, writable=rng.random() < WRITABLE)
+        if handle.file.writable and rng.random() < WRITES:
+            self._write(worker, name, handle)
+        else:
+            self._read(worker, name, handle)
+        if rng.random() < FILES[name][1]:
+            self._close(worker, name)
+
+    def _open(self, worker: Worker, name: str, *, writable: bool) -> _Handle:
+        descriptor, step = self._shared.open(worker, name, os.O_RDWR if writable else os.O_RDONLY)
+        handle = self._handles[worker][name] = _Handle(descriptor, OpenFile(step, writable))
+        return handle
+
+    def _read(self, worker: Worker, name: str, handle: _Handle) -> None:
+        size, file = FILES[name][0], handle.file
+        with worker.operation(f"read {name}", file=name) as step:
+            data = os.pread(handle.descriptor, size + 1, 0)
+            values = decoded(data, size)
+            step.result = _described(values, data)
+        file.latest = ReadCall(values, step, worker.mount, file, file.latest)
+        self._registers[name].reads.append(file.latest)
+
+    def _write(self, worker: Worker, name: str, handle: _Handle) -> None:
+        value, file, mode = next(self._values), handle.file, worker.mount.mode
+        change = self._shared.begin_change(worker, handle.descriptor)
+        handle.changes.append(change)
+        with worker.operation(f"write {value} to {name}", file=name, reports=True) as step:
+            file.latest = WriteCall(value, step, change, file)
+            self._registers[name].writes.append(file.latest)
+            os.pwrite(handle.descriptor, encoded(value, FILES[name][0]), 0)
+        if mode == "uncached":
+            commit([change], synced=False)
+        handle.is_synced = worker.rng.random() < SYNCS
+        if handle.is_synced:
+            with worker.operation(f"fsync {name}", file=name, syncs_since_s=0):
+                os.fsync(handle.descriptor)
+            if mode not in WHOLE_FILE_MODES:
+                commit(handle.changes, synced=True)
+
+    def _close(self, worker: Worker, name: str) -> None:
+        handle = self._handles[worker].pop(name)
+        handle.file.closed = self._shared.close(worker, name, handle.descriptor)
+        if worker.mount.mode == "nfs":
+            commit(handle.changes, synced=False)
+        elif worker.mount.mode in WHOLE_FILE_MODES:
+            self._unsynced_names[worker] += handle.changes
+            if handle.is_synced:
+                self._sync_names(worker)
+
+    # --- names and attributes --------------------------------------------------------------------
+
+    def _write_name(self, worker: Worker, name: str, expected: Collection[int] = ()) -> None:
+        value, change = next(self._values), self._shared.begin_change(worker)
+        path, new = worker.directory / name, worker.directory / f"new-{value}"
+        data = encoded(value, WORD_BYTES)
+        if name != XATTR:
+            with worker.operation(f"create {new.name}", expected):
+                if name == SYMLINK:
+                    new.symlink_to(str(value))
+                else:
+                    new.write_bytes(data)
+        what = f"write {value} to {name}" + " by a rename" * (name != XATTR)
+        with worker.operation(what, expected, file=name) as step:
+            self._registers[name].writes.append(WriteCall(value, step, change))
+            if name == XATTR:
+                os.setxattr(path, ATTRIBUTE, data)
+            else:
+                new.rename(path)
+        if name == XATTR or worker.mount.mode in ("nfs", "uncached"):
+            commit([change], synced=True)
+        else:
+            self._unsynced_names[worker].append(change)
+
+    def _read_name(self, worker: Worker, name: str) -> None:
+        path = worker.directory / name
+        try:
+            with worker.operation(
+                f"read {name}",
+                [] if name == XATTR or worker.mount.mode else [errno.ESTALE],
+                file=name,
+            ) as step:
+                if name == SYMLINK:
+                    data = os.fsencode(path.readlink()).zfill(WORD_BYTES - 1) + b"\n"
+                else:
+                    data = os.getxattr(path, ATTRIBUTE) if name == XATTR else path.read_bytes()
+                values = decoded(data, WORD_BYTES)
+                step.result = _described(values, data)
+        except OSError:
+            self._registers[name].stale_reads.append(ReadCall((), step, worker.mount))
+        else:
+            self._registers[name].reads.append(ReadCall(values, step, worker.mount))
+
+    def _sync_names(self, worker: Worker) -> None:
+        self._shared.sync_directory(worker)
+        commit(self._unsynced_names[worker], synced=True)
+        self._unsynced_names[worker].clear()
+
+    # --- checking --------------------------------------------------------------------------------
+
+    def _review_if_due(self) -> None:
+        """Check the history so far at growing intervals, so that a violation ends the round
+        early."""
+        self._began_s = self._began_s or now_s()
+        if now_s() - self._began_s >= self._review_after_s:
+            self._review_after_s *= 2
+            self._checks(is_final=False)
+
+    def check(self) -> list[Check]:
+        """Read every register on every mount, and check the histories."""
+        for worker in self.workers:
+            for name in self._registers:
+                if name in FILES:
+                    self._read(worker, name, self._open(worker, name, writable=False))
+                    self._close(worker, name)
+                else:
+                    self._read_name(worker, name)
+        self._shared.probe_connections()
+        return self._checks(is_final=True)
+
+    def _apply(self, register: Register, checker: RegisterChecker) -> dict[str, int | None]:
+        """The number of checked reads for each guarantee; None if the search has given up."""
+        plan, counts = self.setting.plan, dict[str, int | None]()
+        in_sessions = plan.guarantees in WHOLE_FILE_MODES
+        if register.is_data and in_sessions:
+            counts[UNCHANGING] = checker.check_open_files()
+        # ext4 and tmpfs do not lock a file for a read, so a read can overlap a write.
+        if register.is_data and (in_sessions or not (plan.paths or plan.guarantees == "nfs")):
+            counts[UNTORN] = checker.check_atomicity()
+        return counts | {guarantee_of(register, plan.guarantees): checker.check_order()}
+
+    def _checks(self, *, is_final: bool) -> list[Check]:
+        plan, counts, undecided = self.setting.plan, Counter[str](), {}
+        for growing in self._registers.values():
+            # In this order, the copy has the write of each read, and the log has each fault.
+            reads = [*growing.reads]
+            register = replace(growing, reads=reads, writes=[*growing.writes])
+            checker = RegisterChecker(register, plan.guarantees, self._shared.exposure())
+            for guarantee, checked in self._apply(register, checker).items():
+                counts[guarantee] += checked or 0
+                if checked is None:
+                    undecided[guarantee] = f"too many calls on {register.name} overlap"
+            if is_final:
+                checker.check_stale_reads()
+                checker.count_excuses(partial(self._apply, register))
+        return [
+            Check(NAME, guarantee, Verdict.UNKNOWN, number, undecided[guarantee])
+            if guarantee in undecided
+            else Check(NAME, guarantee, Verdict.PASSED, number)
+            for guarantee, number in counts.items()
+        ]

@@ -1,0 +1,103 @@
+"""How each fault is injected and repaired. An effect lasts for the duration of its block.
+
+An effect does not repair its fault when the block is cancelled: see ``schedule.py``.
+"""
+
+import random
+import signal
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+import trio
+
+from ..stress.time_source import now_s
+from . import bitflips
+from .clients import Client
+from .process import Process
+from .servers import Server, Servers
+from .together import together
+
+
+@asynccontextmanager
+async def paused(process: Process) -> AsyncIterator[None]:
+    """Pause a server or a client."""
+    process.signal(signal.SIGSTOP)
+    yield
+    process.signal(signal.SIGCONT)
+
+
+@asynccontextmanager
+async def server_paused(servers: Servers, victim: Server) -> AsyncIterator[None]:
+    """Pause a server."""
+    async with servers.disturbed([victim]), paused(victim):
+        yield
+
+
+@asynccontextmanager
+async def servers_killed(servers: Servers, victims: Sequence[Server]) -> AsyncIterator[None]:
+    """Kill servers, and start them again."""
+    async with servers.disturbed(victims):
+        await together(victim.kill for victim in victims)
+        yield
+        await servers.start(victims)
+
+
+@asynccontextmanager
+async def client_killed(client: Client) -> AsyncIterator[None]:
+    """Kill a client, and mount again."""
+    await client.kill()
+    yield
+    await client.start()
+
+
+@asynccontextmanager
+async def taken_over(client: Client) -> AsyncIterator[None]:
+    """Replace the process of a client."""
+    await client.take_over()
+    yield
+
+
+@asynccontextmanager
+async def power_lost(servers: Servers, victims: Sequence[Server]) -> AsyncIterator[None]:
+    """Cut the power of servers. All of them are paused first, so that none acknowledges a request
+    or reacts to a failed disk in between."""
+    disks = [servers.disks[victim.name] for victim in victims]
+    async with servers.disturbed(victims):
+        await together(victim.pause for victim in victims)
+        for disk in disks:
+            disk.cut_power()
+        await together(victim.kill for victim in victims)
+        yield
+        await together(disk.reboot for disk in disks)
+        await servers.start(victims)
+    servers.powered_s = now_s()
+
+
+@asynccontextmanager
+async def disks_full(
+    servers: Servers, victims: Sequence[Server], spare_bytes: int
+) -> AsyncIterator[None]:
+    """Fill the disks of servers."""
+    disks = [servers.disks[victim.name] for victim in victims]
+    for disk in disks:
+        await trio.to_thread.run_sync(disk.fill, spare_bytes)
+    yield
+    for disk in disks:
+        await trio.to_thread.run_sync(disk.free)
+
+
+@asynccontextmanager
+async def bits_flipped(
+    servers: Servers, victim: Server, blocks: dict[int, list[int]], rng: random.Random
+) -> AsyncIterator[None]:
+    """Damage blocks, given by chunk handle. The cluster must repair them by itself."""
+
+    def flip_all() -> None:
+        for handle, numbers in blocks.items():
+            bitflips.flip(victim.data, handle, numbers, rng)
+
+    servers.damaged = victim
+    await victim.pause()
+    await trio.to_thread.run_sync(flip_all)
+    victim.signal(signal.SIGCONT)
+    yield

@@ -1,0 +1,128 @@
+"""The command's end of the janitor, the process that cleans up (see ``janitor_process.py``)."""
+
+import os
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from pathlib import Path
+
+import msgspec
+import trio
+
+from ....fs.flight_recorder import DIRECTORY_VARIABLE
+from ....fs.ports.randomness import RealRandomness
+from ...exits import Exit, Failure
+from ..stress.model import Setting
+from .layout import Layout
+from .recordings import RINGS
+
+MARKER_PREFIX = "TIDEFS_STRESS_"
+
+
+class Duties(msgspec.Struct):
+    """What the janitor must do. Each line of its input replaces the previous one.
+
+    ``marker``: the environment variable of the test's processes. ``session``: the process session
+    of the command. ``logs``: where to copy the logs. ``cluster``: the directory of an existing
+    cluster. ``disturbed``: its servers that a fault has paused or killed. ``directories``: empty
+    directories to remove. ``round``: the round whose files are in an existing file system.
+    ``began_s``: the origin of the times in the report.
+    """
+
+    marker: str
+    session: int
+    logs: str
+    cluster: str
+    disturbed: list[str] = []
+    directories: list[str] = []
+    round: Setting | None = None
+    began_s: float = 0.0
+
+
+class Greeting(msgspec.Struct):
+    """The janitor's first line: the scratch directory, or why the test cannot begin."""
+
+    scratch: str = ""
+    exit_code: int = Exit.FAILURE
+    failure: str = ""
+
+
+class Janitor:
+    """A running janitor."""
+
+    def __init__(self, pipe: int, duties: Duties, layout: Layout) -> None:
+        self.layout = layout
+        self.duties = duties
+        self._pipe = pipe
+
+    def update(self) -> None:
+        """Tell the janitor that ``duties`` has changed."""
+        _send(self._pipe, self.duties)
+
+
+def _send(pipe: int, duties: Duties) -> None:
+    with suppress(BrokenPipeError), open(pipe, "wb", closefd=False) as stream:
+        stream.write(msgspec.json.encode(duties) + b"\n")
+
+
+@asynccontextmanager
+async def employed(
+    cluster: Path | None, logs: str, say: Callable[[str], None], began_s: float
+) -> AsyncIterator[Janitor]:
+    """Start a janitor, and wait for its clean-up at the end of the block.
+
+    The janitor keeps the existing cluster in the directory ``cluster`` running. It kills all
+    processes that this process starts within the block.
+    """
+    marker = MARKER_PREFIX + RealRandomness().bytes(8).hex().upper()
+    duties = Duties(marker, os.getsid(0), logs, str(cluster or ""), began_s=began_s)
+    reader, writer = os.pipe()
+    with trio.CancelScope(shield=True):
+        process = await trio.lowlevel.open_process(
+            [sys.executable, "-P", "-m", f"{__package__}.janitor_process"],
+            stdin=reader,
+            stdout=subprocess.PIPE,
+            start_new_session=True,
+        )
+    os.close(reader)
+    assert process.stdout is not None
+    output = bytearray()
+    try:
+        _send(writer, duties)
+        while b"\n" not in output and (data := await process.stdout.receive_some()):
+            output += data
+        greeting = _greeting(output)
+        if not greeting.scratch:
+            raise Failure(Exit(greeting.exit_code), greeting.failure)
+        layout = Layout(Path(greeting.scratch))
+        variables = {"XDG_CACHE_HOME": str(layout.cache_home), DIRECTORY_VARIABLE: RINGS}
+        with _environment({marker: "1", **variables}):
+            yield Janitor(writer, duties, layout)
+    finally:
+        os.close(writer)
+        with trio.CancelScope(shield=True):
+            async with process.stdout:
+                async for data in process.stdout:
+                    output += data
+            await process.wait()
+        for line in output.decode(errors="replace").splitlines()[1:]:
+            say(line)
+
+
+@contextmanager
+def _environment(variables: dict[str, str]) -> Iterator[None]:
+    before = {name: os.environ[name] for name in variables if name in os.environ}
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        for name in variables:
+            del os.environ[name]
+        os.environ.update(before)
+
+
+def _greeting(output: bytearray) -> Greeting:
+    if b"\n" not in output:
+        return Greeting(failure="the clean-up process of the test has failed to start")
+    return msgspec.json.decode(output.partition(b"\n")[0], type=Greeting)

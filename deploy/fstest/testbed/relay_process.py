@@ -1,0 +1,216 @@
+"""The relay: forwards all connections to the servers, and delays or holds their bytes on request.
+
+The first line of standard input has the routes, and each further line replaces the delays of all
+links. The relay acknowledges each line with one byte. It identifies a caller by its working
+directory, so commands such as ``tidefs status`` are never affected. Like a network that drops
+packets, a cut link delivers nothing, not even the end of a connection, until it is repaired.
+"""
+
+import math
+import os
+import select
+import socket
+import struct
+import sys
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+
+from ..stress.time_source import now_s
+
+READ_BYTES = 256 << 10
+QUEUE_MAX_BYTES = 4 << 20
+SEND_BUFFER_BYTES = 2 << 20
+BACKLOG = 512
+UCRED = struct.Struct("iII")
+"""The result of SO_PEERCRED (unix(7)): pid, uid, gid."""
+
+
+class Routes(msgspec.Struct):
+    """``servers``: by name, the socket of the relay and that of the server. ``callers``: the name
+    of each server and client, by its working directory."""
+
+    servers: dict[str, tuple[str, str]]
+    callers: dict[str, str]
+
+
+Delays = list[tuple[str, str, float | None]]
+"""The two ends of a link, and its delay in seconds in each direction. None: the link is cut."""
+
+
+class End:
+    """One of the two sockets of a relayed connection. ``queue``: the data to send on the socket,
+    with the time when it is due; empty data stands for the end of the connection."""
+
+    other: "End"
+
+    def __init__(self, connection: socket.socket, link: frozenset[str]) -> None:
+        connection.setblocking(False)
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+        self.socket = connection
+        self.link = link
+        self.delay_s = 0.0
+        self.queue: deque[tuple[float, bytes]] = deque()
+        self.queued_bytes = 0
+        self.events = 0
+        self.is_drained = False
+        self.is_blocked = False
+
+
+class Relay:
+    """The event loop."""
+
+    def __init__(self) -> None:
+        self._epoll = select.epoll()
+        self._ends: dict[int, End] = {}
+        self._timed: set[End] = set()
+        self._handlers: dict[int, Callable[[], None]] = {}
+        self._delays_s: dict[frozenset[str], float] = {}
+        self._routes: Routes | None = None
+        self._input = b""
+
+    def run(self) -> None:
+        """Serve until standard input ends."""
+        self._watch(sys.stdin.fileno(), self._obey)
+        while True:
+            due_s = min((end.queue[0][0] for end in self._timed), default=None)
+            timeout_s = None if due_s is None else max(0, due_s - now_s())
+            for descriptor, events in self._epoll.poll(timeout_s):
+                if (end := self._ends.get(descriptor)) is not None:
+                    if events & ~select.EPOLLOUT and end.events & select.EPOLLIN:
+                        self._receive(end)
+                    if end.is_blocked:
+                        self._send(end)
+                elif descriptor in self._handlers:
+                    self._handlers[descriptor]()
+            for end in [*self._timed]:
+                self._send(end)
+
+    def _watch(self, descriptor: int, handler: Callable[[], None]) -> None:
+        self._handlers[descriptor] = handler
+        self._epoll.register(descriptor, select.EPOLLIN)
+
+    def _obey(self) -> None:
+        data = os.read(sys.stdin.fileno(), READ_BYTES)
+        if not data:
+            sys.exit()
+        *lines, self._input = (self._input + data).split(b"\n")
+        for line in lines:
+            if self._routes is None:
+                self._listen(msgspec.json.decode(line, type=Routes))
+            else:
+                self._shape(msgspec.json.decode(line, type=Delays))
+            os.write(sys.stdout.fileno(), b"\n")
+
+    def _listen(self, routes: Routes) -> None:
+        self._routes = routes
+        for name, (front, _) in routes.servers.items():
+            listener = socket.socket(socket.AF_UNIX)
+            listener.bind(front)
+            listener.listen(BACKLOG)
+            self._watch(listener.fileno(), partial(self._accept, listener, name, routes))
+
+    def _shape(self, delays: Delays) -> None:
+        self._delays_s = {}
+        for one, other, delay_s in delays:
+            link = frozenset((one, other))
+            wanted_s = math.inf if delay_s is None else delay_s
+            self._delays_s[link] = max(wanted_s, self._delays_s.get(link, 0))
+        for end in self._ends.values():
+            end.delay_s = self._delays_s.get(end.link, 0)
+        for end in [*self._ends.values()]:
+            self._send(end)
+
+    def _accept(self, listener: socket.socket, server: str, routes: Routes) -> None:
+        incoming, _ = listener.accept()
+        link = frozenset((routes.callers.get(_directory_of_peer(incoming), ""), server))
+        caller, callee = End(incoming, link), End(socket.socket(socket.AF_UNIX), link)
+        if callee.socket.connect_ex(routes.servers[server][1]):
+            caller.socket.close()
+            callee.socket.close()
+            return
+        caller.other, callee.other = callee, caller
+        for end in (caller, callee):
+            end.delay_s = self._delays_s.get(link, 0)
+            self._ends[end.socket.fileno()] = end
+            self._register(end)
+
+    def _receive(self, end: End) -> None:
+        try:
+            data = end.socket.recv(READ_BYTES)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        end.is_drained = not data
+        end.other.queue.append((now_s() + end.delay_s if end.delay_s else 0, data))
+        end.other.queued_bytes += len(data)
+        self._send(end.other)
+
+    def _send(self, end: End) -> None:
+        """Send the data that is due."""
+        if end.socket.fileno() < 0:
+            return
+        self._timed.discard(end)
+        end.is_blocked = False
+        while end.queue and not end.is_blocked and end.delay_s < math.inf:
+            due_s, data = end.queue[0]
+            if due_s and due_s > now_s():
+                self._timed.add(end)
+                break
+            if not data:
+                self._close(end)
+                return
+            sent = _send_some(end.socket, data)
+            end.queued_bytes -= sent
+            end.queue.popleft()
+            if sent < len(data):
+                end.queue.appendleft((0, data[sent:]))
+                end.is_blocked = True
+        self._register(end)
+        self._register(end.other)
+
+    def _register(self, end: End) -> None:
+        has_space = end.other.queued_bytes < QUEUE_MAX_BYTES
+        reads = has_space and not end.is_drained and end.delay_s < math.inf
+        events = select.EPOLLIN * reads | select.EPOLLOUT * end.is_blocked
+        if events != end.events:
+            # epoll(7) reports a hang-up for every registered descriptor.
+            if end.events:
+                self._epoll.unregister(end.socket)
+            if events:
+                self._epoll.register(end.socket, events)
+            end.events = events
+
+    def _close(self, one: End) -> None:
+        for end in (one, one.other):
+            del self._ends[end.socket.fileno()]
+            self._timed.discard(end)
+            end.socket.close()
+            end.queue.clear()
+
+
+def _send_some(connection: socket.socket, data: bytes) -> int:
+    """Return how much is done with. Data for a closed socket is dropped."""
+    try:
+        return connection.send(data)
+    except BlockingIOError:
+        return 0
+    except OSError:
+        return len(data)
+
+
+def _directory_of_peer(connection: socket.socket) -> str:
+    pid, _, _ = UCRED.unpack(
+        connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size)
+    )
+    with suppress(OSError):
+        return os.readlink(f"/proc/{pid}/cwd")
+    return ""
+
+
+if __name__ == "__main__":
+    Relay().run()

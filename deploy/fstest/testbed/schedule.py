@@ -1,0 +1,142 @@
+"""Decides which fault comes next and how long it lasts.
+
+Kinds are drawn from a shuffled deck, and so are the variants of each kind, so a short test sees as
+many different faults as fit, and a long one sees all evenly. A card that is impossible at the
+moment stays in its deck.
+"""
+
+import random
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from typing import Generic, TypeVar
+
+import trio
+from msgspec.structs import replace
+
+from ....fs.errors import TideError
+from ...exits import Failure
+from ..stress.fault_log import FaultLog
+from ..stress.time_source import now_s
+from .choices import ISOLATION_S, Injection, Part, Variant
+
+FAULT_S = (1.0, 4.0)
+CALM_S = (1.0, 2.0)
+OVERLAP_SHARE = 0.3
+REPAIR_MAX_S = 90
+
+T = TypeVar("T")
+
+
+class Deck(Generic[T]):
+    """Cards that are used up in random order, and then shuffled again."""
+
+    def __init__(self, cards: Sequence[T]) -> None:
+        self._cards = cards
+        self._left: list[int] = []
+
+    def offers(self, rng: random.Random) -> Iterator[int]:
+        """Yield the numbers of the cards, those that have waited longest first."""
+        yield from [*self._left]
+        fresh = [number for number in range(len(self._cards)) if number not in self._left]
+        rng.shuffle(fresh)
+        self._left += fresh
+        yield from fresh
+
+    def __getitem__(self, number: int) -> T:
+        return self._cards[number]
+
+    def use(self, number: int) -> None:
+        """Take an offered card out of the deck."""
+        self._left.remove(number)
+
+
+class Schedule:
+    """Injects the kinds of fault in ``variants``. ``must_repair``: the cluster outlives the test,
+    so a cancellation waits for the repair. ``is_broken``: whether further faults are pointless.
+    ``recover`` waits until the servers work again, so that the workloads advance between faults."""
+
+    def __init__(
+        self,
+        variants: Mapping[str, Sequence[Variant]],
+        *,
+        recover: Callable[[], Awaitable[object]],
+        is_broken: Callable[[], bool],
+        must_repair: bool,
+    ) -> None:
+        self._kinds = Deck([(kind, Deck(cards)) for kind, cards in variants.items()])
+        self._recover = recover
+        self._is_broken = is_broken
+        self._must_repair = must_repair
+        self._may_stall = True
+        self._failures: list[str] = []
+
+    async def run(self, log: FaultLog, rng: random.Random, until: trio.Event) -> list[str]:
+        """Inject faults for one round. Returns why faults could not be repaired."""
+        self._may_stall, self._failures = True, []
+        while not (self._failures or self._is_broken()):
+            await _wait(until, rng.uniform(*CALM_S))
+            if until.is_set():
+                break
+            if (first := await self._draw(rng, Part(0))) is not None:
+                await self._inject_with_another(first, log, rng, until)
+                if not self._failures:
+                    await self._recover()
+        return self._failures
+
+    async def _inject_with_another(
+        self, first: Injection, log: FaultLog, rng: random.Random, until: trio.Event
+    ) -> None:
+        """Overlapping faults end together, so that they cannot add up to a session lease."""
+        duration_s = first.duration_s or rng.uniform(*FAULT_S)
+        second = await self._draw(rng, first.parts) if rng.random() < OVERLAP_SHARE else None
+        offset_s = rng.uniform(0, FAULT_S[0] / 2)
+        over, began_s = trio.Event(), trio.current_time()
+        async with trio.open_nursery() as nursery:
+            try:
+                nursery.start_soon(self._inject, first, log, over)
+                if second is not None:
+                    await _wait(until, offset_s)
+                    duration_s -= offset_s
+                    nursery.start_soon(self._inject, second, log, over)
+                await _wait(until, duration_s)
+            finally:
+                over.set()
+        if not self._failures and any(one and one.stalls for one in (first, second)):
+            # Calls wait for the lost session to expire, and each election would restart its lease.
+            await _wait(until, max(0, began_s + ISOLATION_S - trio.current_time()))
+
+    async def _draw(self, rng: random.Random, disturbed: Part) -> Injection | None:
+        """Take the first fault that is possible, also beside a fault of the parts ``disturbed``."""
+        for kind_number in self._kinds.offers(rng) if disturbed != Part.ALL else ():
+            kind, variants = self._kinds[kind_number]
+            for number in variants.offers(rng):
+                found = await variants[number](rng)
+                if found is None or found.parts & disturbed or (disturbed and found.duration_s):
+                    continue
+                if found.stalls and not self._may_stall:
+                    continue
+                self._may_stall &= not found.stalls
+                self._kinds.use(kind_number)
+                variants.use(number)
+                return found._replace(fault=replace(found.fault, kind=kind))
+        return None
+
+    async def _inject(self, injection: Injection, log: FaultLog, over: trio.Event) -> None:
+        fault = replace(injection.fault, began_s=now_s())
+        log.begin(fault)
+        with trio.move_on_after(REPAIR_MAX_S) as scope:
+            scope.shield = self._must_repair
+            try:
+                async with injection.effect():
+                    await over.wait()
+                log.end(fault)  # an unrepaired fault continues to explain the workloads' errors
+            except (Failure, TideError) as error:
+                self._failures.append(f"after the {fault.description}: {error}")
+        if scope.cancelled_caught:
+            self._failures.append(f"the {fault.description} was not repaired in {REPAIR_MAX_S} s")
+        if injection.client is not None:
+            injection.client.disturbed_s = now_s()
+
+
+async def _wait(until: trio.Event, seconds: float) -> None:
+    with trio.move_on_after(seconds):
+        await until.wait()

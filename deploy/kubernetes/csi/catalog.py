@@ -1,0 +1,76 @@
+"""Finds volumes and snapshots in the cluster, and reads the state of a volume.
+
+The state of one of the driver's volumes is stored as its file quota. That setting is created
+atomically with the volume, and no pod can change it.
+"""
+
+from enum import IntEnum
+
+from grpc import StatusCode
+
+from ...admin.results import Snapshot, Volume
+from ...api.admin.blocking import Admin
+from .errors import CallError
+from .names import Names, SnapshotId, VolumeName
+
+
+class State(IntEnum):
+    """The values are file quotas that no volume reaches. Any other quota means READY."""
+
+    READY = 0
+    FILLING = 999_999_999_999_001
+    """A snapshot is being copied into the volume. No caller knows its id."""
+    DELETED = 999_999_999_999_002
+    """The volume was deleted, and exists only because it has snapshots."""
+
+
+class Catalog:
+    """The volumes and snapshots of a cluster, as one driver sees them."""
+
+    def __init__(self, admin: Admin, names: Names) -> None:
+        self.admin = admin
+        self.names = names
+
+    def state(self, volume: Volume) -> State:
+        """The state of a volume. A volume of another origin is always READY."""
+        is_marked = volume.inodes_max in set(State) and self.names.parts(volume.name)
+        return State(volume.inodes_max) if is_marked else State.READY
+
+    def find(self, name: str) -> Volume | None:
+        """The volume with this name, in any state."""
+        return next((one for one in self.volumes() if one.name == name), None)
+
+    def ready(self, name: str) -> Volume:
+        """The volume with this id. NOT_FOUND unless it can be used."""
+        volume = self.find(name)
+        if volume is None or self.state(volume) is not State.READY:
+            raise CallError(StatusCode.NOT_FOUND, f"there is no volume {name!r}")
+        return volume
+
+    def volumes(self) -> list[Volume]:
+        """All volumes, except for those that the cluster is removing."""
+        return [one for one in self.admin.list_volumes() if not one.removed]
+
+    def with_stem(self, stem: str) -> dict[VolumeName, Volume]:
+        """The driver's volumes for one requested name, including those that are being removed."""
+        found = ((self.names.parts(one.name), one) for one in self.admin.list_volumes())
+        in_order = sorted(found, key=lambda pair: not pair[1].removed)  # a name can occur twice
+        return {parts: one for parts, one in in_order if parts and parts.stem == stem}
+
+    def snapshots_of(self, volume: str) -> dict[SnapshotId, Snapshot]:
+        """The snapshots of the root directory of a volume; none if the volume does not exist."""
+        if self.find(volume) is None:
+            return {}
+        found = self.admin.list_snapshots("/", volume=volume)
+        return {SnapshotId(volume, one.name): one for one in found}
+
+    def snapshot(self, snapshot: SnapshotId) -> Snapshot | None:
+        """The snapshot with this id."""
+        return self.snapshots_of(snapshot.volume).get(snapshot)
+
+    def snapshots(self) -> dict[SnapshotId, Snapshot]:
+        """The snapshots that the driver has created, and all other snapshots of its volumes."""
+        found = self.admin.list_snapshots()
+        roots = {one.inode: one.name for one in self.volumes()}
+        ids = {SnapshotId(roots[one.inode], one.name): one for one in found if one.inode in roots}
+        return {key: one for key, one in ids.items() if any(map(self.names.is_own, key))}

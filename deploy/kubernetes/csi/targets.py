@@ -1,0 +1,91 @@
+"""Finds the driver's mounts on this machine, and locks their mount points.
+
+The mount table does not name the volume of a mount, so the volume comes from the status file of the
+client. The option ``cache_dir``, which contains the driver's name, marks the mounts of a driver.
+"""
+
+import fcntl
+import os
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
+from hashlib import sha256
+from pathlib import Path
+
+from ....client.fuse import mountinfo
+from ....client.fuse.mountinfo import Mount
+from ....client.mount import status_file
+from ....client.options import MountOptions, parse_options
+from ....fs.errors import TideError
+
+LOCK_FILE = "csi.lock"
+
+
+def resolved(path: str) -> str:
+    """The form in which the mount table shows a path. The last component is not accessed, because
+    a mount on it may hang."""
+    parent, name = os.path.split(os.path.normpath(path))
+    return os.path.join(os.path.realpath(parent), name)
+
+
+def options_of(mount: Mount) -> MountOptions | None:
+    """The options of a TideFS mount, even if its client has died; None if they are unknown."""
+    status = status_file.last_status_of(mount) if mount.is_tidefs else None
+    try:
+        return None if status is None else parse_options(status.options)
+    except TideError:  # an option of another release
+        return None
+
+
+@contextmanager
+def locked(point: str) -> Iterator[int]:
+    """Wait for the lock on a mount point, which all drivers of the machine respect.
+
+    The lock is one byte of a file, and belongs to the open file that the block receives
+    (F_OFD_SETLKW in fcntl(2)). A command that inherits this file retains the lock if the driver is
+    killed, so a restarted driver waits for that command.
+    """
+    path = status_file.runtime_directory() / LOCK_FILE
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        offset = int(_digest(point)[:15], 16)
+        flock = struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, offset, 1, 0)
+        fcntl.fcntl(descriptor, fcntl.F_OFD_SETLKW, flock)
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+class Targets:
+    """The mounts of one driver. ``caches``: the directory for the file caches of all drivers."""
+
+    def __init__(self, driver: str, caches: Path) -> None:
+        self._driver = driver
+        self._caches = caches
+
+    def cache_directory(self, point: str) -> Path:
+        """The directory for the file caches of the mount on ``point``."""
+        return self._caches / self._driver / _digest(point)[:32]
+
+    def is_own(self, options: MountOptions) -> bool:
+        """Whether this driver has created a mount with these options."""
+        return Path(options.cache_directory or "").parent.name == self._driver
+
+    def mounts(self) -> dict[Mount, MountOptions]:
+        """The mounts of this driver, without their bind mounts."""
+        found = {mount: options_of(mount) for mount in mountinfo.mounts()}
+        return {
+            mount: options for mount, options in found.items() if options and self.is_own(options)
+        }
+
+    def mount_of(self, volume: str, point: str) -> Mount | None:
+        """The mount on ``point``, unless it is known to be something other than this volume."""
+        mount = mountinfo.mount_at(point)
+        if mount is None or not mount.is_tidefs:
+            return None
+        options = options_of(mount)
+        return mount if not options or (self.is_own(options) and options.volume == volume) else None
+
+
+def _digest(point: str) -> str:
+    return sha256(os.fsencode(point)).hexdigest()

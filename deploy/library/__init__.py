@@ -1,1 +1,0 @@
-"""Connects the Python API (`client/api/`) to the cluster that a SOURCE names."""
