@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import NamedTuple
 
-from . import of_data, of_names, of_processes, of_tree
+from . import of_data, of_databases, of_names, of_processes, of_tree
 from .sizes import Sizes
 from .trial import Trial
 
@@ -66,5 +66,14 @@ CASES = {
     "append": Case(of_data.appending, _rows("records/s", "append_1k")),
     "mixed": Case(
         of_processes.several_at_once, _rows("cycles/s", "mixed"), "cycles", names_each=Sizes.workers
+    ),
+    "medium": Case(
+        of_names.medium_files,
+        _rows("files/s", "create_100k fsync_100k read_100k_first"),
+        "medium_files",
+        names_each=2,
+    ),
+    "databases": Case(
+        of_databases.databases, _rows("commits/s", "sqlite_wal sqlite_delete overwrite_8k")
     ),
 }

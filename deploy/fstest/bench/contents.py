@@ -1,5 +1,6 @@
 """The data that the cases write, and its verification."""
 
+import os
 import random
 from functools import cache
 from pathlib import Path
@@ -36,10 +37,12 @@ def write_all(file: BinaryIO, data: bytes) -> None:
         data = data[file.write(data) :]
 
 
-def write_new(path: Path, data: bytes) -> None:
+def write_new(path: Path, data: bytes, *, synced: bool = False) -> None:
     """Create a file with the data."""
     with open(path, "xb", buffering=0) as file:
         write_all(file, data)
+        if synced:
+            os.fsync(file.fileno())
 
 
 def read_whole(path: Path) -> bytes:

@@ -48,6 +48,20 @@ def small_files(trial: Trial) -> None:
     _unlink(trial, "unlink_4k", paths)
 
 
+def medium_files(trial: Trial) -> None:
+    """Create files of 100 KiB, without and with fsync, and read them."""
+    numbers = {}
+    for name, synced in (("create_100k", False), ("fsync_100k", True)):
+        with trial.row(name) as timer:
+            for number in timer.each(range(trial.sizes.medium_files)):
+                path = trial.directory / f"{name}-{number}"
+                write_new(path, piece(number, 100 * KIB), synced=synced)
+                numbers[path] = number
+    with trial.row("read_100k_first", trial.empty_caches(numbers)) as timer:
+        for path in timer.each(_shuffled(list(numbers))):
+            expect(read_whole(path), piece(numbers[path], 100 * KIB), path)
+
+
 def directories(trial: Trial) -> None:
     """Create and remove empty directories."""
     paths = _paths(trial, trial.sizes.directories)

@@ -1,0 +1,103 @@
+"""The cost of many small files and of many busy clients, through real mounts.
+
+    python tests/bench/real_files.py [--files 100000,1000000] [--clients 1,4,16]
+
+Each size gets a new cluster with one metaserver. A million files need 20 GB in the temporary
+directory. Memory is anonymous memory: the kernel can reclaim the mapped pages of the state.
+"""
+
+import argparse
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import click
+import tidefs.admin
+from tidefs.tests.bench.cpu_per_operation import cpu_s, processes
+from tidefs.tests.conftest import LiveCluster, Stage
+
+CONTENTS = os.urandom(2_000)
+FILES_PER_DIRECTORY = 100
+SYNCED_FILES = 4_800
+ROLES = "client", "metaserver"
+
+
+@contextmanager
+def new_cluster():
+    with tempfile.TemporaryDirectory() as top, closing(Stage(Path(top))):
+        cluster = LiveCluster(Path(top) / "cluster")
+        cluster.up("--chunkservers", 1)
+        yield cluster
+
+
+def memory_mib(pid):
+    return int(re.search(r"RssAnon:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) / 1024
+
+
+@contextmanager
+def row(cluster, label, files):
+    """Print the cost of the block."""
+    pids = processes(cluster.directory)
+    before, began = {role: cpu_s(pids[role]) for role in ROLES}, time.monotonic()
+    yield
+    cells = [files / (time.monotonic() - began)]
+    cells += [(cpu_s(pids[role]) - before[role]) / files * 1e6 for role in ROLES]
+    cells += [max(map(memory_mib, pids[role])) for role in ROLES]
+    cells += [int(subprocess.getoutput(f"du -sm {cluster.directory}/meta-1").split()[-2])]
+    click.echo(f"| {label} | {' | '.join(f'{cell:,.0f}' for cell in cells)} |")
+
+
+def create(top, files, *, synced):
+    for number in range(files):
+        if number % FILES_PER_DIRECTORY == 0:
+            directory = "{}/{}/{}".format(top, *divmod(number, FILES_PER_DIRECTORY**2))
+            os.makedirs(directory)
+        with open(f"{directory}/file-{number}", "xb", 0) as file:
+            file.write(CONTENTS)
+            if synced or number == files - 1:
+                os.fsync(file.fileno())
+
+
+def many_files(cluster, files):
+    top = cluster.mount() / "tree"
+    with row(cluster, f"{files:,} files: create", files):
+        create(top, files, synced=False)
+    for step in "walk", "walk again":
+        with row(cluster, f"{files:,} files: {step}", files):
+            find = "find", top, "-type", "f", "-size", f"{len(CONTENTS)}c", "-printf", "."
+            assert len(subprocess.check_output(find)) == files
+    with row(cluster, f"{files:,} files: snapshot", files):
+        tidefs.admin.create_snapshot(cluster.directory, "/", "all")
+    with row(cluster, f"{files:,} files: delete", files):
+        shutil.rmtree(top)
+        create(top, 1, synced=True)
+
+
+def many_clients(cluster, clients):
+    tops = [cluster.mount(f"m{number}") / str(number) for number in range(clients)]
+    label = f"{clients} clients: create and fsync"
+    with row(cluster, label, SYNCED_FILES), ThreadPoolExecutor(clients) as threads:
+        list(threads.map(lambda top: create(top, SYNCED_FILES // clients, synced=True), tops))
+
+
+def main():
+    parser = argparse.ArgumentParser(usage=__doc__)
+    parser.add_argument("--files", default="100000,1000000")
+    parser.add_argument("--clients", default="1,4,16")
+    asked = parser.parse_args()
+    head = [f"{role} {unit}" for unit in ("µs", "MiB") for role in ROLES]
+    click.echo(f"| step | files/s | {' | '.join(head)} | disk MiB |\n|---|{'---:|' * 6}")
+    for measure, sizes in (many_files, asked.files), (many_clients, asked.clients):
+        for size in filter(None, sizes.split(",")):
+            with new_cluster() as cluster:
+                measure(cluster, int(size))
+
+
+if __name__ == "__main__":
+    main()
