@@ -68,6 +68,8 @@ class Heartbeats:
         self._grace_start_ns = now_ns
         """The silence of followers before this time is not counted."""
         self._grace_heard_ns = -1
+        self._heard_ns = now_ns
+        """The last contact with a majority, as of the last tick."""
 
     @property
     def last_round(self) -> int:
@@ -127,7 +129,7 @@ class Heartbeats:
 
         A process that was paused gets this time once more, to read the replies that have arrived.
         """
-        heard_ns = self._quorum_heard_ns(now_ns)
+        heard_ns = self._heard_ns = self._quorum_heard_ns(now_ns)
         self._patience.heard(self._server, heard_ns)
         late_ns = now_ns - max(heard_ns, self._grace_start_ns) - self._timeout_ns
         if late_ns < 0:
@@ -139,5 +141,7 @@ class Heartbeats:
 
     def deadline_ns(self, now_ns: int) -> int:
         """Return when the next round is due or the majority counts as lost, whichever is first."""
+        if self.due_ns <= self._heard_ns + self._timing.election_min_ns:
+            return self.due_ns
         quorum_ns = max(self._quorum_heard_ns(now_ns), self._grace_start_ns)
         return min(self.due_ns, quorum_ns + self._timeout_ns)

@@ -103,13 +103,15 @@ class Leadership:
             or self._log.last_index - follower.next_index >= self._spare_records
             or follower.reads_index >= follower.next_index
             or self._transfer.successor
+            or self._membership.is_joint
             or self._membership.index > follower.match_index
         ):
             return False
         rank = follower.match_index, server
         ahead = [one for one, other in self._followers.items() if (other.match_index, one) > rank]
-        return server in self._membership.voters and self._membership.is_majority(
-            [self._server, *ahead]
+        voters = self._membership.voters
+        return server in voters and len(voters.intersection([self._server, *ahead])) * 2 > len(
+            voters
         )
 
     def append_answered(self, sender: int, reply: AppendReply, now_ns: int) -> None:

@@ -101,7 +101,8 @@ class Membership:
 
     def agreed(self, value_of: Callable[[int], int]) -> int:
         """The highest value that a majority (of each voter set) has reached."""
-        return min(_majority_value(voters, value_of) for voters in self.voter_sets)
+        value, before = _majority_value(self.current.voters, value_of), self.current.voters_before
+        return min(value, _majority_value(before, value_of)) if before else value
 
     def is_majority(self, servers: Iterable[int]) -> bool:
         """Whether ``servers`` hold a majority (of each voter set)."""
@@ -110,5 +111,5 @@ class Membership:
 
 
 def _majority_value(voters: Sequence[int], value_of: Callable[[int], int]) -> int:
-    values = sorted([value_of(server) for server in voters])
+    values = sorted(map(value_of, voters))
     return values[(len(values) - 1) // 2]

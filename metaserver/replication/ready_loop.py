@@ -7,6 +7,7 @@ applying may lag behind its Ready: it is done in slices, so that a member with a
 processes messages.
 """
 
+import itertools
 import logging
 from collections.abc import Callable, Sequence
 
@@ -86,7 +87,7 @@ class ReadyLoop:
         self._snapshots: list[tuple[Checkpoint, Store, trio.Event]] = []
         self._wake = WakeupEvent()
         self.conditions = Conditions()
-        self._timer = CoreTimer(core, clock, self.conditions, self.wake)
+        self._timer = CoreTimer(clock, self.wake)
         self.leading_term = 0
         """The term that this member leads, or 0."""
         self.follow: Callable[[Sequence[Effect]], None] = ignore_effects
@@ -163,26 +164,24 @@ class ReadyLoop:
 
     async def _iterate(self) -> None:
         """Process inputs and Readies until no work remains."""
-        while True:
+        for earlier_passes in itertools.count():
             self._process_inputs(elapsed_ns(self._clock))
             if self._snapshots:
                 await self._install(*self._snapshots.pop(0))
             ready = self._core.ready()
             self._note_leading()
-            if ready is not None:
-                await self._perform_duties(ready)
-            elif self.applier.is_behind:
-                await self._apply()
-            else:
+            if ready is None and not self.applier.is_behind:
                 break
-            self.conditions.check()
+            if earlier_passes:
+                self.conditions.check()
+            await (self._apply() if ready is None else self._perform_duties(ready))
         if self._log.wants_preparation and not self._preparing_log:
             self._preparing_log = True
             self._tasks.start_soon(self._prepare_log)
         if self._log_needed_from:
             await self._shorten_log()
         self.conditions.check()
-        self._timer.arm()
+        self._timer.arm(self._core.deadline_ns)
 
     def _process_inputs(self, now_ns: int) -> None:
         """Pass all queued inputs to the core. Messages precede the tick, so that a member that was
@@ -269,7 +268,8 @@ class ReadyLoop:
         is_awaited = self.leading_term or self._read_index.is_waiting
         if is_awaited or not ready.records or backlog >= FOLLOWER_BATCH_ENTRIES:
             self.applier.committed(ready.committed_index)
-            await self._apply()
+            if self.applier.is_behind or self._read_index.is_waiting:
+                await self._apply()
         self._core.advance(ready, elapsed_ns(self._clock))
 
     def _post(self, envelopes: Sequence[Envelope]) -> None:

@@ -2,19 +2,16 @@
 
 from types import SimpleNamespace
 
-from tidefs.metaserver.replication.conditions import Conditions
+import trio
 from tidefs.metaserver.replication.core_timer import CoreTimer
-from trio.testing import wait_all_tasks_blocked
 
 
-async def test_a_deadline_that_passes_during_a_turn_gets_another_turn(nursery):
-    core, conditions, turns = SimpleNamespace(deadline_ns=1), Conditions(), []
+async def test_a_deadline_that_passes_during_a_turn_gets_another_turn(nursery, autojump_clock):
+    turns = []
     clock = SimpleNamespace(monotonic_ns=lambda: 10, asleep_ns=lambda: 0)
-    timer = CoreTimer(core, clock, conditions, lambda: turns.append(core.deadline_ns))
+    timer = CoreTimer(clock, lambda: turns.append(deadline_ns))
     nursery.start_soon(timer.run)
-    await wait_all_tasks_blocked()
-    core.deadline_ns = 2
-    conditions.check()
-    timer.arm()
-    await wait_all_tasks_blocked()
-    assert turns == [1, 2]
+    for deadline_ns in 1, 2, None, 10**12, 3:
+        timer.arm(deadline_ns)
+        await trio.sleep(1)
+    assert turns == [1, 2, 3]
