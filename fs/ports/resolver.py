@@ -38,7 +38,7 @@ class _Name:
             self._deadline_s = trio.current_time() + self._timeout_ms / 1000
             self._timeout_ms = RESOLVE_AGAIN_TIMEOUT_MS
             trio.lowlevel.spawn_system_task(self._refresh, host, self._pending)
-        with _not_counted(), trio.move_on_at(self._deadline_s):
+        with not_counted(RESOLVE_TIMEOUT_MS), trio.move_on_at(self._deadline_s):
             await self._pending.wait()
         if not self._found:
             raise socket.gaierror(*self._error.args)
@@ -69,7 +69,7 @@ async def resolve(host: str, port: int) -> Found:
 
 @contextmanager
 def connect_timeout(timeout_ms: int) -> Iterator[None]:
-    """Like ``trio.move_on_after``, but the time in ``resolve`` does not count."""
+    """Like ``trio.move_on_after``, but the time for name resolution and TLS does not count."""
     with trio.move_on_after(timeout_ms / 1000) as scope:
         token = _timeouts.set((*_timeouts.get(), scope))
         try:
@@ -79,8 +79,9 @@ def connect_timeout(timeout_ms: int) -> Iterator[None]:
 
 
 @contextmanager
-def _not_counted() -> Iterator[None]:
-    scopes, began_s, allowed_s = _timeouts.get(), trio.current_time(), RESOLVE_TIMEOUT_MS / 1000
+def not_counted(allowed_ms: int) -> Iterator[None]:
+    """Suspend the enclosing connect timeouts during the block, for at most this time."""
+    scopes, began_s, allowed_s = _timeouts.get(), trio.current_time(), allowed_ms / 1000
     for scope in scopes:
         scope.deadline += allowed_s
     try:

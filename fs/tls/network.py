@@ -20,12 +20,16 @@ from ..limits import CALL_TIMEOUT_MS, HELLO_TIMEOUT_MS
 from ..log import WarningLimiter
 from ..messages.hello import CLIENT
 from ..ports.network import UNAUTHENTICATED, Listener, Network, Stream
+from ..ports.resolver import not_counted
 from .signatures import ParsedCertificate, certificates_in, examine
 from .stream import PlaintextError, TlsStream, UntrustedError
 
 NEW_IDENTITY = "`tidefs access add` gives a token for a new identity"
 
 log = logging.getLogger(__name__)
+
+HANDSHAKE_ALLOWANCE_MS = 2_000
+"""The time for the TLS handshake on a slow machine or link, in addition to a connect timeout."""
 
 
 class Credentials(NamedTuple):
@@ -115,7 +119,8 @@ class TlsNetwork:
             return stream
         secure = TlsStream(stream, self._to_servers, is_server=False)
         try:
-            await secure.handshake()
+            with not_counted(HANDSHAKE_ALLOWANCE_MS):
+                await secure.handshake()
             if secure.principal is not None and secure.principal.role == CLIENT:
                 raise TideError(Code.DISCONNECTED, f"{address} is a client, not a server")
             self._check(secure)

@@ -2,6 +2,7 @@
 
 import math
 import socket
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -11,6 +12,8 @@ from tidefs.deploy.admin.reports.cluster_report import report_without_leader
 from tidefs.fs.limits import RESOLVE_AGAIN_TIMEOUT_MS, RESOLVE_TIMEOUT_MS
 from tidefs.fs.ports.network_real import wait_resolved
 from tidefs.fs.ports.resolver import connect_timeout, resolve
+from tidefs.fs.tls.network import Credentials, TlsNetwork
+from tidefs.fs.tls.stream import TlsStream
 
 
 class NameServer:
@@ -39,6 +42,20 @@ async def test_a_lookup_uses_up_no_connect_timeout(autojump_clock):
         await address()
         await trio.sleep_forever()
     assert trio.current_time() == pytest.approx(6)
+
+
+async def test_a_tls_handshake_gets_additional_time(autojump_clock, monkeypatch):
+    async def connect(address):
+        return Mock()
+
+    async def handshake(_):
+        await trio.sleep(1.5)
+
+    monkeypatch.setattr(TlsStream, "handshake", handshake)
+    with connect_timeout(1000):
+        await TlsNetwork(Mock(connect=connect), Credentials("", "", "")).connect("tcp:alpha.test:7")
+        await trio.sleep_forever()
+    assert trio.current_time() == pytest.approx(2.5)
 
 
 async def test_a_lookup_outlives_its_caller(autojump_clock):
