@@ -30,22 +30,17 @@ nav:
       - guides/databases.md
       - guides/trash.md
       - guides/snapshots.md
-      - guides/directory-size.md
       - guides/watch.md
       - guides/samba.md
       - guides/nfs-ganesha.md
       - guides/work-offline.md
-      - guides/resolve-conflicts.md
-      - guides/export-unsent-work.md
   - "Set up a cluster":
       - guides/start-cluster.md
       - guides/several-machines.md
-      - guides/supervise.md
       - guides/secure-cluster.md
       - guides/configuration-files.md
       - guides/kubernetes.md
       - guides/volumes.md
-      - guides/quotas.md
   - "Watch and maintain":
       - guides/check-health.md
       - guides/dashboard.md
@@ -54,24 +49,17 @@ nav:
       - guides/stress.md
       - guides/benchmark.md
       - guides/locks-and-clients.md
-      - guides/fsck.md
       - guides/back-up.md
       - guides/maintenance.md
       - guides/upgrade.md
-  - "Change the cluster":
+  - "Change and repair the cluster":
       - guides/disks.md
-      - guides/chunkservers.md
-      - guides/metaservers.md
+      - guides/servers.md
       - guides/replica-count.md
       - guides/change-address.md
       - guides/replace-authority.md
-  - "Recover from failures":
-      - guides/replace-disk.md
       - guides/full-disk.md
-      - guides/replace-machine.md
-      - guides/recover-majority.md
-      - guides/restore-backup.md
-      - guides/finish-recovery.md
+      - guides/recover.md
   - "Reference: behaviour":
       - reference/guarantees.md
       - reference/modes.md
@@ -106,6 +94,7 @@ nav:
       - reference/protocol.md
       - reference/formats.md
       - performance.md
+      - verification.md
   - "Design":
       - design/architecture.md
       - design/read-write-paths.md

@@ -4,6 +4,7 @@ The page does not use the output of ``--help``, whose layout depends on the vers
 """
 
 import inspect
+import re
 import textwrap
 from collections.abc import Iterator
 
@@ -14,7 +15,14 @@ from tidefs.deploy.cli import COMMANDS, tidefs
 from tidefs.tests.docs.markdown_text import code_block, inline, table
 
 SOURCE = f"SOURCE is {HELP}."
-"""The help of many commands repeats this sentence; the page has it once."""
+SHORT_SOURCE = (
+    "SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated)."
+)
+MOUNT = "MOUNT is the mount point of a mount in mode coda, or any path below it."
+REPEATED = re.compile(
+    "|".join(r"\s+".join(map(re.escape, one.split())) for one in (SOURCE, SHORT_SOURCE, MOUNT))
+)
+"""The help of many commands repeats these sentences; the page explains each argument once."""
 
 
 def commands() -> Iterator[str]:
@@ -25,6 +33,7 @@ def commands() -> Iterator[str]:
     )
     yield inline(
         f"{SOURCE} Administrative commands also accept a mount point of the cluster as SOURCE."
+        f" {MOUNT}"
     )
     rows = [(f"[`{name}`](#tidefs-{name})", line) for name, (_, line) in COMMANDS.items()]
     yield table(("command", "purpose"), rows)
@@ -53,7 +62,7 @@ def _command(path: list[str], command: click.Command) -> Iterator[str]:
 
 def _paragraphs(text: str | None) -> Iterator[str]:
     """Click prints a paragraph that begins with a backspace without wrapping it."""
-    for paragraph in filter(None, inspect.cleandoc(text or "").replace(SOURCE, "").split("\n\n")):
+    for paragraph in filter(None, REPEATED.sub("", inspect.cleandoc(text or "")).split("\n\n")):
         if help_text() in paragraph:
             yield "The options of `-o` are listed under [mount options](mount-options.md)."
         elif paragraph.lstrip().startswith("\b"):

@@ -231,7 +231,7 @@ def all_limits() -> Iterator[str]:
 def _value(name: str, value: int) -> str:
     if name.endswith("_BYTES_PER_S"):
         return _quantity(value, SIZES, " ") + "/s"
-    if name.endswith("_BYTES"):
+    if name.endswith(("_BYTES", "_BYTES_MAX")):
         return _quantity(value, SIZES, " ")
     if name.endswith("_MS"):
         return re.sub(" m$", " min", _quantity(value, DURATIONS, " "))
