@@ -86,11 +86,12 @@ class Guest:
         return self.root(as_ann(script))
 
     def reboot(self, last_script=""):
-        """Shut down at once after a script."""
-        self.root(f"{last_script}\nsystemd-run -q --no-block systemctl reboot")
+        """Shut down at once after a script, and return its output."""
+        output = self.root(f"{last_script}\nsystemd-run -q --no-block systemctl reboot")
         assert self._emulator.wait() == 0
         self.cut_power()
         self.boot()
+        return output
 
     def cut_power(self):
         """The page cache is lost, but no write that has reached the virtual disk."""

@@ -32,7 +32,9 @@ comparer.close()
 
 
 def test_litmus_tests(guest, servers):
-    guest.ann(f"tidefs semantics {SOURCE} --rounds 1 --only {' --only '.join(LITMUS_TESTS)}")
+    only = " ".join(f"--only {name}" for name in LITMUS_TESTS)
+    for mode in MODES:  # the emulated processor cannot serve twenty mounts at once
+        guest.ann(f"tidefs semantics {SOURCE} --rounds 1 --modes {mode} {only}")
 
 
 def test_random_programs(guest, servers):

@@ -30,7 +30,7 @@ def set_up(guest, fstab, service):
 
 def copies(points, name, options=""):
     """Write a large and a small file in a new directory of each mount, at the same time."""
-    copy = "(mkdir $d; dd if=/var/data of=$d/large bs=1M $o; echo small | dd of=$d/small $o)"
+    copy = "(mkdir $d; echo small | dd of=$d/small $o; dd if=/var/data of=$d/large bs=1M $o)"
     directories = " ".join(f"{point}/{directory(point, name)}" for point in points)
     return as_ann(
         f"o='status=none {options}'; for d in {directories}; do {copy} & all+=($!); done;"
@@ -67,13 +67,15 @@ def test_remote_servers(guest, servers):
 
     set_up(guest, REMOTE_FSTAB, SERVICE)
     mount()
-    guest.reboot(f"{SLOW_UPLINK}; {copies(points, 'closed')}")
+    said = guest.reboot(f"{SLOW_UPLINK}; {copies(points, 'closed')}; tc -s qdisc show dev eth0")
     check_on_host(servers, points, "closed")
     assert_no_timeouts(guest)
     mount()
     guest.root(copies(points, "synced", "conv=fsync"))
     guest.cut_power()
     check_on_host(servers, points, "synced")
+    sent_bytes = int(re.search(r"Sent (\d+)", said)[1])
+    assert sent_bytes < len(points) * len(DATA) / 2, "the reboot must meet buffered writes"
 
 
 def test_local_servers(guest):
