@@ -9,7 +9,7 @@ import click
 from ...fs.messages.snapshots import Snapshot
 from ..admin.leader.paths import shown
 from ..admin.leader.session import Session
-from ..admin.snapshots import mounted as snapshots
+from ..admin.snapshots import mounted
 from ..admin.snapshots.changes import ChangeKind, PathChange, find_changes, to_copy
 from ..admin.snapshots.requests import new_name
 from ..console import echo, on_one_line
@@ -44,7 +44,7 @@ def changes(source: str, since: str, until: str | None, as_json: bool, files0: b
     comma-separated). Paths are printed relative to the compared directory. The tree is not walked,
     so the command is fast on large trees too.
     """
-    subject = snapshots.directory_of_source(source)
+    subject = mounted.directory_of_source(source)
     if subject.is_relayed:
         raise Failure(
             Exit.MISSING_PREREQUISITE,
@@ -54,7 +54,7 @@ def changes(source: str, since: str, until: str | None, as_json: bool, files0: b
     _number(subject, since)  # fail before creating a temporary snapshot
     name = until or f"changes-{new_name()}-{os.getpid()}"
     if until is None:
-        snapshots.create(subject, name)
+        mounted.create(subject, name)
     try:
         numbers = _number(subject, since), _number(subject, name)
 
@@ -65,7 +65,7 @@ def changes(source: str, since: str, until: str | None, as_json: bool, files0: b
         found, paths = subject.call(work)
     finally:
         if until is None:
-            snapshots.remove(subject, [name])
+            mounted.remove(subject, [name])
     if files0:
         sys.stdout.buffer.write(b"".join(path[1:] + b"\0" for path in paths))
     elif as_json:
@@ -76,8 +76,8 @@ def changes(source: str, since: str, until: str | None, as_json: bool, files0: b
         echo(f"nothing below {source} has changed since {since}")
 
 
-def _number(subject: snapshots.SnapshotDirectory, name: str) -> int:
-    found: list[Snapshot] = snapshots.listed(subject).snapshots
+def _number(subject: mounted.SnapshotDirectory, name: str) -> int:
+    found: list[Snapshot] = mounted.listed(subject).snapshots
     for one in found:
         if one.name == os.fsencode(name):
             return one.number

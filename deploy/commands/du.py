@@ -1,6 +1,5 @@
 """``tidefs du``: the size of a tree, from the recursive counters of the metaservers."""
 
-import errno
 import json
 import os
 import stat
@@ -93,12 +92,7 @@ def _measure(path: str, depth: int) -> Iterator[Usage | Failure]:
 
 
 def _usage_of_directory(path: str) -> Usage:
-    try:
-        values = json.loads(os.getxattr(path, SUMMARY))
-    except OSError as error:
-        if error.errno != errno.ENODATA:
-            raise
-        values = {"error": "its mount runs a release before 0.3: unmount it and mount it again"}
+    values = json.loads(os.getxattr(path, SUMMARY))
     if "error" in values:
         raise Failure(Exit.FAILURE, f"{path}: {values['error']}")
     return Usage(path, *(values[field] for field in Usage._fields[1:]))

@@ -5,19 +5,14 @@ import json
 import click
 import msgspec
 
-from ...fs.errors import Code, TideError
 from ...fs.process.quantities import format_size
 from ..admin.leader.rpc_client import RpcClient, run_with_client
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..console import count, echo
-from ..exits import Exit, Failure
 from ..fsck.report import Report
 from ..fsck.run import Options, Run
 
-EARLIER_RELEASE = (
-    "the leader runs an earlier release, which does not support fsck: upgrade it first"
-)
 SHOWN_MAX = 100
 """Further findings appear only with ``--json``."""
 
@@ -48,12 +43,7 @@ def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json:
     async def check(client: RpcClient) -> None:
         await Run(target.observer(client), report, Options(read, repair), echo).run()
 
-    try:
-        run_with_client(target.connection_settings, check)
-    except TideError as error:
-        if error.code is Code.UNKNOWN_METHOD:
-            raise Failure(Exit.FAILURE, EARLIER_RELEASE) from None
-        raise
+    run_with_client(target.connection_settings, check)
     exit_code = report.close()
     _name_servers(report, target)
     if as_json:

@@ -199,11 +199,6 @@ def _freshness(found: Walk, mount_point: str) -> str:
     """Describe when the hoard was last revalidated against the servers."""
     if found.current:
         return "compared with the servers just now"
-    if found.checked_ns is None:
-        return (
-            "the mount runs an older release, which does not say when it compared with the servers;"
-            f" only tidefs hoard walk {mount_point} makes it compare"
-        )
     if not found.checked_ns:
         return (
             "the hoard has not been compared with the servers yet: changes by others may be missing"

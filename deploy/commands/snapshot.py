@@ -11,11 +11,11 @@ from ...fs.process.quantities import format_size
 from ...fs.replicated_limits import SCHEDULED_MAX
 from ..admin.mounts.attributes import warn_of_omitted_volumes
 from ..admin.mounts.call import check_connected
-from ..admin.restores import steps as restore_steps
+from ..admin.restores import steps
 from ..admin.restores.mount_files import MOUNT
 from ..admin.restores.snapshot_restore import SnapshotRestore
 from ..admin.results import Schedule, Snapshot
-from ..admin.snapshots import mounted as snapshots
+from ..admin.snapshots import mounted
 from ..admin.snapshots.lists import schedule_of, snapshot_of
 from ..admin.snapshots.requests import new_name
 from ..console import count, echo, on_one_line, table
@@ -46,8 +46,8 @@ def create(path: Path, name: str | None) -> None:
     PATH is a directory in a mount. NAME is the name of the snapshot (default: the local time, as
     YYYY-MM-DDTHH.MM.SS).
     """
-    subject, name = snapshots.directory_at(path), name or new_name()
-    snapshots.create(subject, name)
+    subject, name = mounted.directory_at(path), name or new_name()
+    mounted.create(subject, name)
     warn_of_omitted_volumes(str(path), echo)
     click.echo(f"see {subject.within(name)}")
 
@@ -64,11 +64,11 @@ def list_(source: str, as_json: bool) -> None:
     The column SPACE is the amount of data that a snapshot shares with neither the live files nor a
     newer snapshot.
     """
-    subject = snapshots.directory_of_source(source)
+    subject = mounted.directory_of_source(source)
     if subject.mount is None:
         _list_cluster(*_of_cluster(subject.source), as_json)
         return
-    found, path = snapshots.with_space(subject), str(subject.path)
+    found, path = mounted.with_space(subject), str(subject.path)
     listed = [snapshot_of(one, path) for one in found.snapshots]
     _list_directory(path, listed, [schedule_of(one, path) for one in found.schedules], as_json)
 
@@ -164,7 +164,7 @@ def keep(path: Path, hourly: int | None, daily: int | None) -> None:
     """
     if hourly is None and daily is None:
         hourly = daily = 0
-    done = snapshots.keep(snapshots.directory_at(path), hourly, daily)
+    done = mounted.keep(mounted.directory_at(path), hourly, daily)
     click.echo(f"{path}: {_schedule(done.schedule)}")
     if hourly or daily:
         warn_of_omitted_volumes(str(path), echo)
@@ -190,19 +190,19 @@ def restore(path: Path, name: str) -> None:
     saved in another snapshot, whose name is printed. Do not change files below PATH during the
     restore. Other volumes below PATH are not affected. If the command is interrupted, repeat it.
     """
-    subject = snapshots.directory_at(path)
+    subject = mounted.directory_at(path)
     check_connected(path)
-    snapshots.check_owner(subject)
-    source, volumes = subject.snapshot(name), snapshots.other_volumes(subject)
+    mounted.check_owner(subject)
+    source, volumes = subject.snapshot(name), mounted.other_volumes(subject)
     warn_of_omitted_volumes(str(path), echo)
     work = SnapshotRestore(MOUNT, source, path.resolve(), volumes, Progress(echo, "restored"))
-    found = restore_steps.checked_differences(work)
+    found = steps.checked_differences(work)
     if not found:
         click.echo(f"{path} is as it was at {name}")
         return
-    saved = restore_steps.SavedState(path, restore_steps.name_for_state(MOUNT.snapshots_of(path)))
-    snapshots.create(subject, saved.name)
-    restore_steps.restore(work, found, saved, lambda: snapshots.sync(path))
+    saved = steps.SavedState(path, steps.name_for_state(MOUNT.snapshots_of(path)))
+    mounted.create(subject, saved.name)
+    steps.restore(work, found, saved, lambda: mounted.sync(path))
     click.echo(f"{path} is as it was at {name}; the previous state is in {saved.path}")
 
 
@@ -216,7 +216,7 @@ def remove(path: Path, names: tuple[str, ...]) -> None:
     the background.
     """
     distinct = list(dict.fromkeys(names))
-    snapshots.remove(snapshots.directory_at(path), distinct)
+    mounted.remove(mounted.directory_at(path), distinct)
     click.echo(f"{count(len(distinct), 'snapshot is', 'snapshots are')} removed")
 
 

@@ -86,19 +86,19 @@ def lines(found: Statistics) -> list[str]:
 
 
 def _delta_lines(found: Statistics) -> list[str]:
-    saved = found.get("delta_saved_bytes", {})  # a mount of release 0.2 has none
+    saved = found["delta_saved_bytes"]
     if not any(saved.values()):
         return []
     return [f"delta transfers saved {saved['upload']:,} bytes up and {saved['fetch']:,} bytes down"]
 
 
 def _access_log_lines(found: Statistics) -> list[str]:
-    lost = found.get("access_log_lost_lines")  # a mount of release 0.2 has none
+    lost = found["access_log_lost_lines"]
     return [f"the access log has lost {lost:,} lines; the mount's log says why"] if lost else []
 
 
 def _inotify_lines(found: Statistics) -> list[str]:
-    inotify = found.get("inotify", {})  # a mount of release 0.2 has none
+    inotify = found["inotify"]
     if not any(inotify.values()):
         return []
     counts = (

@@ -10,7 +10,7 @@ from typing import Any
 import click
 import trio
 
-from ...fs.errors import Code, TideError
+from ...fs.errors import TideError
 from ...fs.messages.monitoring import Activity, GetActivity
 from ...fs.process.quantities import format_size, parse_duration
 from ..admin.leader.group_view import RETRYABLE
@@ -114,11 +114,6 @@ async def _watch(
             try:
                 activity = await leader.call(GetActivity())
             except TideError as error:
-                if error.code is Code.UNKNOWN_METHOD:
-                    raise TideError(
-                        Code.NOT_SUPPORTED,
-                        "the leader runs a release without `tidefs top`: upgrade the metaservers",
-                    ) from None
                 if not may_retry or error.code not in RETRYABLE:
                     raise
                 echo(f"waiting for a leader: {error.detail}")

@@ -6,7 +6,7 @@ from typing import Any
 import trio
 from starlette.routing import Route
 
-from ...fs.errors import Code, TideError
+from ...fs.errors import TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.labels import value_of
 from ...fs.messages.chunkservers import Chunkservers, ListChunkservers
@@ -78,7 +78,7 @@ class Overview:
                 listed = await observer.client.call(view.leader.addresses, ListChunkservers())
             except TideError as error:
                 reason = failure_of(error).message
-                if error.code in (*ACCESS_REFUSALS, Code.UNKNOWN_METHOD):
+                if error.code in ACCESS_REFUSALS:
                     self._refusal = reason, trio.current_time() + REFUSED_RETRY_S
         unknown = reason if listed is None and status.reachable else ""
         return status, view, _by_domain(status, listed) | {"domains_unknown": unknown}

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import trio
 
-from ...fs.errors import Code, TideError
+from ...fs.errors import TideError
 from ...fs.messages.check import ChunkReplicas, ListDamage, ReadCopies
 from ...fs.process.quantities import format_size
 from ..admin.leader.leader_client import LeaderClient
@@ -146,6 +146,4 @@ class ChecksumCheck:
 
 def why_not_read(error: TideError) -> str:
     """Explain why a server did not complete its check."""
-    if error.code is Code.UNKNOWN_METHOD:
-        return "it runs an earlier release, which does not support this check"
     return error.detail or str(error)

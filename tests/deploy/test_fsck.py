@@ -20,8 +20,7 @@ from tidefs.fs.limits import MIB
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.tables.catalog import Tables
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
-from tidefs.tests.conftest import TIDEFS, LiveCluster
-from tidefs.tests.released.source import AT_CLUSTER_VERSION_1, unpack
+from tidefs.tests.conftest import TIDEFS
 
 pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]
 
@@ -387,23 +386,3 @@ def test_a_thousand_flipped_bits(make_cluster):
         assert (code, report["findings"], report["skipped"]) == (Exit.OK, [], [])
     assert reader.wrong == []
     cluster.umount(point)
-
-
-@pytest.mark.slow
-def test_servers_of_a_release_without_fsck(stage, tmp_path, wait_until):
-    """The command reports which checks these servers do not support."""
-    release = unpack(AT_CLUSTER_VERSION_1, tmp_path / "release")
-    old = LiveCluster(stage / "cluster", release)
-    old.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
-    cluster = LiveCluster(old.directory)
-    done = cluster.call("fsck", cluster.directory, check=False)
-    assert done.returncode == Exit.FAILURE
-    assert "runs an earlier release" in done.stderr
-    kill(cluster.pids()["meta-1"])
-    cluster.up()  # the chunkserver still runs
-    wait_until(lambda: fsck(cluster)[0] == Exit.OK)
-    code, report = fsck(cluster, "--read")
-    assert (code, report["findings"]) == (Exit.PARTIAL, [])
-    (skipped,) = report["skipped"]
-    assert skipped["thing"] == "the data on chunk-1"
-    assert "earlier release" in skipped["reason"]

@@ -247,10 +247,6 @@ def test_with_release_0_2(stage):
     release = unpack("0.2", stage / "release")
     old, new = LiveCluster(stage / "cluster", release), LiveCluster(stage / "cluster")
     old.up()
-    done = call("status", "--metrics", old.directory)
-    assert "meta-1 reports no storage or latency metrics: upgrade it" in done.stderr
-    assert values(done.stdout, "raft_leads") == [1]
-    assert "upgrade the metaservers" in call("top", old.directory, "--once", check=False).stderr
     old.down()
     new.up()
     assert values(old.call("status", "--metrics", old.directory).stdout, "raft_leads") == [1]

@@ -197,9 +197,6 @@ def test_release_0_2_is_killed_with_an_open_file(embedded, office, stage):
     call("mount", *CODA, f"-ocache_dir={stage}/old", embedded.directory, point, release=release)
     os.listdir(point)
     call("disconnect", point)
-    (point / "sent").write_text("by the new command")
-    assert "everything is sent" in call("reconnect", point).stdout
-    call("disconnect", point)
     (point / "closed").write_text("closed")
     descriptor = os.open(point / "open", os.O_CREAT | os.O_WRONLY)
     os.write(descriptor, b"open")

@@ -584,9 +584,9 @@ def test_a_cache_of_release_0_2_is_reintegrated_and_resolved(make_cluster, stage
     write(here, LARGE, "v/refused")
     (here / "removed").unlink()
     write(there, "theirs", *both, "removed")
-    old = desk.come_back()
+    released.call("reconnect", here, check=False)
+    old = desk.listed()
     assert len(old) == 7
-    assert "older release" in desk.resolve(old["ours"], "ours", code=1)
     desk.leave()
     write(here, "ours", "unsent", "new")
     released.umount(here)

@@ -19,7 +19,7 @@ from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.mount.posix import as_user
 from tidefs.tests.mount.test_snapshots import look
-from tidefs.tests.released.source import unpack
+from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [
     pytest.mark.mount,
@@ -249,21 +249,21 @@ def test_the_list_of_a_cluster_has_paths_space_and_schedules(make_cluster):
 
 
 def test_with_servers_and_mounts_of_the_last_release(stage, tidefs_command):
-    cluster = LiveCluster(stage / "cluster", unpack("0.2", stage / "release"))
+    cluster = LiveCluster(stage / "cluster", unpack(LAST_RELEASE, stage / "release"))
     cluster.up("--chunkservers", 1)
     earlier = cluster.mount("earlier")
     home = stage / "mnt" / "home"
     home.parent.mkdir()
     tidefs_command("mount", cluster.directory, home.parent)
     home_in(home.parent)
-    assert "upgrade them first" in fails(USER, "create", home)
-    assert "mount it again" in fails(USER, "create", earlier / "home")
+    succeeds(USER, "create", home, "own")
+    succeeds(USER, "remove", earlier / "home", "own")
     assert os.listxattr(home) == []
     tidefs_command("snapshot", "create", home, "first")
     tidefs_command("snapshot", "keep", home, "--hourly", 2)
     assert "2 hourly and 3 daily" in tidefs_command("snapshot", "keep", home, "--daily", 3).stdout
     assert re.search(
-        r"/home +first .* -\n", tidefs_command("snapshot", "list", cluster.directory).stdout
+        r"/home +first .* 0 B\n", tidefs_command("snapshot", "list", cluster.directory).stdout
     )
     tidefs_command("snapshot", "remove", home, "first")
     assert "first" not in tidefs_command("snapshot", "list", home).stdout

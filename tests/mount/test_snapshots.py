@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.client.mount import status_file
-from tidefs.deploy.admin.snapshots import mounted as snapshots
+from tidefs.deploy.admin.snapshots import mounted
 from tidefs.fs.errors import Code, TideError
 
 from .posix import a_list
@@ -172,7 +172,7 @@ def test_a_newly_created_directory_can_have_a_snapshot(make_cluster):
     point = make_cluster().mount()
     for number in range(50):
         (point / str(number)).mkdir()
-    snapshots.create(snapshots.directory_at(point / "49"), "first")
+    mounted.create(mounted.directory_at(point / "49"), "first")
     assert os.listdir(point / "49" / ".snapshots") == ["first"]
 
 
@@ -189,20 +189,20 @@ def test_the_command_imports_no_slow_modules(make_cluster):
 
 def test_a_snapshot_is_created_once_if_the_mounts_reply_is_lost(make_cluster, monkeypatch):
     point = make_cluster().mount()
-    call_mount, made = snapshots.call_mount, []
+    call_mount, made = mounted.call_mount, []
 
     def lose_reply(*arguments):
         made.append(call_mount(*arguments).name)
         raise TideError(Code.DISCONNECTED, "the reply is lost")
 
-    monkeypatch.setattr(snapshots, "call_mount", lose_reply)
-    snapshots.create(snapshots.directory_at(point), "first")
+    monkeypatch.setattr(mounted, "call_mount", lose_reply)
+    mounted.create(mounted.directory_at(point), "first")
     assert made == os.listdir(bytes(point / ".snapshots")) == [b"first"]
 
 
 def test_a_snapshot_is_created_without_the_mounts_control_socket(make_cluster, snapshot):
     point = make_cluster().mount()
-    status_file.socket_of(snapshots.directory_at(point).mount).unlink()
+    status_file.socket_of(mounted.directory_at(point).mount).unlink()
     snapshot("create", point, "first")
     assert os.listdir(point / ".snapshots") == ["first"]
 

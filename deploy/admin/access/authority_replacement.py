@@ -37,10 +37,6 @@ def describe(holder: Holder) -> str:
 
 def explained(error: TideError) -> Failure:
     """Convert a refusal to a Failure that includes the remedy."""
-    if error.code is Code.UNKNOWN_METHOD:
-        return Failure(
-            Exit.MISSING_PREREQUISITE, "this needs release 0.3 on all metaservers: upgrade them"
-        )
     if error.code is Code.WRONG_ROLE:
         return Failure(
             Exit.MISSING_PREREQUISITE, "run this command on a machine that has a metaserver"

@@ -22,7 +22,6 @@ SEARCH_BATCH_SIZE = 10_000
 """The maximum number of inodes in one FindNames."""
 BATCH_SIZE = 512
 """The maximum number of inodes in one GetNames."""
-NO_BACK_REFERENCES = frozenset({Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED})
 NO_SUCH_PATH = frozenset({Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.NAME_TOO_LONG})
 
 
@@ -130,7 +129,7 @@ class Directories:
                     GetNames(part, self._snapshot, directory, cookie)
                 )
             except TideError as error:
-                if error.code not in NO_BACK_REFERENCES:
+                if error.code is not Code.NOT_SUPPORTED:
                     raise
                 self._has_back_references = False
             else:

@@ -1,5 +1,6 @@
 """Determines the root directory and the mode of a new mount from the volumes of the cluster."""
 
+import math
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -12,7 +13,7 @@ from ....client.mount.remembered import remembered
 from ....client.options import MountOptions
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
-from ....fs.messages.volumes import ROOT_VOLUME, ListVolumes, Volume
+from ....fs.messages.volumes import ROOT_VOLUME, ListVolumes, Volume, Volumes
 from ...exits import Exit, Failure, failure_of
 from ..leader.group_view import GroupObserver
 from ..leader.leader_client import LeaderClient
@@ -48,17 +49,15 @@ def choose_volume(
         return VolumeRoot(own or ROOT, options.mode)
     earlier = _earlier(options, point)
 
-    async def query(client: RpcClient) -> list[Volume]:
+    async def query(client: RpcClient) -> Volumes:
         everywhere = [*addresses, *remembered_with(identity)]
-        asking = _volumes(LeaderClient(GroupObserver(client, [], everywhere, leader_only=True)))
-        if earlier is None:
-            return await asking
-        with trio.move_on_after(OFFLINE_AFTER_MS / 1000):
-            return await asking
+        leader = LeaderClient(GroupObserver(client, [], everywhere, leader_only=True))
+        with trio.move_on_after(math.inf if earlier is None else OFFLINE_AFTER_MS / 1000):
+            return await leader.call(ListVolumes())
         raise TideError(Code.DISCONNECTED, f"no answer from {', '.join(addresses)}")
 
     try:
-        listed = run_with_client(ConnectionSettings(identity=identity), query)
+        listed = run_with_client(ConnectionSettings(identity=identity), query).volumes
     except TideError as error:
         if failure_of(error).exit_code != Exit.UNREACHABLE:
             raise
@@ -100,15 +99,6 @@ def _first_needs_server(options: MountOptions, error: TideError) -> TideError:
         f"{error.detail}; volume {options.volume} was not mounted here before in mode"
         f" {options.mode.name}: the first mount needs a server",
     )
-
-
-async def _volumes(leader_client: LeaderClient) -> list[Volume]:
-    try:
-        return (await leader_client.call(ListVolumes())).volumes
-    except TideError as error:
-        if error.code is not Code.UNKNOWN_METHOD:  # servers of a version without volumes
-            raise
-        return []
 
 
 def _mode_of(volume: Volume) -> Mode:

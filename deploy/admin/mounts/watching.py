@@ -5,7 +5,6 @@ own. Such a watch does not keep the mount busy. Other users read through the mou
 (`client/feed/relay.py`).
 """
 
-import errno
 import os
 import stat
 from collections.abc import Awaitable, Callable
@@ -20,13 +19,11 @@ from ....client.fuse import mountinfo
 from ....client.fuse.st_ino import inode_of
 from ....client.mount.snapshot_xattr import snapshot_shown
 from ....fs.attributes import Kind
-from ....fs.codec import decode
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.base import Message
 from ....fs.messages.feed import FEED_XATTR, Event, FeedOpened, FeedPage
 from ....fs.messages.meta import Lookup
-from ....fs.messages.own_snapshots import Relayed
 from ....fs.messages.volumes import ListVolumes, Volume
 from ....fs.permissions import SUPERUSER, User
 from ...exits import Exit, Failure
@@ -34,7 +31,7 @@ from ..leader.opening import open_target
 from ..leader.paths import NO_SUCH_PATH, Directories, shown
 from ..leader.session import Session, in_session
 from ..leader.target import Target
-from ..snapshots import relay as snapshot_relay
+from ..snapshots import relay
 from .call import mount_of
 
 M = TypeVar("M", bound=Message)
@@ -179,14 +176,9 @@ class _RelayedReader:
                 os.getxattr, self._descriptor, name, abandon_on_cancel=True
             )
         except OSError as error:
-            reason = error.strerror or ""
-            if error.errno in (errno.ENODATA, errno.EOPNOTSUPP):
-                reason = "it runs an earlier release: ask the administrator to mount it again"
-            raise Failure(Exit.FAILURE, f"the mount cannot relay the watch: {reason}") from None
-        relayed = decode(Relayed, value)
-        if relayed.code:
-            raise TideError(Code(relayed.code), relayed.detail)
-        return decode(kind, relayed.reply)
+            message = f"the mount cannot relay the watch: {error.strerror}"
+            raise Failure(Exit.FAILURE, message) from None
+        return relay.reply_in(value, kind)
 
 
 async def _watch_relayed(directory: str, name: bytes, wanted: Wanted, follow: Follow) -> None:
@@ -199,7 +191,7 @@ async def _watch_relayed(directory: str, name: bytes, wanted: Wanted, follow: Fo
         reader = _RelayedReader(descriptor, recursive=recursive)
         await reader.open(wanted.since)
         with suppress(Failure, TideError):  # only the note is lost
-            if recursive and len(snapshot_relay.volume_roots(Path(directory))) > 1:
+            if recursive and len(relay.volume_roots(Path(directory))) > 1:
                 excluded = [_ANY_VOLUME]
         await follow(Watch(reader, name, excluded))
     finally:

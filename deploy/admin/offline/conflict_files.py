@@ -31,7 +31,6 @@ from ....fs.messages.mount import (
     RefusedChange,
     ReplaceContent,
 )
-from ...exits import Exit, Failure
 from ..mounts.client import MountClient, with_mount
 
 R = TypeVar("R", bound=Message)
@@ -51,20 +50,7 @@ class ConflictFiles:
 
     def call(self, request: Request[R]) -> R:
         """Send one request to the process of the mount."""
-
-        async def work(mount: MountClient) -> R:
-            return await mount.call(request, timeout_ms=TIMEOUT_MS)
-
-        try:
-            return with_mount(self.mount_point, work)
-        except TideError as error:
-            if error.code is not Code.UNKNOWN_METHOD:
-                raise
-            raise Failure(
-                Exit.FAILURE,
-                f"{self.mount_point} was mounted by an older release, which cannot verify the"
-                " versions of a conflict: unmount it and mount it again",
-            ) from None
+        return with_mount(self.mount_point, lambda one: one.call(request, timeout_ms=TIMEOUT_MS))
 
     def inspect(self, number: int) -> ConflictState:
         """The current state of a conflict."""

@@ -5,7 +5,6 @@ from collections.abc import Callable
 import trio
 
 from ....client.coda.disconnected.connectivity import State
-from ....fs.errors import Code, TideError
 from ....fs.messages.mount import (
     ConnectionStatus,
     CountUnsent,
@@ -57,24 +56,15 @@ async def send_unpaused(
 
     Failure(UNREACHABLE), with the reason, if the reintegration cannot proceed.
     """
-    status = await _flush(mount)
+    status = await mount.call(FlushLog())
     progress = _Progress(status, report)
     while status.changes or status.state not in (State.CONNECTED.value, State.WEAK.value):
         if status.only_paused:
             break
         progress.check(mount.point, status)
         await trio.sleep(POLL_S)
-        status = await _flush(mount)
+        status = await mount.call(FlushLog())
     return status
-
-
-async def _flush(mount: MountClient) -> ConnectionStatus:
-    try:
-        return await mount.call(FlushLog())
-    except TideError as error:
-        if error.code is not Code.UNKNOWN_METHOD:
-            raise
-    return await mount.call(GetConnection())  # release 0.2 sends each change after its delay
 
 
 class _Progress:
@@ -142,13 +132,7 @@ class _Progress:
 async def send_for_snapshot(mount: MountClient, directory: int) -> None:
     """Reintegrate the offline log of a connected mount before a snapshot; Failure if that fails.
     Warns about synced but unpublished writes below ``directory``."""
-    try:
-        paths = (await mount.call(ListSyncedOpen(directory))).paths
-    except TideError as error:
-        if error.code is not Code.UNKNOWN_METHOD:
-            raise
-        paths = []  # release 0.2 does not report them
-    if paths:
+    if paths := (await mount.call(ListSyncedOpen(directory))).paths:
         names = ", ".join(on_one_line(mount.point + path) for path in paths[:NAMES_SHOWN])
         echo(
             "warning: data that was synced to files that are still open is not included:"

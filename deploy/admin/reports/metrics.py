@@ -9,7 +9,7 @@ from typing import NamedTuple
 import trio
 
 from ....fs.codec import decode
-from ....fs.errors import Code, TideError
+from ....fs.errors import TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.monitoring import GetSamples, Sample
 from ....fs.messages.raft import GetMetrics
@@ -65,8 +65,7 @@ async def _query(
         _, payload = await client.exchange(addresses, GetSamples())
         return MemberMetrics(server, name, values, decode(list[Sample], payload))
     except TideError as error:
-        reason = "upgrade it" if error.code is Code.UNKNOWN_METHOD else str(error)
-        warning = f"{target.name_of(server)} reports no storage or latency metrics: {reason}"
+        warning = f"{target.name_of(server)} reports no storage or latency metrics: {error}"
         return MemberMetrics(server, name, values, [], warning)
 
 

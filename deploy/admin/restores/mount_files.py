@@ -18,7 +18,7 @@ from ....fs.permissions import User
 from ....fs.snapshot_inodes import NAME, TRASH_NAME
 from ..leader.paths import shown
 from ..mounts.call import check_connected, mount_of
-from ..snapshots import mounted as snapshots
+from ..snapshots import mounted
 from .file_operations import FreeSpace, Status, status_of
 
 _PIECE_BYTES = 64 << 20
@@ -86,7 +86,7 @@ class MountFiles:
     def snapshots_of(self, directory: Path) -> list[str]:
         hidden = directory / os.fsdecode(NAME)
         if status_of(self, hidden) is not None:  # a real entry hides the snapshots
-            found = snapshots.listed(snapshots.directory_at(directory)).snapshots
+            found = mounted.listed(mounted.directory_at(directory)).snapshots
             return [shown(one.name) for one in found]
         try:
             return os.listdir(hidden)
@@ -154,7 +154,7 @@ MOUNT = MountFiles()
 def sync_directory(directory: Path) -> None:
     """Sync a directory, so that the mount flushes its write-back log."""
     with suppress(PermissionError):
-        snapshots.sync(directory)
+        mounted.sync(directory)
 
 
 def _copy_data(old: BinaryIO, new: BinaryIO) -> None:

@@ -14,26 +14,23 @@ from ....client.fuse.st_ino import inode_of
 from ....client.mount import status_file
 from ....client.mount.snapshot_xattr import snapshot_shown
 from ....fs.errors import Code, TideError
-from ....fs.messages.base import Message, Request
-from ....fs.messages.own_snapshots import SetOwnSchedule
 from ....fs.messages.snapshots import Schedule, Snapshots
 from ....fs.messages.volumes import ListVolumes
 from ....fs.permissions import SUPERUSER
 from ....fs.snapshot_inodes import FIRST, NAME, is_in_snapshot
 from ...console import count, echo
 from ...exits import Exit, Failure
+from ..leader.batching import RequestSender
 from ..leader.paths import ROOT
-from ..mounts.call import call_mount, mount_of, stats_of
+from ..mounts.call import call_mount, is_in_tidefs, mount_of, stats_of
 from ..results import ScheduleChange
-from . import relay as snapshot_relay
-from . import requests
-from .lists import Listing, change_of
+from . import relay, requests
+from .lists import Listing
 
 if TYPE_CHECKING:
     from ..leader.session import Session
 
 T = TypeVar("T")
-R = TypeVar("R", bound=Message)
 
 
 class SnapshotDirectory(NamedTuple):
@@ -93,12 +90,7 @@ def directory_at(path: Path) -> SnapshotDirectory:
 
 def directory_of_source(source: str) -> SnapshotDirectory:
     """Resolve a directory in a mount, or the SOURCE of a cluster, which stands for its root."""
-    point, mount = mountinfo.find(source)
-    while mount is None and point != "/":
-        point = os.path.dirname(point)
-        mount = mountinfo.mount_at(point)
-    is_ours = mount is not None and mount.is_tidefs
-    if is_ours:
+    if is_in_tidefs(Path(source)):
         return directory_at(Path(source))
     from ..leader.sources import parse_source  # noqa: PLC0415 - slow to import
 
@@ -153,8 +145,7 @@ def create(subject: SnapshotDirectory, name: str) -> None:
         with suppress(TideError):
             call_mount(status_file.socket_of(subject.mount), request)
             return
-    with requests.explained(subject.path, name):
-        _change(subject, request, lambda session: requests.create(session, request))
+    _send(subject, lambda sender: requests.create(sender, subject.path, request))
 
 
 def listed(subject: SnapshotDirectory) -> Snapshots:
@@ -166,39 +157,26 @@ def listed(subject: SnapshotDirectory) -> Snapshots:
 
 def with_space(subject: SnapshotDirectory) -> Listing:
     """List the snapshots of a directory with their space, and its schedule with any problem."""
-    if not subject.is_relayed:
-        return _call_after_sync(subject, lambda session: requests.listing(session, subject.inode))
-    pages = [snapshot_relay.page(subject.path, 0)]
-    while pages[-1].after:
-        pages.append(snapshot_relay.page(subject.path, pages[-1].after))
-    return requests.joined(pages)
+    return _send(subject, lambda sender: requests.listing(sender, subject.inode))
 
 
 def other_volumes(subject: SnapshotDirectory) -> set[int]:
     """Return the roots of all volumes, except the directory itself."""
     if subject.is_relayed:
-        return {*snapshot_relay.volume_roots(subject.path)} - {subject.inode}
+        return {*relay.volume_roots(subject.path)} - {subject.inode}
     found = subject.call(lambda session: session.call(ListVolumes()))
     return {volume.root for volume in found.volumes} - {subject.inode}
 
 
 def keep(subject: SnapshotDirectory, hourly: int | None, daily: int | None) -> ScheduleChange:
     """Change the schedule of a directory; None leaves a number as it is."""
-    request = SetOwnSchedule(subject.inode, SUPERUSER, hourly, daily)
-    with requests.explained(subject.path):
-        reply = _change(subject, request, lambda session: requests.set_schedule(session, request))
-    return change_of(reply, str(subject.path))
+    path, inode = subject.path, subject.inode
+    return _send(subject, lambda sender: requests.set_schedule(sender, path, inode, hourly, daily))
 
 
 def remove(subject: SnapshotDirectory, names: list[str]) -> None:
     """Remove snapshots. Failure, with their names, if some do not exist."""
-    removals = requests.removals(subject.path, subject.inode, with_space(subject), names)
-    with requests.explained(subject.path):
-        if subject.is_relayed:
-            for request in removals:
-                snapshot_relay.change(subject.path, request)
-        else:
-            subject.call(lambda session: requests.remove(session, removals))
+    _send(subject, lambda sender: requests.remove(sender, subject.path, subject.inode, names))
 
 
 def check_owner(subject: SnapshotDirectory) -> None:
@@ -207,16 +185,10 @@ def check_owner(subject: SnapshotDirectory) -> None:
         raise requests.not_owner(subject.path)
 
 
-def _change(
-    subject: SnapshotDirectory, request: Request[R], send: Callable[[Session], Awaitable[R]]
-) -> R:
-    """Relay a mutation through the mount, or ``send`` it in a session."""
+def _send(subject: SnapshotDirectory, work: Callable[[RequestSender], Awaitable[T]]) -> T:
+    """Run ``work`` on the way to the leader that this user has."""
     if subject.is_relayed:
-        return snapshot_relay.change(subject.path, request)
-    return _call_after_sync(subject, send)
-
-
-def _call_after_sync(subject: SnapshotDirectory, work: Callable[[Session], Awaitable[T]]) -> T:
+        return relay.Relay(subject.path).run(work)
     try:
         return subject.call(work)
     except TideError as error:

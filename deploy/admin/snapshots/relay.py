@@ -5,10 +5,10 @@
 
 import errno
 import os
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
+from typing import Self, TypeVar, cast
 
 from ....fs.codec import decode, pack
 from ....fs.errors import Code, TideError
@@ -17,35 +17,50 @@ from ....fs.messages.own_snapshots import (
     LIST_XATTR,
     REQUEST_XATTR,
     VOLUMES_XATTR,
+    ListOwnSnapshots,
     Relayed,
-    SnapshotPage,
     VolumeRoots,
 )
 from ....fs.ports.randomness import RealRandomness
 from ...exits import Exit, Failure
 
 R = TypeVar("R", bound=Message)
+T = TypeVar("T")
 
 _REASONS = {
-    errno.ENODATA: "its mount runs an earlier release: ask the administrator to mount it again",
     errno.EACCES: "you may not read this directory, so you may not list its snapshots",
     errno.EROFS: "it is mounted read-only: use a writable mount",
 }
+
+
+class Relay:
+    """A ``RequestSender`` for the snapshots of one directory. It blocks, and never suspends."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    async def call(self, request: Request[R]) -> R:
+        kind: type[R] = reply_type(type(request))
+        if isinstance(request, ListOwnSnapshots):
+            return _get(self._directory, b"%s%d" % (LIST_XATTR, request.after), kind)
+        return change(self._directory, request)
+
+    def run(self, work: Callable[[Self], Awaitable[T]]) -> T:
+        """Run ``work`` without an event loop, whose import would delay the command."""
+        try:
+            next(work(self).__await__())
+        except StopIteration as end:
+            return cast(T, end.value)
+        raise AssertionError("the work awaits only this relay")
 
 
 def change(directory: Path, request: Request[R]) -> R:
     """Relay a mutation and return the leader's reply. The mount fills in the inode and the user."""
     name = REQUEST_XATTR + RealRandomness().bytes(16).hex().encode()
     with _explained(directory):
-        os.getxattr(directory, name)  # a mount of an earlier release would store the attribute
         os.setxattr(directory, name, pack((request.METHOD, to_wire(request))))
     reply: R = _get(directory, name, reply_type(type(request)))
     return reply
-
-
-def page(directory: Path, after: int) -> SnapshotPage:
-    """The reply to ``ListOwnSnapshots``."""
-    return _get(directory, b"%s%d" % (LIST_XATTR, after), SnapshotPage)
 
 
 def volume_roots(directory: Path) -> list[int]:
@@ -55,7 +70,12 @@ def volume_roots(directory: Path) -> list[int]:
 
 def _get(directory: Path, name: bytes, kind: type[R]) -> R:
     with _explained(directory):
-        relayed = decode(Relayed, os.getxattr(directory, name))
+        return reply_in(os.getxattr(directory, name), kind)
+
+
+def reply_in(value: bytes, kind: type[R]) -> R:
+    """Return the reply that a mount has relayed, or raise the error."""
+    relayed = decode(Relayed, value)
     if relayed.code:
         raise TideError(Code(relayed.code), relayed.detail)
     return decode(kind, relayed.reply)

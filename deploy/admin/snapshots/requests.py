@@ -1,31 +1,24 @@
-"""The requests about the snapshots of one directory, with their equivalents for release 0.2.
+"""The requests about the snapshots of one directory.
 
 ``where`` is the directory as the user named it, for messages and results.
 """
 
 import os
-import re
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
+from typing import TypeVar
 
 from ....fs.errors import Code, TideError
 from ....fs.limits import NAME_MAX_BYTES
+from ....fs.messages.base import Message, Request
 from ....fs.messages.own_snapshots import (
     NONCE_BYTES,
     CreateOwnSnapshot,
     ListOwnSnapshots,
     RemoveOwnSnapshot,
-    ScheduleSet,
     SetOwnSchedule,
-    SnapshotPage,
 )
 from ....fs.messages.snapshots import (
-    CreateSnapshot,
-    ListSnapshots,
-    RemoveSnapshot,
-    Schedule,
-    SetSchedule,
     Snapshot,
 )
 from ....fs.permissions import SUPERUSER
@@ -34,7 +27,10 @@ from ...console import on_one_line
 from ...exits import Exit, Failure
 from ..leader.batching import RequestSender
 from ..leader.paths import shown
-from .lists import IfKnown, Listing, without_problem, without_space
+from ..results import ScheduleChange
+from .lists import Listing, schedule_of
+
+R = TypeVar("R", bound=Message)
 
 NAMES_SHOWN = 20
 
@@ -53,65 +49,33 @@ def creation(inode: int, name: str) -> CreateOwnSnapshot:
     return CreateOwnSnapshot(inode, SUPERUSER, encoded, RealRandomness().bytes(NONCE_BYTES))
 
 
-async def create(session: RequestSender, request: CreateOwnSnapshot) -> Snapshot:
+async def create(sender: RequestSender, where: object, request: CreateOwnSnapshot) -> Snapshot:
     """Create a snapshot."""
-    with IfKnown():
-        return await session.call(request)
-    return await session.call(CreateSnapshot(request.inode, request.name, request.nonce))
+    try:
+        return await _change(sender, where, request)
+    except TideError as error:
+        if error.code is not Code.EXISTS:
+            raise
+        message = f"{where} has a snapshot {os.fsdecode(request.name)} already: choose another name"
+        raise Failure(Exit.FAILURE, message, code=Code.EXISTS) from None
 
 
-async def listing(leader: RequestSender, inode: int) -> Listing:
+async def listing(sender: RequestSender, inode: int) -> Listing:
     """List the snapshots of a directory with their space, and its schedule with any problem."""
-    with IfKnown():
-        pages = [await leader.call(ListOwnSnapshots(inode))]
-        while pages[-1].after:
-            pages.append(await leader.call(ListOwnSnapshots(inode, pages[-1].after)))
-        return joined(pages)
-    return await without_space(leader, inode)
-
-
-def joined(pages: list[SnapshotPage]) -> Listing:
-    """The listing of a directory from all its pages."""
+    pages = [await sender.call(ListOwnSnapshots(inode))]
+    while pages[-1].after:
+        pages.append(await sender.call(ListOwnSnapshots(inode, pages[-1].after)))
     schedule = pages[-1].schedule
     schedules = [schedule] if schedule.hourly or schedule.daily else []
     return Listing([one for page in pages for one in page.snapshots], schedules)
 
 
-async def set_schedule(session: RequestSender, request: SetOwnSchedule) -> ScheduleSet:
-    """Change the schedule of a directory."""
-    with IfKnown():
-        return await session.call(request)
-    found = await session.call(ListSnapshots(request.inode))
-    before = next(iter(found.schedules), Schedule(request.inode, 0, 0))
-    schedule = Schedule(
-        request.inode,
-        before.hourly if request.hourly is None else request.hourly,
-        before.daily if request.daily is None else request.daily,
-    )
-    await session.call(SetSchedule(request.inode, schedule.hourly, schedule.daily))
-    deleted = _deleted_by_earlier_release(schedule, [one.name for one in found.snapshots])
-    return ScheduleSet(without_problem(schedule), deleted, is_pending=False)
-
-
-def _deleted_by_earlier_release(schedule: Schedule, names: list[bytes]) -> int:
-    """Count the snapshots that release 0.2 deletes: it also deletes those of an unscheduled
-    kind."""
-    if not (schedule.hourly or schedule.daily):
-        return 0
-    kinds = (rb"hourly-[\d-]{10}T\d\dZ", schedule.hourly), (rb"daily-[\d-]{10}Z", schedule.daily)
-    return sum(
-        max(0, sum(bool(re.fullmatch(pattern, name)) for name in names) - most)
-        for pattern, most in kinds
-    )
-
-
-def removals(
-    where: object, inode: int, existing: Listing, names: Sequence[str]
-) -> list[RemoveOwnSnapshot]:
-    """Build the requests that remove snapshots. Failure, with their names, if some do not exist."""
-    return [
-        RemoveOwnSnapshot(inode, SUPERUSER, one) for one in stored_names(where, existing, names)
-    ]
+async def set_schedule(
+    sender: RequestSender, where: object, inode: int, hourly: int | None, daily: int | None
+) -> ScheduleChange:
+    """Change the schedule of a directory; None leaves a number as it is."""
+    reply = await _change(sender, where, SetOwnSchedule(inode, SUPERUSER, hourly, daily))
+    return ScheduleChange(schedule_of(reply.schedule, str(where)), reply.deleted, reply.is_pending)
 
 
 def stored_names(where: object, existing: Listing, names: Sequence[str]) -> list[bytes]:
@@ -128,13 +92,10 @@ def stored_names(where: object, existing: Listing, names: Sequence[str]) -> list
     return [by_name[name] for name in names]
 
 
-async def remove(session: RequestSender, requests: Sequence[RemoveOwnSnapshot]) -> None:
-    """Remove snapshots."""
-    for request in requests:
-        with IfKnown():
-            await session.call(request)
-            continue
-        await session.call(RemoveSnapshot(request.inode, request.name))
+async def remove(sender: RequestSender, where: object, inode: int, names: Sequence[str]) -> None:
+    """Remove snapshots. Failure, with their names, if some do not exist."""
+    for name in stored_names(where, await listing(sender, inode), names):
+        await _change(sender, where, RemoveOwnSnapshot(inode, SUPERUSER, name))
 
 
 def some(names: list[str]) -> str:
@@ -143,18 +104,13 @@ def some(names: list[str]) -> str:
     return ", ".join(map(on_one_line, names[:NAMES_SHOWN])) + more
 
 
-@contextmanager
-def explained(where: object, new: str = "") -> Iterator[None]:
-    """Add the remedy to the refusal of a change. ``new``: the name of a snapshot to be created."""
+async def _change(sender: RequestSender, where: object, request: Request[R]) -> R:
     try:
-        yield
+        return await sender.call(request)
     except TideError as error:
-        if error.code is Code.NOT_PERMITTED:
-            raise not_owner(where) from None
-        if error.code is Code.EXISTS and new:
-            message = f"{where} has a snapshot {new} already: choose another name"
-            raise Failure(Exit.FAILURE, message, code=Code.EXISTS) from None
-        raise
+        if error.code is not Code.NOT_PERMITTED:
+            raise
+        raise not_owner(where) from None
 
 
 def not_owner(where: object) -> Failure:

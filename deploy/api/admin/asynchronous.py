@@ -7,9 +7,8 @@ from collections.abc import Callable, Coroutine, Iterable
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
-from ....fs.messages.own_snapshots import ListedSnapshot, SetOwnSchedule
+from ....fs.messages.own_snapshots import ListedSnapshot
 from ....fs.messages.volumes import Settings
-from ....fs.permissions import SUPERUSER
 from ....fs.replicated_limits import SCHEDULED_MAX
 from ...admin import quotas, volumes
 from ...admin.leader.status import query_status
@@ -31,8 +30,7 @@ from ...admin.results import (
     TrashRestore,
     Volume,
 )
-from ...admin.snapshots import lists as snapshot_lists
-from ...admin.snapshots import requests as snapshot_requests
+from ...admin.snapshots import lists, requests
 from . import arguments as check
 from . import trash
 from .arguments import PathArgument
@@ -194,14 +192,11 @@ class AsyncAdmin:
         FileExistsError if the directory has a snapshot of this name.
         """
         path = check.plain_path("path", path)
-        name = snapshot_requests.new_name() if name is None else check.text("name", name)
+        name = requests.new_name() if name is None else check.text("name", name)
         async with self._route.session() as session:
             inode = await directory_at(self._route.target, session, path, volume)
-            with snapshot_requests.explained(path, name):
-                made = await snapshot_requests.create(
-                    session, snapshot_requests.creation(inode, name)
-                )
-        return snapshot_lists.snapshot_of(ListedSnapshot(made, None), path)
+            made = await requests.create(session, path, requests.creation(inode, name))
+        return lists.snapshot_of(ListedSnapshot(made, None), path)
 
     @_operation
     async def list_snapshots(
@@ -209,9 +204,9 @@ class AsyncAdmin:
     ) -> list[Snapshot]:
         """List the snapshots of one directory, or without arguments all, the oldest first."""
         if path is None and volume is None:
-            return await snapshot_lists.all_snapshots(await self._route.reader())
+            return await lists.all_snapshots(await self._route.reader())
         where, found = await snapshots_at(self._route, path, volume)
-        return [snapshot_lists.snapshot_of(one, where) for one in found.snapshots]
+        return [lists.snapshot_of(one, where) for one in found.snapshots]
 
     @_operation
     async def remove_snapshot(
@@ -222,10 +217,7 @@ class AsyncAdmin:
         check.text("name", name)
         async with self._route.session() as session:
             inode = await directory_at(self._route.target, session, path, volume)
-            existing = await snapshot_requests.listing(session, inode)
-            removals = snapshot_requests.removals(path, inode, existing, [name])
-            with snapshot_requests.explained(path):
-                await snapshot_requests.remove(session, removals)
+            await requests.remove(session, path, inode, [name])
 
     @_operation
     async def restore_snapshot(
@@ -292,9 +284,9 @@ class AsyncAdmin:
     ) -> list[Schedule]:
         """List the snapshot schedule of one directory, or without arguments all schedules."""
         if path is None and volume is None:
-            return await snapshot_lists.all_schedules(await self._route.reader())
+            return await lists.all_schedules(await self._route.reader())
         where, found = await snapshots_at(self._route, path, volume)
-        return [snapshot_lists.schedule_of(one, where) for one in found.schedules]
+        return [lists.schedule_of(one, where) for one in found.schedules]
 
     @_operation
     async def set_schedule(
@@ -314,10 +306,7 @@ class AsyncAdmin:
             raise check.bad("nothing to change: give hourly or daily")
         async with self._route.session() as session:
             inode = await directory_at(self._route.target, session, path, volume)
-            request = SetOwnSchedule(inode, SUPERUSER, hourly, daily)
-            with snapshot_requests.explained(path):
-                reply = await snapshot_requests.set_schedule(session, request)
-        return snapshot_lists.change_of(reply, path)
+            return await requests.set_schedule(session, path, inode, hourly, daily)
 
     # --- clients and locks
 

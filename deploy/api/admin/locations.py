@@ -8,7 +8,7 @@ from ...admin import volumes
 from ...admin.leader.batching import RequestSender
 from ...admin.leader.paths import ROOT, inode_at
 from ...admin.leader.target import Target
-from ...admin.snapshots import requests as snapshot_requests
+from ...admin.snapshots import requests
 from ...admin.snapshots.lists import Listing
 from . import arguments as check
 from .connection import Route
@@ -36,4 +36,4 @@ async def snapshots_at(
     where = "/" if path is None else check.plain_path("path", path)
     leader = await route.reader()
     inode = await directory_at(route.target, leader, where, volume)
-    return where, await snapshot_requests.listing(leader, inode)
+    return where, await requests.listing(leader, inode)

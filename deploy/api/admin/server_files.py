@@ -27,7 +27,7 @@ from ....fs.permissions import READ, SUPERUSER, WRITE, User
 from ....fs.snapshot_inodes import is_in_trash
 from ...admin.leader.paths import shown
 from ...admin.restores.file_operations import FreeSpace, Status
-from ...admin.snapshots import requests as snapshot_requests
+from ...admin.snapshots import requests
 from ..files import permissions as rules
 from ..files.async_file import AsyncFile, copy_contents
 from ..files.errors import os_error
@@ -163,7 +163,7 @@ class ServerFiles:
     @_blocking
     async def snapshots_of(self, directory: Path) -> list[str]:
         inode = (await self._paths.known(directory)).inode
-        found = await snapshot_requests.listing(self._paths.leader, inode)
+        found = await requests.listing(self._paths.leader, inode)
         return [shown(one.snapshot.name) for one in found.snapshots]
 
     # --- attributes

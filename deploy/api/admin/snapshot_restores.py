@@ -131,9 +131,8 @@ class SnapshotRestores:
             )
         existing = await requests.listing(self._leader, directory.inode)
         name = steps.name_for_state({os.fsdecode(one.snapshot.name) for one in existing.snapshots})
-        with requests.explained(holder, name):
-            request = replaced(requests.creation(directory.inode, name), uid=user.uid)
-            await requests.create(self._leader, request)
+        request = replaced(requests.creation(directory.inode, name), uid=user.uid)
+        await requests.create(self._leader, holder, request)
         return steps.SavedState(holder, name)
 
 

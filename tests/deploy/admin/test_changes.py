@@ -6,7 +6,7 @@ from tidefs.deploy.admin.leader import paths
 from tidefs.deploy.admin.leader.paths import Directories
 from tidefs.deploy.admin.snapshots.changes import ChangeKind, find_changes
 from tidefs.fs.codec import convert, pack, unpack
-from tidefs.fs.errors import Code, TideError
+from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Compound, Link, Rename, SetAttributes
 from tidefs.fs.messages.names import FindNames, GetNames
 from tidefs.fs.messages.snapshots import CreateSnapshot, ListChanges, RemoveSnapshot
@@ -203,24 +203,19 @@ def test_all_names_are_found_in_pages(monkeypatch):
     assert not any(leader.names), "nothing is searched for"
 
 
-@pytest.mark.parametrize("stage", ["release 0.2", "migrating", "migrated"])
+@pytest.mark.parametrize("stage", ["migrating", "migrated"])
 def test_names_are_searched_for_where_there_are_no_back_references(stage):
-    def as_release_02(request):
-        if isinstance(request, GetNames):
-            raise TideError(Code.UNKNOWN_METHOD, "GetNames")
-
-    cluster = Cluster(BACK_REFERENCES if stage == "release 0.2" else 2)
+    cluster = Cluster(2)
     file = cluster.file(parent=cluster.directory())
     for number in range(MIGRATED_AT_ONCE // 2):  # too many for one step of the migration
         cluster.file(b"%d" % number)
     since = snapshot(cluster, b"since")
     cluster.do(SetAttributes(file, mode=0o600))
     until = snapshot(cluster, b"until")
-    if stage != "release 0.2":
-        cluster.do(RaiseVersion(BACK_REFERENCES))
+    cluster.do(RaiseVersion(BACK_REFERENCES))
     while stage == "migrated" and not cluster.state.totals.migrated_index:
         cluster.do(Migrate())
-    leader = Leader(cluster, as_release_02) if stage == "release 0.2" else Leader(cluster)
+    leader = Leader(cluster)
     found = trio.run(find_changes, leader, 1, since, until)
     assert [(one.path, one.what) for one in found] == [(b"/dir/file", ChangeKind.CHANGED)]
     assert trio.run(paths.paths_of, leader, [file]) == {file: ["/dir/file"]}

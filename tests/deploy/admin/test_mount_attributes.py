@@ -19,6 +19,9 @@ STATS = {
     "recalls": 1,
     "dirty_bytes": 4096,
     "open_files": 3,
+    "delta_saved_bytes": {},
+    "access_log_lost_lines": 0,
+    "inotify": {},
 }
 
 
