@@ -7,9 +7,7 @@ from typing import Any
 import click
 
 from ...fs.errors import TideError
-from ...fs.ports.clock import RealClock
 from ...fs.process.quantities import parse_duration
-from ..admin.leader.rpc_client import run_with_client
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.group_status import GroupReport, MemberReport, fetch_report
@@ -81,11 +79,7 @@ def status(context: click.Context, source: str, as_json: bool, verify: bool) -> 
     members. 3: no metaserver answers.
     """
     target = Target(source)
-    now_ns = RealClock().wall_ns()
-    report = run_with_client(
-        target.connection_settings,
-        lambda client: fetch_report(target, client, verify=verify, now_ns=now_ns),
-    )
+    report = target.run(lambda observer: fetch_report(target, observer, verify=verify))
     if as_json:
         click.echo(json.dumps(report.as_builtins(), indent=2))
     else:

@@ -4,8 +4,8 @@ import click
 
 from ...fs.limits import REPLICAS_MAX
 from ...fs.messages.replica_count import ReplicaCountSet, SetReplicaCount
+from ..admin.leader.leader_client import call_leader
 from ..admin.leader.target import Target
-from ..admin.servers.chunkserver_view import call_leader
 from ..confirmation import confirm
 from ..console import count, echo
 

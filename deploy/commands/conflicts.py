@@ -17,9 +17,9 @@ from msgspec.structs import asdict
 from ...client.coda.disconnected.conflicts import Kind
 from ...fs.errors import TideError
 from ...fs.messages.mount import ConflictEntry, ConflictState, GetConnection, Located
-from ..admin.mounts.client import MountClient, with_mount
+from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline.conflict_files import ConflictFiles
-from ..admin.offline.conflict_list import changed_at, conflict_lines, conflicts_after
+from ..admin.offline.conflict_list import all_conflicts, changed_at, conflict_lines
 from ..admin.offline.conflict_resolution import BOTH, OURS, THEIRS, Resolution, shown
 from ..admin.offline.connection_format import describe_pause
 from ..admin.offline.reintegration import retry_paused, send_unpaused
@@ -53,7 +53,7 @@ def list_all(mount_point: str, as_json: bool) -> None:
 
     MOUNT is the mount point of a mount in mode coda, or any path below it.
     """
-    found = _all(mount_point)
+    found = with_mount(mount_point, all_conflicts)
     if as_json:
         click.echo(json.dumps({"conflicts": [asdict(one) for one in found]}, indent=2))
         return
@@ -62,7 +62,7 @@ def list_all(mount_point: str, as_json: bool) -> None:
     else:
         click.echo("\n".join(conflict_lines(found)))
         click.echo(f"resolve one with: tidefs conflicts resolve {mount_point} NUMBER ours|theirs")
-    status = with_mount(mount_point, lambda mount: mount.call(GetConnection()))
+    status = ask_mount(mount_point, GetConnection())
     if status.paused:
         click.echo(describe_pause(status))
 
@@ -217,20 +217,13 @@ async def _send_paused(mount: MountClient) -> list[Failure]:
     return []
 
 
-def _all(mount_point: str) -> list[ConflictEntry]:
-    async def work(mount: MountClient) -> list[ConflictEntry]:
-        return await conflicts_after(mount, 0)
-
-    return with_mount(mount_point, work)
-
-
 def _find(mount_point: str, number: int) -> ConflictEntry:
     return _chosen(mount_point, [str(number)])[0]
 
 
 def _chosen(mount_point: str, selectors: Iterable[str]) -> list[ConflictEntry]:
     """Return the conflicts with the given numbers, or all conflicts for ``all``."""
-    known = {str(one.number): one for one in _all(mount_point)}
+    known = {str(one.number): one for one in with_mount(mount_point, all_conflicts)}
     if list(selectors) == [ALL]:
         return list(known.values())
     for selector in selectors:

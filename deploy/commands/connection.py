@@ -17,9 +17,9 @@ from ...fs.messages.mount import (
     PlannedChange,
 )
 from ...fs.process.quantities import format_size
-from ..admin.mounts.client import MountClient, with_mount
+from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline import unsent_work
-from ..admin.offline.conflict_list import conflict_lines, conflicts_after
+from ..admin.offline.conflict_list import all_conflicts, conflict_lines
 from ..admin.offline.connection_format import describe_backlog, describe_connection, describe_pause
 from ..admin.offline.reintegration import send_unpaused
 from ..console import count, echo, on_one_line
@@ -48,11 +48,7 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     it again.
     """
     order = Order.WEAK if weak else Order.DISCONNECT
-
-    async def work(mount: MountClient) -> ConnectionStatus:
-        return await mount.call(OrderConnection(order.value))
-
-    status = with_mount(mount_point, work)
+    status = ask_mount(mount_point, OrderConnection(order.value))
     if as_json:
         click.echo(json.dumps(asdict(status), indent=2))
         return
@@ -131,10 +127,10 @@ class _Outcome(NamedTuple):
 
 
 async def _reconnect(mount: MountClient) -> _Outcome:
-    known = max((one.number for one in await conflicts_after(mount, 0)), default=0)
+    known = max((one.number for one in await all_conflicts(mount)), default=0)
     waited = (await mount.call(OrderConnection(Order.NONE.value))).changes
     status = await send_unpaused(mount)
-    return _Outcome(mount.point, waited, status, await conflicts_after(mount, 0), known)
+    return _Outcome(mount.point, waited, status, await all_conflicts(mount), known)
 
 
 def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:

@@ -6,7 +6,6 @@ import click
 import msgspec
 
 from ...fs.process.quantities import format_size
-from ..admin.leader.rpc_client import RpcClient, run_with_client
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..console import count, echo
@@ -39,11 +38,7 @@ def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json:
     """Print the report."""
     target = Target(source)
     report = Report(target.name)
-
-    async def check(client: RpcClient) -> None:
-        await Run(target.observer(client), report, Options(read, repair), echo).run()
-
-    run_with_client(target.connection_settings, check)
+    target.run(lambda observer: Run(observer, report, Options(read, repair), echo).run())
     exit_code = report.close()
     _name_servers(report, target)
     if as_json:

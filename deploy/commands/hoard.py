@@ -20,7 +20,7 @@ from ...fs.messages.mount import (
 )
 from ...fs.process.quantities import format_size
 from ..admin.mounts.call import mount_of
-from ..admin.mounts.client import MountClient, with_mount
+from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline.connection_format import duration
 from ..console import count, echo, table
 from ..exits import Exit, Failure
@@ -65,11 +65,7 @@ def add(path: str, recursive: bool, priority: int) -> None:
     PATH is a path in a mount in mode coda. It need not exist yet.
     """
     point, inside = mount_of(path)
-
-    async def work(mount: MountClient) -> None:
-        await mount.call(AddToHoard(inside, priority, recursive))
-
-    with_mount(point, work)
+    ask_mount(point, AddToHoard(inside, priority, recursive))
     what = "everything below it" if recursive else "nothing below it"
     click.echo(f"{path} is hoarded, with {what} (priority {priority})")
     click.echo(f"fetch it now with: tidefs hoard walk {point}")
@@ -84,12 +80,8 @@ def remove(path: str) -> None:
     needed.
     """
     point, inside = mount_of(path)
-
-    async def work(mount: MountClient) -> None:
-        await mount.call(RemoveFromHoard(inside))
-
     try:
-        with_mount(point, work)
+        ask_mount(point, RemoveFromHoard(inside))
     except TideError as error:
         if error.code is not Code.NO_ENTRY:
             raise
@@ -157,11 +149,7 @@ def status(mount_point: str, as_json: bool) -> None:
 
 def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
     """Run a hoard walk to completion, print its result, and exit."""
-
-    async def work(mount: MountClient) -> tuple[Walk, list[str]]:
-        return await _walk(mount, fetch=fetch)
-
-    found, missing = with_mount(mount_point, work)
+    found, missing = with_mount(mount_point, lambda mount: _walk(mount, fetch=fetch))
     if found.trouble:
         raise Failure(Exit.FAILURE, f"{mount_point}: {found.trouble}")
     if as_json:

@@ -1,8 +1,8 @@
 """``tidefs salvage``: find and export unsent work from the local cache."""
 
+import itertools
 import json
 import os
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,7 +14,8 @@ from ...client.wholefile.cache_dir import all_directories, directories_in, is_ca
 from ...fs.process.quantities import format_size
 from ..admin.offline import unsent_work
 from ..admin.offline.cache_export import FILES, LIST, Export
-from ..console import count, echo, on_one_line, table
+from ..admin.progress import ProgressLines
+from ..console import count, on_one_line, table
 from ..exits import Exit, Failure
 
 REPORT_S = 2
@@ -125,13 +126,5 @@ def _prepare(cache: Cache, destination: Path) -> None:
 
 def _progress() -> Callable[[str], None]:
     """Return a callback that prints the current file every REPORT_S seconds."""
-    reported_at, files = time.monotonic(), 0
-
-    def report(path: str) -> None:
-        nonlocal reported_at, files
-        files += 1
-        if time.monotonic() - reported_at >= REPORT_S:
-            reported_at = time.monotonic()
-            echo(f"file {files:,}: {on_one_line(path)} ...")
-
-    return report
+    lines, numbers = ProgressLines(REPORT_S), itertools.count(1)
+    return lambda path: lines.show(f"file {next(numbers):,}: {on_one_line(path)} ...")

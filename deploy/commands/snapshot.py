@@ -2,7 +2,6 @@
 
 import json
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import click
@@ -11,6 +10,7 @@ from ...fs.process.quantities import format_size
 from ...fs.replicated_limits import SCHEDULED_MAX
 from ..admin.mounts.attributes import warn_of_omitted_volumes
 from ..admin.mounts.call import check_connected
+from ..admin.progress import ProgressLines
 from ..admin.restores import steps
 from ..admin.restores.mount_files import MOUNT
 from ..admin.restores.snapshot_restore import SnapshotRestore
@@ -195,7 +195,12 @@ def restore(path: Path, name: str) -> None:
     mounted.check_owner(subject)
     source, volumes = subject.snapshot(name), mounted.other_volumes(subject)
     warn_of_omitted_volumes(str(path), echo)
-    work = SnapshotRestore(MOUNT, source, path.resolve(), volumes, Progress(echo, "restored"))
+    lines = ProgressLines(every_s=1)
+
+    def report(files: int, done_bytes: int) -> None:
+        lines.show(f"restored {count(files, 'file')}, {format_size(done_bytes)} ...")
+
+    work = SnapshotRestore(MOUNT, source, path.resolve(), volumes, report)
     found = steps.checked_differences(work)
     if not found:
         click.echo(f"{path} is as it was at {name}")
@@ -230,17 +235,3 @@ def _schedule(schedule: Schedule) -> str:
 
 def _date(time_ns: int) -> str:
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(time_ns // 10**9))
-
-
-class Progress:
-    """Reports the numbers of files and bytes done, once a second."""
-
-    def __init__(self, echo: Callable[[str], None], what: str) -> None:
-        self._echo = echo
-        self._what = what
-        self._next_s = time.monotonic() + 1
-
-    def __call__(self, files: int, done_bytes: int) -> None:
-        if time.monotonic() >= self._next_s:
-            self._next_s = time.monotonic() + 1
-            self._echo(f"{self._what} {count(files, 'file')}, {format_size(done_bytes)} ...")

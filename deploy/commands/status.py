@@ -8,9 +8,8 @@ import click
 from ...fs.messages.health import ERROR, NOTICE
 from ...fs.process.quantities import format_size
 from ..admin.access.enrolment import authority_of
-from ..admin.leader.rpc_client import run_with_client
 from ..admin.leader.sources import HELP
-from ..admin.leader.status import query_status
+from ..admin.leader.status import observe_status
 from ..admin.leader.target import Target
 from ..admin.offline import unsent_work
 from ..admin.offline.connection_format import describe_connection
@@ -56,9 +55,7 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
 
 def _print_metrics(target: Target) -> Exit:
     """Print the metrics, which also report the members that do not answer."""
-    members = run_with_client(
-        target.connection_settings, lambda client: metrics.collect(target, client)
-    )
+    members = target.run(lambda observer: metrics.collect(target, observer))
     click.echo(metrics.prometheus_text(members), nl=False)
     for warning in filter(None, (one.warning for one in members)):
         click.echo(warning, err=True)
@@ -68,9 +65,7 @@ def _print_metrics(target: Target) -> Exit:
 
 def build_report(target: Target) -> tuple[Status, Exit]:
     """Query a cluster, and return its status and the exit code."""
-    report, error = run_with_client(
-        target.connection_settings, lambda client: query_status(target, target.observer(client))
-    )
+    report, error, _ = target.run(lambda observer: observe_status(target, observer))
     if error is not None:
         return report, Exit(failure_of(error).exit_code)
     return report, Exit.OK if report.healthy else Exit.FAILURE

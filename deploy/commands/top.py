@@ -15,7 +15,6 @@ from ...fs.messages.monitoring import Activity, GetActivity
 from ...fs.process.quantities import format_size, parse_duration
 from ..admin.leader.group_view import RETRYABLE
 from ..admin.leader.leader_client import LeaderClient
-from ..admin.leader.rpc_client import RpcClient, run_with_client
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.activity import ActivityWatch, Interval
@@ -76,10 +75,7 @@ def top(source: str, interval: str, reports: int | None, once: bool, as_json: bo
             click.echo("\n".join([*lines(target.name, measured), ""]))
 
     try:
-        run_with_client(
-            target.connection_settings,
-            lambda client: _watch(target, client, seconds, reports, show),
-        )
+        target.run(lambda observer: _watch(LeaderClient(observer), seconds, reports, show))
     except KeyboardInterrupt:
         if reports is not None:
             raise
@@ -98,15 +94,11 @@ def _seconds(text: str) -> float:
 
 
 async def _watch(
-    target: Target,
-    client: RpcClient,
-    seconds: float,
-    reports: int | None,
-    show: Callable[[Interval], None],
+    leader: LeaderClient, seconds: float, reports: int | None, show: Callable[[Interval], None]
 ) -> None:
     """Report at each interval. Once started, an unlimited run survives any outage; other runs fail
     without a leader."""
-    leader, may_retry = LeaderClient(target.observer(client)), False
+    may_retry = False
 
     async def query() -> Activity:
         nonlocal may_retry

@@ -12,6 +12,7 @@ import click
 
 from ...fs.errors import TideError
 from ...fs.process.quantities import format_size, parse_duration
+from ..admin.progress import ProgressLines
 from ..admin.restores.mount_files import MOUNT
 from ..admin.restores.trash import Found, listing, purge, resolved, search
 from ..admin.restores.trash_restore import Selection, plan, some
@@ -167,15 +168,8 @@ def _text(path: str) -> str:
 
 def _progress(verb: str) -> Callable[[int], None]:
     """A function that prints a count once a second."""
-    next_s = time.monotonic() + 1
-
-    def show(names: int) -> None:
-        nonlocal next_s
-        if time.monotonic() >= next_s:
-            next_s = time.monotonic() + 1
-            echo(f"{verb} {count(names, 'name')} ...")
-
-    return show
+    lines = ProgressLines(every_s=1)
+    return lambda names: lines.show(f"{verb} {count(names, 'name')} ...")
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.feed import Event, EventKind
 from ..admin.leader.paths import shown
 from ..admin.mounts.watching import Wanted, Watch, watch_mounted, watch_source
+from ..admin.tasks import background
 from ..api.connect.urls import is_url
 from ..console import echo, on_one_line
 from ..exits import Exit, Failure
@@ -87,12 +88,11 @@ def _failure(error: TideError, path: str) -> TideError | Failure:
 
 async def _follow(established: Watch, path: str, *, as_json: bool) -> None:
     """Print events until a signal arrives or the output is closed."""
-    failure: TideError | Failure | None = None
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         for volume in established.excluded:
             echo(f"note: this watch omits {on_one_line(volume)}, which has a feed of its own")
         echo(f"watching {on_one_line(path)} from cursor {established.reader.cursor}")
-        async with trio.open_nursery() as nursery:
+        async with background() as nursery:
 
             async def until_signal() -> None:
                 await anext(signals)
@@ -105,13 +105,7 @@ async def _follow(established: Watch, path: str, *, as_json: bool) -> None:
 
             nursery.start_soon(until_signal)
             nursery.start_soon(until_closed)
-            try:
-                await _print_events(established, as_json=as_json)
-            except (TideError, Failure) as error:
-                failure = error  # re-raised outside the nursery, to avoid an exception group
-            nursery.cancel_scope.cancel()
-    if failure is not None:
-        raise failure
+            await _print_events(established, as_json=as_json)
 
 
 async def _print_events(established: Watch, *, as_json: bool) -> None:

@@ -12,8 +12,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from ..admin.leader.rpc_client import background
 from ..admin.library_errors import library_errors
+from ..admin.tasks import background
 from .web import message_of, parameters, to_json
 
 log = logging.getLogger(__name__)

@@ -57,7 +57,7 @@ class Overview:
         while True:
             status, view, domains = await feed.in_time(self._query_status)
             planned = [int(server, 16) for server in status.in_maintenance]
-            group = group_report(connection.target, view, _clock.wall_ns(), planned)
+            group = group_report(connection.target, view, planned)
             if leader not in (None, group.leader):
                 self._context.feeds.refresh()
             leader, self._sessions = group.leader, status.sessions

@@ -15,7 +15,7 @@ from hypercorn.trio import serve
 
 from ...fs.ports.clock import RealClock
 from ...fs.ports.randomness import RealRandomness
-from ..admin.leader.rpc_client import background
+from ..admin.tasks import background
 from ..api.admin.asynchronous import AsyncAdmin
 from ..api.admin.connecting import open_connection
 from ..exits import Exit, Failure

@@ -61,8 +61,7 @@ class LeaderSearch:
         self._members = members
         self._nursery = nursery
         self._readdress = readdress
-        self._links = MemberLinks(ports, identity, members, handler, nursery)
-        self._links.on_error = on_error
+        self._links = MemberLinks(ports, identity, members, handler, nursery, on_error)
 
     @property
     def cluster(self) -> str:

@@ -38,11 +38,11 @@ class MemberLinks:
         members: Members,
         handler: Handler,
         nursery: trio.Nursery,
+        on_error: Callable[[], object],
     ) -> None:
         self.errors: dict[str, TideError] = {}
         """The last error of each address."""
-        self.on_error: Callable[[], object] = lambda: None
-        """Called when there is a new error."""
+        self._on_error = on_error
         self._ports = ports
         self._identity = identity
         self._members = members
@@ -152,7 +152,7 @@ class MemberLinks:
         self.errors[address] = error
         if self._is_logging:
             self._log_once(address, error)
-        self.on_error()
+        self._on_error()
 
     def start_logging(self) -> None:
         """Start logging errors, each code once per address."""

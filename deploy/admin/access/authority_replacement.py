@@ -14,6 +14,7 @@ from ...console import echo, on_one_line
 from ...exits import Exit, Failure, failure_of
 from ..leader.session import Session
 from ..leader.target import Target
+from ..tasks import background
 from .enrolment import with_leader
 
 POLL_S = 0.25
@@ -120,17 +121,12 @@ def _run(target: Target, work: Callable[[Session, bytes], Awaitable[Replacement]
 
     async def renewing(session: Session) -> Replacement:
         owner = _owner_key(target)
-        outcome: Replacement | TideError
-        async with trio.open_nursery() as nursery:
+        async with background() as nursery:
             nursery.start_soon(session.network.keep_renewed, target.metaserver_addresses())
             try:
-                outcome = await work(session, owner)
+                return await work(session, owner)
             except TideError as error:
-                outcome = error  # re-raised outside the nursery, to avoid an exception group
-            nursery.cancel_scope.cancel()
-        if isinstance(outcome, TideError):
-            raise explained(outcome)
-        return outcome
+                raise explained(error) from None
 
     try:
         return with_leader(target, renewing)

@@ -1,4 +1,4 @@
-"""Discovers the members and the leader of the metaserver group, and sends requests to the leader.
+"""Discovers the members and the leader of the metaserver group.
 
 All information comes from GetMember. Every member answers that request immediately and includes the
 addresses of the other members, so one initial address is enough.
@@ -6,7 +6,7 @@ addresses of the other members, so one initial address is enough.
 
 import os
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import trio
 
@@ -14,14 +14,11 @@ from ....fs.discovery.members import UNIX
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.limits import MIB
-from ....fs.messages.base import Message, Request
 from ....fs.messages.locations import ServerAddress
 from ....fs.messages.meta import GetStatus, Status
 from ....fs.messages.raft import Configuration, GetMember, MemberStatus
 from ....fs.ports.network import NotListeningError, UnresolvedError
 from .rpc_client import RpcClient
-
-R = TypeVar("R", bound=Message)
 
 LEADER = "leader"
 JOINING = "joining"
@@ -34,7 +31,6 @@ POLL_MS = 50
 STATUS_TIMEOUT_MS = 5_000
 LEADER_TIMEOUT_MS = 20_000
 """An election takes less than a second. A command fails if it finds no leader for this long."""
-PROGRESS_AFTER_MS = 2_000
 RETRYABLE = frozenset(
     {Code.NOT_LEADER, Code.DISCONNECTED, Code.TIMED_OUT, Code.BUSY, Code.UNAVAILABLE}
 )
@@ -127,6 +123,9 @@ class GroupView(NamedTuple):
         return next((one for one in self.members if one.server == server), None)
 
 
+OnView = Callable[[GroupView], Awaitable[None]]
+
+
 class GroupObserver:
     """Queries the status of the members of one group, and remembers their addresses."""
 
@@ -138,18 +137,16 @@ class GroupObserver:
         remembered: Sequence[str] = (),
         *,
         leader_only: bool = False,
+        on_view: OnView | None = None,
     ) -> None:
         """``known``: the members in the cluster directory. ``addresses``: addresses of any members.
 
         ``remembered`` addresses may be out of date, and are queried only if no leader is found
         without them. ``leader_only``: return as soon as the leader is found, so that an
-        unresponsive member causes no delay.
+        unresponsive member causes no delay. ``on_view`` is called with each view.
         """
         self.client = client
-        self.on_configuration: Callable[[Configuration], Awaitable[None]] | None = None
-        """Called with the configuration of each view that has one."""
-        self.on_view: Callable[[GroupView], None] = lambda view: None
-        """Called with each view."""
+        self._on_view = on_view
         self._known = {
             server_address.server: list(server_address.addresses) for server_address in known
         }
@@ -175,9 +172,8 @@ class GroupObserver:
         claimed = {address for one in found.values() for address in one.addresses}
         lost = [one for one in nameless if not claimed & set(one.addresses)]
         view = GroupView([*found.values(), *lost])
-        if self.on_configuration is not None and view.configuration is not None:
-            await self.on_configuration(view.configuration)
-        self.on_view(view)
+        if self._on_view is not None:
+            await self._on_view(view)
         return view
 
     async def _explore(
@@ -241,72 +237,6 @@ class GroupObserver:
                 raise no_leader_error(view)
             await trio.sleep(POLL_MS / 1000)
 
-    async def call_leader(
-        self,
-        request: Request[R],
-        *,
-        timeout_ms: int,
-        echo: Callable[[str], None],
-        on_view: Callable[[GroupView], None] = lambda view: None,
-    ) -> R:
-        """Send a request to the leader, and again to the new one if the leader changes.
-
-        ``on_view`` is called with each view while the reply is awaited. TideError: the leader
-        refused; or the last error after LEADER_TIMEOUT_MS of attempts; or TIMED_OUT after
-        ``timeout_ms``.
-        """
-        with trio.move_on_after(timeout_ms / 1000):
-            timeout = _RetryTimer(echo)
-            while True:
-                view = await self.wait_leader()
-                leader = view.leader
-                assert leader is not None
-                try:
-                    return await self._call_while_leader(leader, request, timeout_ms, on_view)
-                except TideError as error:
-                    if error.code not in RETRYABLE:
-                        raise
-                    timeout.tried(error)
-                await trio.sleep(VIEW_INTERVAL_MS / 1000)
-        raise TideError(Code.TIMED_OUT, f"not done within {timeout_ms // 1000} s")
-
-    async def _call_while_leader(
-        self,
-        leader: MemberView,
-        request: Request[R],
-        timeout_ms: int,
-        on_view: Callable[[GroupView], None],
-    ) -> R:
-        """Send a request and wait for the reply. Raises NOT_LEADER as soon as another member
-        becomes leader, because a failed leader never replies."""
-        outcome: list[R | TideError] = []
-        async with trio.open_nursery() as nursery:
-
-            async def call() -> None:
-                try:
-                    outcome.append(
-                        await self.client.call(leader.addresses, request, timeout_ms=timeout_ms)
-                    )
-                except TideError as error:
-                    outcome.append(error)
-                nursery.cancel_scope.cancel()
-
-            async def watch() -> None:
-                while True:
-                    await trio.sleep(VIEW_INTERVAL_MS / 1000)
-                    view = await self.observe()
-                    on_view(view)
-                    if view.leader is not None and view.leader.server != leader.server:
-                        outcome.append(TideError(Code.NOT_LEADER, f"{view.leader.id} leads now"))
-                        nursery.cancel_scope.cancel()
-
-            nursery.start_soon(call)
-            nursery.start_soon(watch)
-        answer = outcome[0]
-        if isinstance(answer, TideError):
-            raise answer
-        return answer
-
 
 async def leader_status(observer: GroupObserver) -> tuple[Status | TideError, GroupView]:
     """Return the leader's status of the cluster, or the error that prevented it, and the group
@@ -332,29 +262,6 @@ async def leader_status(observer: GroupObserver) -> tuple[Status | TideError, Gr
         if is_late:
             return (failure if failure and view.leader else no_leader_error(view)), view
     return no_leader_error(view), view
-
-
-class _RetryTimer:
-    """Limits how long a request is retried, and reports the reason of the retries."""
-
-    def __init__(self, echo: Callable[[str], None]) -> None:
-        self._echo = echo
-        self._last_message = ""
-        self._began = trio.current_time()
-        self._last = self._began
-
-    def tried(self, error: TideError) -> None:
-        """Record a failed attempt. Raises the error once attempts have failed for too long."""
-        now = trio.current_time()
-        if now - self._last > PROGRESS_AFTER_MS / 1000:
-            self._began = now  # the previous attempt was making progress
-        self._last = now
-        if now - self._began > LEADER_TIMEOUT_MS / 1000:
-            raise error
-        message = error.detail or str(error)
-        if now - self._began > PROGRESS_AFTER_MS / 1000 and message != self._last_message:
-            self._last_message = message
-            self._echo(f"trying again: {message}")
 
 
 def no_leader_error(view: GroupView) -> TideError:

@@ -1,7 +1,6 @@
 """RPC requests to metaservers from a command."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -19,6 +18,7 @@ from ....fs.ports.randomness import RealRandomness
 from ....fs.ports.resolver import connect_timeout
 from ....fs.rpc.handshake import Identity
 from ....fs.rpc.peer import Peer, connect, no_requests
+from ..tasks import background
 
 REQUEST_TIMEOUT_MS = 3_000
 
@@ -110,21 +110,3 @@ async def with_client(settings: ConnectionSettings, work: Callable[[RpcClient], 
     """Like ``run_with_client``, within a running event loop."""
     async with background() as nursery:
         return await work(RpcClient(nursery, settings))
-
-
-@asynccontextmanager
-async def background() -> AsyncIterator[trio.Nursery]:
-    """A nursery whose tasks are cancelled at the end of the block. A single error is raised as it
-    is, not in a group."""
-    try:
-        async with trio.open_nursery() as nursery:
-            yield nursery
-            nursery.cancel_scope.cancel()
-        return
-    except BaseExceptionGroup as group:
-        # A cancellation that is dropped here is raised again at the next checkpoint.
-        errors = [one for one in group.exceptions if not isinstance(one, trio.Cancelled)]
-        if len(errors) > 1:
-            raise
-        error = (errors or group.exceptions)[0]
-    raise error  # outside the handler, so that the error retains its context

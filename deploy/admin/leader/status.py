@@ -19,16 +19,10 @@ from .group_view import GroupObserver, GroupView, leader_status
 from .target import Target
 
 
-async def query_status(target: Target, observer: GroupObserver) -> tuple[Status, TideError | None]:
-    """Return the status, and the error if the leader did not answer."""
-    status, error, _ = await observe_status(target, observer)
-    return status, error
-
-
 async def observe_status(
     target: Target, observer: GroupObserver
 ) -> tuple[Status, TideError | None, GroupView]:
-    """Like ``query_status``; also returns the view of the group on which the status is based."""
+    """Return the status, the error if the leader did not answer, and the view of the group."""
     answer, view = await leader_status(observer)
     if not isinstance(answer, TideError):
         target.learn_servers(answer)

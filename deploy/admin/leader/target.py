@@ -3,9 +3,9 @@
 import itertools
 import logging
 import os
-import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
+from typing import TypeVar
 
 import trio
 
@@ -13,24 +13,22 @@ from ....client.fuse import mountinfo
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.discovery.members import Readdress
 from ....fs.discovery.members_file import MembersFile, read_known_members
-from ....fs.ids import ServerId, server_name
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.known_members import known_members_of
 from ....fs.messages.locations import ServerAddress
 from ....fs.messages.meta import Status
-from ....fs.messages.raft import Configuration
 from ....fs.ports.disk_real import RealDisk
 from ...exits import Exit, Failure
 from ...local_cluster.cluster import Cluster, open_cluster
 from ...local_cluster.cluster_directory import other_owner
-from .group_view import GroupObserver
-from .rpc_client import ConnectionSettings, RpcClient
+from .group_view import GroupObserver, GroupView, OnView
+from .rpc_client import ConnectionSettings, RpcClient, run_with_client
 from .server_names import ServerNames
 from .sources import parse_source
 
 log = logging.getLogger(__name__)
 
-HOST = re.escape(os.uname().nodename)
+T = TypeVar("T")
 _writers = itertools.count()
 
 
@@ -90,21 +88,28 @@ class Target:
         """The addresses from the command line or from the directory."""
         return self.addresses if self.cluster is None else self.cluster.metaserver_addresses()
 
-    def observer(self, client: RpcClient) -> GroupObserver:
+    def observer(
+        self, client: RpcClient, on_view: Callable[[GroupView], None] | None = None
+    ) -> GroupObserver:
         """An observer of the group. The members that it finds are remembered."""
         memory = self.memory()
 
-        async def learned(configuration: Configuration) -> None:
-            self.learn(METASERVER, configuration.places)
-            if memory is not None:
-                await memory.save(known_members_of(configuration))
+        async def learn(view: GroupView) -> None:
+            if (configuration := view.configuration) is not None:
+                self.learn(METASERVER, configuration.places)
+                if memory is not None:
+                    await memory.save(known_members_of(configuration))
+            if on_view is not None:
+                on_view(view)
 
-        if self.cluster is None:
-            observer = GroupObserver(client, [], self.addresses, remembered_with(self._identity))
-        else:
-            observer = observer_of(self.cluster, client)
-        observer.on_configuration = learned
-        return observer
+        if self.cluster is not None:
+            return observer_of(self.cluster, client, learn)
+        remembered = remembered_with(self._identity)
+        return GroupObserver(client, [], self.addresses, remembered, on_view=learn)
+
+    def run(self, work: Callable[[GroupObserver], Awaitable[T]]) -> T:
+        """Run ``work`` with a new observer, for a command; returns its result."""
+        return run_with_client(self.connection_settings, lambda client: work(self.observer(client)))
 
     def learn_servers(self, status: Status) -> None:
         """Record the hosts and addresses of all servers, from which their names are derived."""
@@ -172,14 +177,6 @@ def _source_of_mount(point: str) -> str:
     return mount.source.removeprefix(mountinfo.SOURCE_PREFIX) if mount and mount.is_tidefs else ""
 
 
-def with_names(cluster: Cluster, text: str) -> str:
-    """Replace the ids of local servers in a message by their names."""
-    for member in cluster.file.members:
-        pattern = rf"{member.role} {server_name(ServerId(member.server))}( on {HOST})?"
-        text = re.sub(pattern, member.name, text)
-    return text
-
-
 def memory_in(directory: Path | None) -> MembersFile | None:
     """The file of remembered members in a directory. Each result is a separate writer, because
     the connections of one process write concurrently."""
@@ -197,7 +194,9 @@ def connection_settings_of(cluster: Cluster) -> ConnectionSettings:
     return ConnectionSettings(cluster.file.cluster, cluster.identity)
 
 
-def observer_of(cluster: Cluster, client: RpcClient) -> GroupObserver:
+def observer_of(
+    cluster: Cluster, client: RpcClient, on_view: OnView | None = None
+) -> GroupObserver:
     """An observer of the group of a cluster on this machine."""
     server_addresses = [cluster.address_of(member) for member in cluster.file.of(METASERVER)]
-    return GroupObserver(client, server_addresses, [], cluster.remote_addresses())
+    return GroupObserver(client, server_addresses, [], cluster.remote_addresses(), on_view=on_view)

@@ -27,6 +27,7 @@ from ....fs.ports.network_real import RealNetwork
 from ....fs.ports.randomness import RealRandomness
 from ....fs.rpc.peer import Identity, Peer, connect, no_requests
 from ...exits import Exit, Failure
+from ..tasks import background
 
 STATUS_TIMEOUT_MS = 2_000
 RETRY_S = 0.05
@@ -85,21 +86,19 @@ def with_mount(point: str, work: Callable[[MountClient], Awaitable[T]]) -> T:
             f"{point} was mounted by user {mount.owner}: only this user can do that"
             f" (sudo -u '#{mount.owner}' tidefs ...)",
         )
-    outcome = trio.run(_connected, point, mount, work)
-    if isinstance(outcome, TideError | Failure):
-        raise outcome
-    return outcome
+    return trio.run(_connected, point, mount, work)
+
+
+def ask_mount(point: str, request: Request[R], timeout_ms: int = CALL_TIMEOUT_MS) -> R:
+    """``with_mount`` for one request."""
+    return with_mount(point, lambda mount: mount.call(request, timeout_ms=timeout_ms))
 
 
 def connection_of(mount: mountinfo.Mount) -> ConnectionStatus | None:
     """Return the connection status of a mount; None if it cannot work offline or does not
     answer."""
-
-    async def work(client: MountClient) -> ConnectionStatus:
-        return await client.call(GetConnection(), timeout_ms=STATUS_TIMEOUT_MS)
-
     try:
-        return with_mount(mount.point, work)
+        return ask_mount(mount.point, GetConnection(), STATUS_TIMEOUT_MS)
     except (Failure, TideError):
         return None
 
@@ -128,23 +127,16 @@ def may_get_successor(mount: mountinfo.Mount) -> bool:
 
 async def _connected(
     point: str, mount: mountinfo.Mount, work: Callable[[MountClient], Awaitable[T]]
-) -> T | TideError | Failure:
+) -> T:
     ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
-    outcome: T | TideError | Failure
-    async with trio.open_nursery() as nursery:
+    async with background() as nursery:
         reconnect = partial(_connect, ports, mount, nursery)
         try:
             peer = await reconnect()
         except TideError as error:
-            outcome = Failure(
+            raise Failure(
                 Exit.FAILURE,
                 f"the process of {point} does not answer ({error.detail}): it has ended, or is"
                 " of an older release; unmount it and mount it again",
-            )
-        else:
-            try:
-                outcome = await work(MountClient(point, peer, reconnect))
-            except (TideError, Failure) as error:
-                outcome = error  # re-raised outside the nursery, to avoid an exception group
-        nursery.cancel_scope.cancel()
-    return outcome
+            ) from None
+        return await work(MountClient(point, peer, reconnect))

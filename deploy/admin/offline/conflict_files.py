@@ -31,7 +31,7 @@ from ....fs.messages.mount import (
     RefusedChange,
     ReplaceContent,
 )
-from ..mounts.client import MountClient, with_mount
+from ..mounts.client import MountClient, ask_mount, with_mount
 
 R = TypeVar("R", bound=Message)
 
@@ -50,7 +50,7 @@ class ConflictFiles:
 
     def call(self, request: Request[R]) -> R:
         """Send one request to the process of the mount."""
-        return with_mount(self.mount_point, lambda one: one.call(request, timeout_ms=TIMEOUT_MS))
+        return ask_mount(self.mount_point, request, TIMEOUT_MS)
 
     def inspect(self, number: int) -> ConflictState:
         """The current state of a conflict."""

@@ -10,11 +10,11 @@ from ..mounts.client import MountClient
 NS_PER_S = 10**9
 
 
-async def conflicts_after(mount: MountClient, number: int) -> list[ConflictEntry]:
-    """Return the conflicts with numbers above ``number``, oldest first."""
+async def all_conflicts(mount: MountClient) -> list[ConflictEntry]:
+    """Return the conflicts, oldest first."""
     found: list[ConflictEntry] = []
     while True:
-        part = await mount.call(ListConflicts(found[-1].number if found else number))
+        part = await mount.call(ListConflicts(found[-1].number if found else 0))
         found += part.conflicts
         if part.end:
             return found

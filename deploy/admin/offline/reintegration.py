@@ -17,6 +17,7 @@ from ....fs.process.quantities import format_size
 from ...console import count, echo, on_one_line
 from ...exits import Exit, Failure
 from ..mounts.client import MountClient
+from ..progress import ProgressLines
 from .connection_format import describe_backlog, describe_pause
 
 POLL_S = 0.2
@@ -72,10 +73,8 @@ class _Progress:
 
     def __init__(self, first: ConnectionStatus, report: Callable[[str], None]) -> None:
         self._first = self._last = first
-        self._report = report
-        self._reported = ""
-        now = trio.current_time()
-        self._answered_at = self._advanced_at = self._unblocked_at = self._reported_at = now
+        self._lines = ProgressLines(REPORT_S, report, trio.current_time)
+        self._answered_at = self._advanced_at = self._unblocked_at = trio.current_time()
 
     def check(self, point: str, status: ConnectionStatus) -> None:
         """Report progress. Failure if no server answers, or an obstacle persists, for too long."""
@@ -108,9 +107,7 @@ class _Progress:
                 " exports the files",
             )
         text = self._text(status, is_stalled=now - self._advanced_at > STALLED_S)
-        if now - self._reported_at >= REPORT_S and text != self._reported:
-            self._reported, self._reported_at = text, now
-            self._report(f"{text} ...")
+        self._lines.show(f"{text} ...")
 
     def _text(self, status: ConnectionStatus, *, is_stalled: bool) -> str:
         changes = max(self._first.changes, status.changes)

@@ -21,7 +21,6 @@ from ...local_cluster.mount_refs import MountRef
 from ...local_cluster.supervisor_state import crash_loops
 from .. import results
 from ..leader.group_view import JOINING, LEADER, REMOVED, GroupView, full_disk
-from ..leader.target import with_names
 from ..mounts.client import connection_of
 from ..results import Mount, MountConnection, Server
 
@@ -213,7 +212,6 @@ def add_local(
         report.add(from_sentence("ADDRESS_MISSING", WARNING, failure.message))
     for alert in crash_loops(cluster.directory):
         report.add(alert)
-    report.rename(lambda text: with_names(cluster, text))
 
 
 def _mount_report(ref: MountRef) -> Mount:

@@ -8,6 +8,7 @@ import msgspec
 from ....fs.errors import Code, TideError
 from ....fs.messages.hello import METASERVER
 from ....fs.messages.meta import GetStatus
+from ....fs.ports.clock import RealClock
 from ...local_cluster.cluster_file import Member
 from ...local_cluster.data_directories import is_fenced, is_lost
 from ..leader.group_view import (
@@ -15,6 +16,7 @@ from ..leader.group_view import (
     LEADER,
     REMOVED,
     VIEW_TIMEOUT_MS,
+    GroupObserver,
     GroupView,
     MemberView,
     full_disk,
@@ -80,13 +82,10 @@ class GroupReport(msgspec.Struct):
         return msgspec.to_builtins(self)
 
 
-async def fetch_report(
-    target: Target, client: RpcClient, *, verify: bool, now_ns: int
-) -> GroupReport:
-    """Query all members and build the report. ``now_ns`` is the wall-clock time."""
-    observer = target.observer(client)
+async def fetch_report(target: Target, observer: GroupObserver, *, verify: bool) -> GroupReport:
+    """Query all members and build the report."""
     view = await observer.observe()
-    report = group_report(target, view, now_ns, await _in_maintenance(client, view))
+    report = group_report(target, view, await _in_maintenance(observer.client, view))
     if verify and report.reachable:
         report.verification = verification = await compare(target, observer, view)
         if verification.agree is not True:
@@ -106,12 +105,10 @@ async def _in_maintenance(client: RpcClient, view: GroupView) -> Collection[int]
     return status.in_maintenance
 
 
-def group_report(
-    target: Target, view: GroupView, now_ns: int, planned: Collection[int]
-) -> GroupReport:
+def group_report(target: Target, view: GroupView, planned: Collection[int]) -> GroupReport:
     """The report for one view of the group. ``planned``: the servers in maintenance."""
     leader = view.leader
-    members = [_member(target, view, one, now_ns) for one in _in_order(target, view)]
+    members = [_member(target, view, one) for one in _in_order(target, view)]
     answers = [one.status for one in view.members if one.status is not None]
     report = GroupReport(
         source=target.name,
@@ -146,7 +143,7 @@ def _in_order(target: Target, view: GroupView) -> list[MemberView]:
     )
 
 
-def _member(target: Target, view: GroupView, one: MemberView, now_ns: int) -> MemberReport:
+def _member(target: Target, view: GroupView, one: MemberView) -> MemberReport:
     status = one.status
     configuration = view.configuration
     lag, silent_ms = _lag(view, one.server)
@@ -172,7 +169,7 @@ def _member(target: Target, view: GroupView, one: MemberView, now_ns: int) -> Me
         trouble=one.why,
     )
     if status is not None and status.snapshot_ns:
-        report.snapshot_age_s = max(0, (now_ns - status.snapshot_ns) // _SECOND_NS)
+        report.snapshot_age_s = max(0, (RealClock().wall_ns() - status.snapshot_ns) // _SECOND_NS)
     return report
 
 

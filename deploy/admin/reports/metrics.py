@@ -14,7 +14,7 @@ from ....fs.ids import ServerId, server_name
 from ....fs.messages.monitoring import GetSamples, Sample
 from ....fs.messages.raft import GetMetrics
 from ....fs.metrics.catalog import PREFIX, help_of, labelled, type_of
-from ..leader.group_view import ACCESS_REFUSALS
+from ..leader.group_view import ACCESS_REFUSALS, GroupObserver
 from ..leader.rpc_client import RpcClient
 from ..leader.target import Target
 
@@ -30,10 +30,10 @@ class MemberMetrics(NamedTuple):
     warning: str = ""
 
 
-async def collect(target: Target, client: RpcClient) -> list[MemberMetrics]:
+async def collect(target: Target, observer: GroupObserver) -> list[MemberMetrics]:
     """Query all known members in parallel. Raises the refusal if the access of this machine does
     not allow the query: a member that refuses is not down."""
-    view = await target.observer(client).observe()
+    view = await observer.observe()
     if (denial := view.denial()) is not None:
         raise denial
     members = [one for one in view.members if one.server]
@@ -42,7 +42,7 @@ async def collect(target: Target, client: RpcClient) -> list[MemberMetrics]:
 
     async def query(server: int, addresses: list[str]) -> None:
         try:
-            found[server] = await _query(target, client, server, addresses)
+            found[server] = await _query(target, observer.client, server, addresses)
         except TideError as error:
             found[server] = MemberMetrics(server, target.names().get(server, ""), None, [])
             if error.code in ACCESS_REFUSALS:

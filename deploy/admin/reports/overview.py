@@ -9,17 +9,13 @@ from ....fs.messages.meta import Status
 from ...console import count
 from ...local_cluster.cluster import Cluster
 from ..leader.group_view import leader_status
-from ..leader.rpc_client import run_with_client
 from ..leader.target import Target
 from .cluster_report import Report
 
 
 def summary(cluster: Cluster) -> str:
     """Summarise the servers of a cluster whose local servers have just been started."""
-    target = Target(str(cluster.directory))
-    status, _ = run_with_client(
-        target.connection_settings, lambda client: leader_status(target.observer(client))
-    )
+    status, _ = Target(str(cluster.directory)).run(leader_status)
     replicas = ""  # the cluster file has only the initial replica count
     if not isinstance(status, TideError):
         replicas = f", {count(status.replicas_wanted, 'replica')} of all data"

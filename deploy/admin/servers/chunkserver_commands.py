@@ -6,7 +6,6 @@ draining, so an interrupted command can be repeated.
 Each operation returns the messages that describe its result.
 """
 
-import math
 from collections.abc import Sequence
 from functools import partial
 
@@ -15,7 +14,6 @@ from ....fs.labels import check_labels, value_of
 from ....fs.messages.chunkservers import (
     DOWN,
     UP,
-    Chunkserver,
     Chunkservers,
     DrainChunkservers,
     ForgetChunkservers,
@@ -27,13 +25,14 @@ from ...exits import Exit, Failure
 from ...local_cluster import chunkserver_slots
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_directory import locked
-from ...local_cluster.processes import elapsed_ms, now_ns
 from ..access.own_servers import allow
+from ..leader.leader_client import call_leader, poll_leader
 from ..leader.server_names import short_name
 from ..leader.target import Target
-from .chunkserver_view import call_leader, find, name_of, watch
+from ..progress import ProgressLines
+from .chunkserver_view import find, name_of
 
-PROGRESS_EVERY_MS = 5_000
+PROGRESS_EVERY_S = 5
 DETECTION_TIMEOUT_MS = 20_000
 """The time within which the leader detects that a server has started or stopped."""
 
@@ -73,19 +72,32 @@ def drain(target: Target, selectors: Sequence[str]) -> list[str]:
     servers = find(target, selectors)
     names = ", ".join(name_of(target, one) for one in servers)
     call_leader(target, DrainChunkservers(servers))
-    progress = _Progress(target, servers)
+    lines = ProgressLines(PROGRESS_EVERY_S, at_once=True)
+    down: list[str] = []  # their drain cannot be awaited
+
+    def is_drained(now: Chunkservers) -> bool:
+        selected = [one for one in now.servers if one.server in servers]
+        down[:] = [name_of(target, one.server) for one in selected if one.state == DOWN]
+        left = "; ".join(
+            f"{name_of(target, one.server)}: {count(one.chunks, 'chunk')} left"
+            for one in selected
+            if one.state != DOWN and (one.state != UP or one.chunks)
+        )
+        if left:
+            lines.show(f"{left}. The drain cannot finish: {now.obstacle}" if now.obstacle else left)
+        return not left
+
     try:
-        watch(target, progress.update, math.inf)
+        poll_leader(target, ListChunkservers(), is_drained)
     except KeyboardInterrupt:
         raise Failure(
             Exit.INTERRUPTED,
             f"interrupted: the cluster continues to drain {names}. Repeat the command to wait for"
             " it; --undo ends it",
         ) from None
-    if progress.down:
+    if down:
         return [
-            f"{one} is down: its chunks are re-replicated from other chunkservers"
-            for one in progress.down
+            f"{one} is down: its chunks are re-replicated from other chunkservers" for one in down
         ]
     if remote := _remote(target, servers):
         return [
@@ -113,34 +125,6 @@ def _how_to_remove(target: Target, server: int, is_remote: bool) -> str:
         return f"stop its process; then {command} forgets it"
     name = short_name(server_address)
     return f"on {server_address.host}, `tidefs chunkserver remove DIR {name}` stops and forgets it"
-
-
-class _Progress:
-    """Prints how many chunks are left to be moved."""
-
-    def __init__(self, target: Target, servers: Sequence[int]) -> None:
-        self.down: list[str] = []
-        """The servers that are down, whose drain cannot be awaited."""
-        self._target = target
-        self._servers = servers
-        self._last_message, self._reported_ns = "", now_ns()
-
-    def update(self, now: Chunkservers) -> bool:
-        """Print the progress periodically. Returns whether the drain is complete."""
-        selected = [one for one in now.servers if one.server in self._servers]
-        left = [one for one in selected if one.state != DOWN and (one.state != UP or one.chunks)]
-        self.down = [name_of(self._target, one.server) for one in selected if one.state == DOWN]
-        message = "; ".join(self._describe(one) for one in left)
-        if now.obstacle:
-            message += f". The drain cannot finish: {now.obstacle}"
-        is_time = not self._last_message or elapsed_ms(self._reported_ns) >= PROGRESS_EVERY_MS
-        if left and message != self._last_message and is_time:
-            echo(message)
-            self._last_message, self._reported_ns = message, now_ns()
-        return not left
-
-    def _describe(self, one: Chunkserver) -> str:
-        return f"{name_of(self._target, one.server)}: {count(one.chunks, 'chunk')} left"
 
 
 def undo_drain(target: Target, selectors: Sequence[str]) -> list[str]:
@@ -184,4 +168,4 @@ def wait_detected(target: Target, servers: Sequence[int], *, up: bool) -> None:
         present = {one.server for one in now.servers if one.state != DOWN}
         return present.issuperset(servers) if up else present.isdisjoint(servers)
 
-    watch(target, is_detected, DETECTION_TIMEOUT_MS)
+    poll_leader(target, ListChunkservers(), is_detected, DETECTION_TIMEOUT_MS)

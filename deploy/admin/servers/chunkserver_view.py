@@ -1,28 +1,17 @@
 """Queries the leader about chunkservers, and resolves their names."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from collections.abc import Sequence
+from typing import Any
 
 import msgspec
-import trio
 
-from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
-from ....fs.messages.base import Message, Request
-from ....fs.messages.chunkservers import UP, Chunkserver, Chunkservers, ListChunkservers
+from ....fs.messages.chunkservers import UP, Chunkserver, ListChunkservers
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.meta import GetStatus
-from ...console import echo
 from ...exits import Exit, Failure
-from ..leader.rpc_client import RpcClient, run_with_client
+from ..leader.leader_client import call_leader
 from ..leader.target import Target
-
-R = TypeVar("R", bound=Message)
-T = TypeVar("T")
-
-ANSWER_TIMEOUT_MS = 60_000
-"""The leader may need this long to determine whether a server holds the last replica of a chunk."""
-POLL_MS = 500
 
 
 class ChunkserverReport(msgspec.Struct):
@@ -41,45 +30,6 @@ class ChunkserverReport(msgspec.Struct):
     def as_builtins(self) -> Any:
         """Convert to JSON-compatible values."""
         return msgspec.to_builtins(self)
-
-
-def call_leader(target: Target, request: Request[R]) -> R:
-    """Send a request to the leader and return the reply. TideError if the leader refuses."""
-
-    async def work(client: RpcClient) -> R:
-        return await _query(target, client, request)
-
-    return _run(target, work)
-
-
-def watch(target: Target, is_over: Callable[[Chunkservers], bool], timeout_ms: float) -> None:
-    """Poll the list of chunkservers until ``is_over`` returns True or the timeout expires."""
-
-    async def work(client: RpcClient) -> None:
-        with trio.move_on_after(timeout_ms / 1000):
-            while True:
-                if is_over(await _query(target, client, ListChunkservers())):
-                    return
-                await trio.sleep(POLL_MS / 1000)
-
-    _run(target, work)
-
-
-async def _query(target: Target, client: RpcClient, request: Request[R]) -> R:
-    observer = target.observer(client)
-    return await observer.call_leader(request, timeout_ms=ANSWER_TIMEOUT_MS, echo=echo)
-
-
-def _run(target: Target, work: Callable[[RpcClient], Awaitable[T]]) -> T:
-    try:
-        return run_with_client(target.connection_settings, work)
-    except TideError as error:
-        if error.code is Code.UNKNOWN_METHOD:
-            raise Failure(
-                Exit.FAILURE, "the metaservers run an earlier release: upgrade them first"
-            ) from None
-        error.detail = target.with_names(error.detail)
-        raise
 
 
 def reports(target: Target) -> list[ChunkserverReport]:

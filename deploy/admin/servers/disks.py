@@ -2,9 +2,9 @@
 
 import shlex
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
-import trio
 
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
@@ -16,6 +16,7 @@ from ....fs.messages.disks import (
     REMOVE,
     UNDO_DRAIN,
     ChangeDisk,
+    ClusterDisks,
     Disks,
     DiskStatus,
     ListDisks,
@@ -23,11 +24,12 @@ from ....fs.messages.disks import (
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.meta import GetStatus
 from ....fs.process.quantities import format_size
-from ...console import count, echo
+from ...console import count
 from ...exits import Exit, Failure
-from ..leader.rpc_client import RpcClient, run_with_client
+from ..leader.leader_client import call_leader, poll_leader
 from ..leader.target import Target
-from .chunkserver_view import ANSWER_TIMEOUT_MS, POLL_MS, call_leader, find, name_of
+from ..progress import ProgressLines
+from .chunkserver_view import find, name_of
 
 PROGRESS_EVERY_S = 5.0
 UNKNOWN = "unknown"
@@ -116,9 +118,8 @@ class DiskCommands:
             draining = [one for one in begun.disks if one.state == DRAINING]
             # The chunkserver may know the path under another name, through a symbolic link.
             named = [one for one in draining if one.path == self._path.rstrip("/")] or draining
-            run_with_client(
-                self._target.connection_settings, lambda client: self._wait(client, named)
-            )
+            ids, lines = {one.id for one in named}, ProgressLines(PROGRESS_EVERY_S, at_once=True)
+            poll_leader(self._target, ListDisks(self._server), partial(self._is_empty, ids, lines))
         except KeyboardInterrupt:
             raise Failure(
                 Exit.INTERRUPTED,
@@ -127,24 +128,16 @@ class DiskCommands:
             ) from None
         return f"{self._name} is empty; `tidefs disk remove {self._arguments}` removes it"
 
-    async def _wait(self, client: RpcClient, awaited: list[DiskStatus]) -> None:
-        observer, ids = self._target.observer(client), {one.id for one in awaited}
-        last_message, next_s = "", trio.current_time()
-        while True:
-            request = ListDisks(self._server)
-            found = await observer.call_leader(request, timeout_ms=ANSWER_TIMEOUT_MS, echo=echo)
-            if not found.servers:
-                raise Failure(Exit.FAILURE, f"{self._name}: the chunkserver was removed")
-            (server,) = found.servers
-            progress = "waiting for the chunkserver, which continues the drain when it starts"
-            if server.up and not server.error:
-                progress = self._progress([one for one in server.disks if one.id in ids])
-            if not progress:
-                return
-            if progress != last_message and trio.current_time() >= next_s:
-                echo(f"{self._name}: {progress}")
-                last_message, next_s = progress, trio.current_time() + PROGRESS_EVERY_S
-            await trio.sleep(POLL_MS / 1000)
+    def _is_empty(self, ids: set[str], lines: ProgressLines, found: ClusterDisks) -> bool:
+        if not found.servers:
+            raise Failure(Exit.FAILURE, f"{self._name}: the chunkserver was removed")
+        (server,) = found.servers
+        progress = "waiting for the chunkserver, which continues the drain when it starts"
+        if server.up and not server.error:
+            progress = self._progress([one for one in server.disks if one.id in ids])
+        if progress:
+            lines.show(f"{self._name}: {progress}")
+        return not progress
 
     def _progress(self, disks: list[DiskStatus]) -> str:
         """Describe the remaining work; empty if the drain is complete. Failure if the disk has

@@ -14,8 +14,8 @@ from ....fs.messages.maintenance import (
 )
 from ...console import echo, on_one_line
 from ...exits import Exit, Failure
+from ..leader.leader_client import call_leader
 from ..leader.target import Target
-from .chunkserver_view import call_leader
 from .membership import transfer_leadership
 
 TRANSFER_TIMEOUT_MS = 30_000

@@ -11,23 +11,21 @@ from ....fs.messages.raft import (
     MemberStatus,
     TransferLeadership,
 )
-from ...console import echo
 from ...exits import Exit, Failure
 from ...local_cluster.cluster_file import check_odd
-from ...local_cluster.processes import elapsed_ms, now_ns
-from ..leader.group_view import JOINING, GroupView
+from ..leader.group_view import JOINING, GroupObserver, GroupView
+from ..leader.leader_client import call_leader
 from ..leader.rpc_client import RpcClient, run_with_client
 from ..leader.sources import parse_addresses
 from ..leader.target import Target
+from ..progress import ProgressLines
 
 PROGRESS_EVERY_MS = 2_000
 
 
 def wait_leader(target: Target) -> GroupView:
     """Wait for a leader and return the group view. TideError if none is elected in time."""
-    return run_with_client(
-        target.connection_settings, lambda client: target.observer(client).wait_leader()
-    )
+    return target.run(GroupObserver.wait_leader)
 
 
 def configuration_of(view: GroupView) -> Configuration:
@@ -40,71 +38,47 @@ def change_members(
     target: Target, add: Sequence[ServerAddress], leave: Sequence[int], timeout_ms: int
 ) -> None:
     """Change the members, and print the progress. TideError has the reason of a refusal."""
-    progress = _Progress(target, [server_address.server for server_address in add])
-    _call_leader(target, ChangeMembers(list(add), list(leave)), timeout_ms, progress)
+    new = [server_address.server for server_address in add]
+    _call_leader(target, ChangeMembers(list(add), list(leave)), timeout_ms, new)
 
 
 def transfer_leadership(target: Target, server: int, timeout_ms: int) -> None:
     """Make a voter the leader."""
-    _call_leader(target, TransferLeadership(server), timeout_ms, _Progress(target, []))
+    _call_leader(target, TransferLeadership(server), timeout_ms, [])
 
 
 def _call_leader(
-    target: Target,
-    request: ChangeMembers | TransferLeadership,
-    timeout_ms: int,
-    progress: "_Progress",
+    target: Target, request: ChangeMembers | TransferLeadership, timeout_ms: int, new: Sequence[int]
 ) -> None:
-    async def work(client: RpcClient) -> None:
-        await target.observer(client).call_leader(
-            request,
-            timeout_ms=timeout_ms,
-            echo=lambda text: echo(target.with_names(text)),
-            on_view=progress.update,
-        )
-
+    lines = ProgressLines(PROGRESS_EVERY_MS / 1000)
     remedy = (
         "the change may still be completed; check with `tidefs cluster status"
         f" {target.name}`, and repeat the command"
     )
     try:
-        run_with_client(target.connection_settings, work)
+        call_leader(target, request, timeout_ms, lambda view: lines.show(_lag(target, new, view)))
     except KeyboardInterrupt:
         raise Failure(Exit.INTERRUPTED, f"interrupted: {remedy}") from None
     except TideError as error:
         if error.code is Code.TIMED_OUT:
             raise Failure(Exit.UNREACHABLE, f"{error.detail}: {remedy}") from None
-        error.detail = target.with_names(error.detail)
         if error.code is Code.INVALID:
             raise Failure(Exit.USAGE, error.detail) from None
         raise
 
 
-class _Progress:
-    """Prints how much of the log new members have received."""
-
-    def __init__(self, target: Target, servers: Sequence[int]) -> None:
-        self._target = target
-        self._servers = servers
-        self._reported_ns = now_ns()
-        self._last_message = ""
-
-    def update(self, view: GroupView) -> None:
-        """Print the progress periodically."""
-        leader = view.leader.status if view.leader else None
-        if leader is None or elapsed_ms(self._reported_ns) < PROGRESS_EVERY_MS:
-            return
-        parts = []
-        for server, match_index, _ in leader.lag:
-            if server in self._servers:
-                far = f"has {match_index:,} of {leader.last_index:,} log entries"
-                if match_index + 1 < leader.first_index:
-                    far = f"is being sent a checkpoint of {leader.checkpoint_index:,} log entries"
-                parts.append(f"{self._target.name_of(server)} {far}")
-        sentence = "; ".join(parts)
-        if sentence and sentence != self._last_message:
-            echo(sentence)
-            self._last_message, self._reported_ns = sentence, now_ns()
+def _lag(target: Target, new: Sequence[int], view: GroupView) -> str:
+    """Describe how much of the log new members have received."""
+    if view.leader is None or (leader := view.leader.status) is None:
+        return ""
+    parts = []
+    for server, match_index, _ in leader.lag:
+        if server in new:
+            far = f"has {match_index:,} of {leader.last_index:,} log entries"
+            if match_index + 1 < leader.first_index:
+                far = f"is being sent a checkpoint of {leader.checkpoint_index:,} log entries"
+            parts.append(f"{target.name_of(server)} {far}")
+    return "; ".join(parts)
 
 
 def identify_servers(target: Target, view: GroupView, texts: Sequence[str]) -> list[ServerAddress]:

@@ -22,8 +22,7 @@ from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked
 from ...local_cluster.cluster_file import write
 from ...local_cluster.mount_refs import keep_running
-from ..leader.group_view import LEADER_TIMEOUT_MS, GroupView
-from ..leader.rpc_client import RpcClient, run_with_client
+from ..leader.group_view import LEADER_TIMEOUT_MS, GroupObserver, GroupView
 from ..leader.server_names import ip_host
 from ..leader.target import Target
 from .membership import change_members, configuration_of
@@ -114,12 +113,11 @@ def _store(target: Target, cluster: Cluster, changes: Mapping[str, str]) -> None
 def _wait_leader(target: Target, changes: Mapping[str, str]) -> GroupView:
     """Wait for a leader, unless too few members answer because the others have yet to move."""
 
-    async def work(client: RpcClient) -> GroupView:
-        observer = target.observer(client)
+    async def work(observer: GroupObserver) -> GroupView:
         is_hopeless = len(changes) > 1 and not (await observer.observe()).may_elect()
         return await observer.wait_leader(0 if is_hopeless else LEADER_TIMEOUT_MS)
 
-    return run_with_client(target.connection_settings, work)
+    return target.run(work)
 
 
 def _new_addresses(

@@ -11,7 +11,7 @@ from ....fs.messages.own_snapshots import ListedSnapshot
 from ....fs.messages.volumes import Settings
 from ....fs.replicated_limits import SCHEDULED_MAX
 from ...admin import quotas, volumes
-from ...admin.leader.status import query_status
+from ...admin.leader.status import observe_status
 from ...admin.library_errors import library_errors
 from ...admin.reports import client_sessions, locks
 from ...admin.restores.trash_restore import Selection
@@ -34,7 +34,7 @@ from ...admin.snapshots import lists, requests
 from . import arguments as check
 from . import trash
 from .arguments import PathArgument
-from .connection import Route
+from .connection import Connection
 from .locations import directory_at, snapshots_at, top_of
 from .server_files import ServerFiles
 from .server_paths import TOP, ServerPaths
@@ -65,14 +65,14 @@ class AsyncAdmin:
     shows. No symbolic link is followed.
     """
 
-    def __init__(self, route: Route) -> None:
+    def __init__(self, route: Connection) -> None:
         self._route = route
 
     @_operation
     async def status(self) -> Status:
         """Return the servers, space and health. A cluster that does not answer, or refuses this
         machine, is no error: ``reachable`` is then False, and an alert has cause and remedy."""
-        return (await query_status(self._route.target, self._route.observer()))[0]
+        return (await observe_status(self._route.target, self._route.observer()))[0]
 
     # --- volumes
 

@@ -8,8 +8,9 @@ from contextlib import asynccontextmanager
 from ....fs.ports import reactor
 from ...admin.leader.group_view import LEADER_TIMEOUT_MS
 from ...admin.leader.opening import open_target
-from ...admin.leader.rpc_client import RpcClient, background
+from ...admin.leader.rpc_client import RpcClient
 from ...admin.library_errors import library_errors
+from ...admin.tasks import background
 from ..files.loop import check_trio
 from . import arguments
 from .asynchronous import AsyncAdmin

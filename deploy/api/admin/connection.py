@@ -4,12 +4,15 @@ Reads use connections that stay open and need no session, so polling adds nothin
 log, and an idle or paused program delays nobody. Each change opens a session of its own.
 """
 
+import os
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Protocol
+from contextlib import asynccontextmanager
 
 import trio
 
+from ....client.client import Client, Identity, open_client
+from ....client.modes import Mode
+from ....client.options import AccessTimes
 from ....fs.errors import Code, TideError
 from ....fs.messages.hello import ANY_CLUSTER
 from ...admin.leader.batching import RequestSender
@@ -18,37 +21,25 @@ from ...admin.leader.leader_client import LeaderClient
 from ...admin.leader.rpc_client import RpcClient
 from ...admin.leader.session import open_session
 from ...admin.leader.target import Target
-from ..files.tree import Tree
-from .file_session import open_files
-
-
-class Route(Protocol):
-    """The way to one cluster."""
-
-    target: Target
-
-    def observer(self) -> GroupObserver:
-        """Return an observer of the group, without a check that the cluster answers."""
-        ...
-
-    async def reader(self) -> RequestSender:
-        """Return a sender for requests that need no session."""
-        ...
-
-    def session(self) -> AbstractAsyncContextManager[RequestSender]:
-        """Provide a sender for the requests of one change."""
-        ...
-
-    def files(self) -> AbstractAsyncContextManager[Tree]:
-        """Provide a client for a change that copies file data."""
-        ...
+from ...local_cluster.access import real_ports
+from ..files.clients import options_for
+from ..files.tree import Tree, View
+from ..files.tree_lifetime import open_tree
 
 
 class Connection:
-    """Implements ``Route`` for a program: follows the leader and the members of one cluster."""
+    """Follows the leader and the members of one cluster. A command passes the ``sender`` of all its
+    requests: a command is short, and waits for a cluster that is still starting."""
 
-    def __init__(self, target: Target, client: RpcClient, timeout_ms: int) -> None:
+    def __init__(
+        self,
+        target: Target,
+        client: RpcClient,
+        timeout_ms: int,
+        sender: RequestSender | None = None,
+    ) -> None:
         self.target = target
+        self._sender = sender
         self.is_closed = False
         self._client = client
         self._timeout_ms = timeout_ms
@@ -58,15 +49,23 @@ class Connection:
         self._observer, self._leader = self._observe_target()
 
     def observer(self) -> GroupObserver:
+        """Return an observer of the group, without a check that the cluster answers."""
         self._refresh()
         return self._observer
 
     async def reader(self) -> RequestSender:
+        """Return a sender for requests that need no session."""
+        if self._sender is not None:
+            return self._sender
         await self._check_reachable()
         return self._leader
 
     @asynccontextmanager
     async def session(self) -> AsyncIterator[RequestSender]:
+        """Provide a sender for the requests of one change."""
+        if self._sender is not None:
+            yield self._sender
+            return
         await self._check_reachable()
         network = self._client.network
         async with open_session(
@@ -77,9 +76,17 @@ class Connection:
 
     @asynccontextmanager
     async def files(self) -> AsyncIterator[Tree]:
+        """Provide a client that also copies file data. It holds no leases, and updates no atime."""
         await self._check_reachable()
-        network = self._client.network
-        async with open_files(self.target, self._addresses(), self._timeout_ms, network) as tree:
+        ports, memory = real_ports()._replace(network=self._client.network), self.target.memory()
+        identity = Identity(self._addresses(), os.uname().nodename, os.getpid(), memory=memory)
+
+        async def open_in(tasks: trio.Nursery, mode: Mode) -> Client:
+            options = options_for(mode, self._timeout_ms, read_only=False)
+            options = options._replace(access_times=AccessTimes.NEVER)
+            return await open_client(ports, identity, options, tasks, timeout_ms=self._timeout_ms)
+
+        async with open_tree(open_in, View(), ports.randomness) as tree:
             self._check_cluster(tree.clients.own.meta.cluster)
             yield tree
 
@@ -112,8 +119,7 @@ class Connection:
             self._observer, self._leader = self._observe_target()
 
     def _observe_target(self) -> tuple[GroupObserver, LeaderClient]:
-        observer = self.target.observer(self._client)
-        observer.on_view = self._learn
+        observer = self.target.observer(self._client, self._learn)
         return observer, LeaderClient(observer, self._timeout_ms)
 
     def _learn(self, view: GroupView) -> None:

@@ -11,7 +11,7 @@ from ...admin.leader.target import Target
 from ...admin.snapshots import requests
 from ...admin.snapshots.lists import Listing
 from . import arguments as check
-from .connection import Route
+from .connection import Connection
 
 
 async def top_of(target: Target, leader: RequestSender, volume: str | None) -> int:
@@ -30,7 +30,7 @@ async def directory_at(target: Target, leader: RequestSender, path: str, volume:
 
 
 async def snapshots_at(
-    route: Route, path: check.PathArgument | None, volume: str | None
+    route: Connection, path: check.PathArgument | None, volume: str | None
 ) -> tuple[str, Listing]:
     """The absolute path of a directory, and its snapshots and schedule. None is the root."""
     where = "/" if path is None else check.plain_path("path", path)

@@ -28,6 +28,7 @@ from ....fs.snapshot_inodes import is_in_trash
 from ...admin.leader.paths import shown
 from ...admin.restores.file_operations import FreeSpace, Status
 from ...admin.snapshots import requests
+from ...admin.tasks import run_all
 from ..files import permissions as rules
 from ..files.async_file import AsyncFile, copy_contents
 from ..files.errors import os_error
@@ -38,9 +39,6 @@ from .server_paths import TOP, ServerPaths
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-COPIES_AT_ONCE = 16
-"""Concurrent changes share one write to the operation log."""
 
 
 async def in_thread(work: Callable[[], T]) -> T:
@@ -87,23 +85,7 @@ class ServerFiles:
         """Each change is durable before its reply."""
 
     def run_all(self, jobs: Sequence[Callable[[], None]]) -> None:
-        pending, errors = [*reversed(jobs)], list[Exception]()
-
-        async def work() -> None:
-            while pending and not errors:
-                try:
-                    await in_thread(pending.pop())
-                except Exception as error:  # raised below, outside a group
-                    errors.append(error)
-
-        async def run() -> None:
-            async with trio.open_nursery() as nursery:
-                for _ in range(min(len(jobs), COPIES_AT_ONCE)):
-                    nursery.start_soon(work)
-
-        trio.from_thread.run(run)
-        if errors:
-            raise errors[0]
+        trio.from_thread.run(run_all, [functools.partial(in_thread, job) for job in jobs])
 
     # --- reading
 

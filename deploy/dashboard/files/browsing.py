@@ -4,16 +4,16 @@ import grp
 import json
 import pwd
 import stat
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from pathlib import PurePosixPath
 from typing import Any
 
-import trio
 from starlette.requests import Request
 
 from ....fs.limits import CHUNK_BYTES
+from ...admin.tasks import run_all
 from ...api.files.async_file_system import AsyncFileSystem
 from ...api.files.results import DirEntry, Stat
 from ..context import Context
@@ -24,7 +24,6 @@ WHOLE_ENTRIES_MAX = 500
 """A directory of up to so many entries is sent whole, so that the page can sort it."""
 PAGE_ENTRIES = 100
 PAGE_CHUNKS = 32
-REQUESTS_AT_ONCE = 16
 _KINDS = {
     stat.S_IFREG: "file",
     stat.S_IFDIR: "directory",
@@ -79,24 +78,6 @@ def _name(look_up: Callable[[int], Sequence[Any]], identifier: int) -> str:
         return str(look_up(identifier)[0])
     except KeyError:
         return str(identifier)
-
-
-async def run_all(jobs: Sequence[Callable[[], Awaitable[object]]]) -> None:
-    """Run requests concurrently. The first OSError ends them, and is raised outside a group."""
-    pending, errors = [*reversed(jobs)], list[OSError]()
-
-    async def work() -> None:
-        while pending and not errors:
-            try:
-                await pending.pop()()
-            except OSError as error:
-                errors.append(error)
-
-    async with trio.open_nursery() as nursery:
-        for _ in range(REQUESTS_AT_ONCE):
-            nursery.start_soon(work)
-    if errors:
-        raise errors[0]
 
 
 async def _with_details(

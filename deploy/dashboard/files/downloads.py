@@ -15,7 +15,7 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from ....fs.limits import API_REQUEST_MAX_BYTES
-from ...admin.leader.rpc_client import background
+from ...admin.tasks import background
 from ...api.connect.connecting import TIMEOUT_S
 from ...api.files.async_file import AsyncFile
 from ...api.files.results import Stat

@@ -8,10 +8,11 @@ from typing import NamedTuple
 from starlette.requests import Request
 
 from ....fs.snapshot_inodes import is_in_snapshot, split
+from ...admin.tasks import run_all
 from ...api.files.async_file_system import AsyncFileSystem
 from ...api.files.results import Snapshot, Stat
 from ..context import Context
-from .browsing import Fields, described, run_all
+from .browsing import Fields, described
 from .places import Place, connected, inode_number, number
 
 PAGE_SNAPSHOTS = 200

@@ -2,7 +2,7 @@
 
 import pytest
 import trio
-from tidefs.deploy.admin.leader.rpc_client import background
+from tidefs.deploy.admin.tasks import background
 
 
 async def test_an_error_during_a_cancellation_is_not_grouped():

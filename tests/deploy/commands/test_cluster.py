@@ -9,7 +9,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 from msgspec.structs import replace
-from tidefs.deploy.admin.leader import group_view, rpc_client, target
+from tidefs.deploy.admin.leader import group_view, leader_client, rpc_client, target
 from tidefs.deploy.admin.leader.group_view import GroupObserver
 from tidefs.deploy.admin.leader.rpc_client import ConnectionSettings, run_with_client
 from tidefs.deploy.admin.servers import membership
@@ -234,7 +234,9 @@ def test_a_member_that_never_joined_is_dropped(tmp_path, group_of, monkeypatch):
     group.voters, group.leader = [first.server], first.server
     observer = [ServerAddress(first.server, "here", [group.members[0].address])]
     monkeypatch.setattr(
-        target, "observer_of", lambda cluster, client: GroupObserver(client, observer, [])
+        target,
+        "observer_of",
+        lambda _, client, on_view: GroupObserver(client, observer, [], on_view=on_view),
     )
     monkeypatch.setattr(
         target, "connection_settings_of", lambda cluster: ConnectionSettings(CLUSTER)
@@ -342,7 +344,7 @@ class TestAdd:
         assert "was removed once" in result.output
 
     def test_the_command_continues_after_the_leader_dies(self, group_of, monkeypatch):
-        monkeypatch.setattr(group_view, "VIEW_INTERVAL_MS", 20)
+        monkeypatch.setattr(leader_client, "VIEW_INTERVAL_MS", 20)
         group = group_of(3, joining=2)
 
         def die(member, request):
@@ -357,7 +359,7 @@ class TestAdd:
 
     def test_the_command_leaves_a_partitioned_leader(self, group_of, monkeypatch):
         """The old leader never answers, and another member is elected."""
-        monkeypatch.setattr(group_view, "VIEW_INTERVAL_MS", 20)
+        monkeypatch.setattr(leader_client, "VIEW_INTERVAL_MS", 20)
         group = group_of(3, joining=2)
 
         def be_cut_off(member, request):
@@ -370,7 +372,7 @@ class TestAdd:
         assert group.voters == [1, 2, 3, 4, 5]
 
     def test_progress_is_reported(self, group_of, monkeypatch):
-        monkeypatch.setattr(group_view, "VIEW_INTERVAL_MS", 10)
+        monkeypatch.setattr(leader_client, "VIEW_INTERVAL_MS", 10)
         monkeypatch.setattr(membership, "PROGRESS_EVERY_MS", 0)
         group = group_of(1, joining=2)
         late = group.members[1]
@@ -533,7 +535,7 @@ class TestTransfer:
         assert "start it first" in words
 
     def test_a_busy_leader_is_retried(self, group_of, monkeypatch):
-        monkeypatch.setattr(group_view, "VIEW_INTERVAL_MS", 10)
+        monkeypatch.setattr(leader_client, "VIEW_INTERVAL_MS", 10)
         group = group_of(3)
         answers = [TideError(Code.BUSY, "a change is under way"), Done()]
         group.members[0].rules[TransferLeadership] = lambda member, request: answers.pop(0)

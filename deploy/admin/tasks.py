@@ -1,0 +1,45 @@
+"""Runs concurrent tasks, and raises their errors outside an exception group."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+
+import trio
+
+JOBS_AT_ONCE = 16
+"""Concurrent requests share round trips, and writes to the operation log."""
+
+
+@asynccontextmanager
+async def background() -> AsyncIterator[trio.Nursery]:
+    """A nursery whose tasks are cancelled at the end of the block. A single error is raised as it
+    is, not in a group."""
+    try:
+        async with trio.open_nursery() as nursery:
+            yield nursery
+            nursery.cancel_scope.cancel()
+        return
+    except BaseExceptionGroup as group:
+        # A cancellation that is dropped here is raised again at the next checkpoint.
+        errors = [one for one in group.exceptions if not isinstance(one, trio.Cancelled)]
+        if len(errors) > 1:
+            raise
+        error = (errors or group.exceptions)[0]
+    raise error  # outside the handler, so that the error retains its context
+
+
+async def run_all(jobs: Sequence[Callable[[], Awaitable[object]]]) -> None:
+    """Run requests concurrently. The first error is raised when the running ones have ended."""
+    pending, errors = [*reversed(jobs)], list[Exception]()
+
+    async def work() -> None:
+        while pending and not errors:
+            try:
+                await pending.pop()()
+            except Exception as error:
+                errors.append(error)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(len(jobs), JOBS_AT_ONCE)):
+            nursery.start_soon(work)
+    if errors:
+        raise errors[0]
