@@ -10,12 +10,12 @@ from ...fs.limits import REPLICAS_DEFAULT
 from ...fs.messages.disks import REMOVE, ChangeDisk
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ..admin.leader.group_view import GroupView
+from ..admin.leader.leader_client import call_leader
 from ..admin.leader.rpc_client import RpcClient, run_with_client
 from ..admin.leader.sources import parse_directory
 from ..admin.leader.target import Target, connection_settings_of, observer_of
 from ..admin.reports.overview import summary
 from ..admin.servers.chunkserver_commands import wait_detected
-from ..admin.servers.chunkserver_view import call_leader
 from ..admin.servers.supervision import supervise, waiting_for
 from ..console import echo
 from ..exits import Exit, Failure

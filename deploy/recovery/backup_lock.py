@@ -15,8 +15,8 @@ from ...fs.ids import ROOT
 from ...fs.limits import SESSION_LEASE_MS
 from ...fs.messages.base import Message, Request
 from ...fs.messages.locks import ListLocks, LockKind, SetLock
-from ..admin.leader.rpc_client import background
 from ..admin.leader.session import Session
+from ..admin.tasks import background
 from ..console import echo, on_one_line
 from ..exits import Exit, Failure
 from ..interruption import SIGNALS
