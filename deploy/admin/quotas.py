@@ -2,6 +2,7 @@
 
 import grp
 import pwd
+from functools import lru_cache
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.quotas import ListQuotas, OwnerKind, Quota, SetQuota
@@ -71,6 +72,12 @@ def _report(quota: Quota) -> results.Quota:
         inodes=quota.inodes,
         inodes_max=quota.inodes_max,
     )
+
+
+@lru_cache(maxsize=4096)
+def owner_names(uid: int, gid: int) -> tuple[str, str]:
+    """The user and the group of a file for a listing: names, or else ids."""
+    return _name_of(OwnerKind.USER, uid) or str(uid), _name_of(OwnerKind.GROUP, gid) or str(gid)
 
 
 def _name_of(kind: OwnerKind, id_: int) -> str:

@@ -32,6 +32,7 @@ from ..local_cluster.cluster import Cluster, open_cluster
 from ..local_cluster.cluster_directory import locked
 from ..local_cluster.cluster_file import new_server_id
 from .authority import readmit, replace_authority
+from .common import print_lines, source_argument
 
 _TIME = re.compile(r"(\d{1,5})([hd])")
 _HOURS = {"h": 1, "d": 24}
@@ -53,7 +54,6 @@ access.add_command(replace_authority)
 access.add_command(readmit)
 
 _directory = click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
-_source = click.argument("source", metavar="SOURCE")
 _name = click.argument("name", metavar="NAME")
 
 
@@ -130,7 +130,7 @@ def issue(directory: Path, configs: tuple[str, ...]) -> None:
     that can administer the cluster and enrol machines.
     """
     issued = issue_identities(directory, configs)
-    click.echo("\n".join(table([[config, str(made)] for config, made in issued.items()])))
+    print_lines(table([[config, str(made)] for config, made in issued.items()]))
     click.echo(
         'copy each directory to its server, add identity = "DIRECTORY" at the top of the'
         f" configuration file, and restart the server\nkeep {directory} secret: its key can"
@@ -139,7 +139,7 @@ def issue(directory: Path, configs: tuple[str, ...]) -> None:
 
 
 @access.command()
-@_source
+@source_argument
 @_name
 @click.option(
     "--for",
@@ -266,7 +266,7 @@ def _seconds(text: str) -> int:
 
 
 @access.command("list")
-@_source
+@source_argument
 def list_all(source: str) -> None:
     """List the machines that have access, with expiry times and restrictions.
 
@@ -323,7 +323,7 @@ def _limits(access: Access, volumes: dict[int, str], path: str) -> str:
 
 
 @access.command()
-@_source
+@source_argument
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 def remove(source: str, names: tuple[str, ...]) -> None:
     """Revoke the access of machines.

@@ -12,12 +12,13 @@ from ..admin.leader.target import Target
 from ..confirmation import confirm
 from ..console import count, on_one_line, table
 from ..exits import Exit, Failure
+from .common import print_lines, source_argument
 
 _CODE = re.compile(rf"([a-z]+)-([0-9a-f]{{16}})-([0-9a-f]{{{2 * KEY_ID_BYTES}}})")
 
 
 @click.command("replace-authority")
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.option("--force", is_flag=True, help="Do not wait for machines that are offline.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def replace_authority(source: str, force: bool, yes: bool) -> None:
@@ -58,7 +59,7 @@ def _show(found: Replacement) -> None:
         identity = f"{one.role} {one.number:016x}"
         origin = on_one_line(one.origin) or "unknown: not renewed"
         rows.append([on_one_line(one.machine), identity, one.key.hex() or "-", origin])
-    click.echo("\n".join(table(rows)))
+    print_lines(table(rows))
     click.echo("only these identities keep their access: check that you trust each of them")
     if found.tokens:
         click.echo(f"unused tokens are revoked: {', '.join(found.tokens)}")
@@ -70,7 +71,7 @@ def _show(found: Replacement) -> None:
 
 
 @click.command("readmit")
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.argument("code", metavar="CODE")
 def readmit(source: str, code: str) -> None:
     """Readmit a machine that missed the replacement of the certificate authority.

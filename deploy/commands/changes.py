@@ -1,6 +1,5 @@
 """``tidefs changes``: list the changes since a snapshot."""
 
-import json
 import os
 import sys
 
@@ -14,10 +13,11 @@ from ..admin.snapshots.changes import ChangeKind, PathChange, find_changes, to_c
 from ..admin.snapshots.requests import new_name
 from ..console import echo, on_one_line
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines, source_argument
 
 
 @click.command("changes")
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.option(
     "--since",
     metavar="SNAPSHOT",
@@ -29,7 +29,7 @@ from ..exits import Exit, Failure
     metavar="SNAPSHOT",
     help="The name of the newer snapshot of the comparison. Default: the current state.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 @click.option(
     "--files0",
     is_flag=True,
@@ -69,9 +69,9 @@ def changes(source: str, since: str, until: str | None, as_json: bool, files0: b
     if files0:
         sys.stdout.buffer.write(b"".join(path[1:] + b"\0" for path in paths))
     elif as_json:
-        click.echo(json.dumps({"changes": [_row(one) for one in found]}, indent=2))
+        print_json({"changes": [_row(one) for one in found]})
     elif found:
-        click.echo("\n".join(f"{one.what.value:8} {_describe(one)}" for one in found))
+        print_lines(f"{one.what.value:8} {_describe(one)}" for one in found)
     else:
         echo(f"nothing below {source} has changed since {since}")
 

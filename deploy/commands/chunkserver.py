@@ -1,8 +1,7 @@
 """``tidefs chunkserver``: show and change the chunkservers while the cluster is in use."""
 
-import json
-
 import click
+import msgspec
 
 from ...fs.process.quantities import format_size
 from ..admin.leader.sources import HELP
@@ -11,10 +10,10 @@ from ..admin.servers import chunkserver_commands as commands
 from ..admin.servers.chunkserver_view import ChunkserverReport, reports
 from ..console import table
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines, source_argument
 
 HEADING = ["NAME", "ID", "STATE", "USED", "SPACE", "CHUNKS", "LABELS", "HOST"]
 
-_source = click.argument("source", metavar="SOURCE")
 _servers = click.argument("servers", metavar="NAME|ID...", nargs=-1, required=True)
 
 
@@ -32,8 +31,8 @@ def chunkserver() -> None:
 
 
 @chunkserver.command("list", short_help="List the chunkservers with state, usage and labels")
-@_source
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@source_argument
+@json_option
 def list_(source: str, as_json: bool) -> None:
     """List the chunkservers with their state, space usage and labels.
 
@@ -41,14 +40,13 @@ def list_(source: str, as_json: bool) -> None:
     """
     found = reports(Target(source))
     if as_json:
-        built = {"chunkservers": [one.as_builtins() for one in found]}
-        click.echo(json.dumps(built, indent=2))
+        print_json({"chunkservers": msgspec.to_builtins(found)})
     else:
-        click.echo("\n".join(table([HEADING, *(_row(one) for one in found)])))
+        print_lines(table([HEADING, *(_row(one) for one in found)]))
 
 
 @chunkserver.command("add", short_help="Create and start chunkservers: add DIR --label rack=b")
-@_source
+@source_argument
 @click.option(
     "--count",
     "number",
@@ -79,11 +77,11 @@ def add(source: str, number: int, labels: tuple[str, ...]) -> None:
             "give a cluster directory on this machine; on another machine, `tidefs invite` and"
             " `tidefs join` add a chunkserver",
         )
-    _print_lines(commands.add(target, target.cluster, number, labels))
+    print_lines(commands.add(target, target.cluster, number, labels))
 
 
 @chunkserver.command("drain", short_help="Move all replicas off chunkservers")
-@_source
+@source_argument
 @_servers
 @click.option(
     "--undo",
@@ -101,11 +99,11 @@ def drain(source: str, servers: tuple[str, ...], undo: bool) -> None:
     If the command is interrupted, the drain continues. Repeat the command to wait again.
     """
     target = Target(source)
-    _print_lines((commands.undo_drain if undo else commands.drain)(target, servers))
+    print_lines((commands.undo_drain if undo else commands.drain)(target, servers))
 
 
 @chunkserver.command("remove", short_help="Stop and remove drained or lost chunkservers")
-@_source
+@source_argument
 @_servers
 @click.option(
     "--accept-loss",
@@ -121,11 +119,7 @@ def remove(source: str, servers: tuple[str, ...], accept_loss: bool) -> None:
 
     The command fails if one of the chunkservers may hold the last replica of a chunk.
     """
-    _print_lines(commands.remove(Target(source), servers, accept_loss=accept_loss))
-
-
-def _print_lines(sentences: list[str]) -> None:
-    click.echo("\n".join(sentences))
+    print_lines(commands.remove(Target(source), servers, accept_loss=accept_loss))
 
 
 def _row(one: ChunkserverReport) -> list[str]:

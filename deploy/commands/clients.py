@@ -1,6 +1,5 @@
 """``tidefs clients``: list the sessions of clients, and evict them."""
 
-import json
 import shlex
 from collections.abc import Sequence
 
@@ -13,6 +12,7 @@ from ..admin.results import ClientSession
 from ..api.admin.commands import as_json_fields, without_session
 from ..confirmation import confirm
 from ..console import count, echo, on_one_line, table
+from .common import json_option, print_json, source_argument
 
 HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN"
 _UNITS_S = (("d", 86_400), ("h", 3_600), ("min", 60))
@@ -24,8 +24,8 @@ def clients() -> None:
 
 
 @clients.command("list")
-@click.argument("source", metavar="SOURCE")
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@source_argument
+@json_option
 def list_all(source: str, as_json: bool) -> None:
     """List the client sessions with their numbers of leases, locks and open files.
 
@@ -34,13 +34,13 @@ def list_all(source: str, as_json: bool) -> None:
     sessions = without_session(Target(source), lambda admin: admin.list_clients())
     if as_json:
         rows = [as_json_fields(one) for one in sessions]
-        click.echo(json.dumps({"clients": rows}, indent=2))
+        print_json({"clients": rows})
     else:
         click.echo(_table(sessions) if sessions else "no clients")
 
 
 @clients.command()
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.argument("client", metavar="CLIENT")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def evict(source: str, client: str, yes: bool) -> None:

@@ -1,13 +1,8 @@
 """``tidefs cluster``: show and change the group of metaservers while the cluster is in use."""
 
-import json
-from collections.abc import Callable
-from typing import Any
-
 import click
+import msgspec
 
-from ...fs.errors import TideError
-from ...fs.process.quantities import parse_duration
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.group_status import GroupReport, MemberReport, fetch_report
@@ -15,6 +10,7 @@ from ..admin.servers import membership_commands, readdressing
 from ..console import table
 from ..exits import Exit, Failure
 from .cluster_set import set_
+from .common import as_duration, json_option, print_json, print_lines, source_argument
 from .recover import recover, reinvite, rejoin
 
 TIMEOUT_DEFAULT = "10min"
@@ -22,21 +18,13 @@ HEADING = ["NAME", "ID", "PID", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "SNA
 HEADING += ["ELECTIONS", "ADDRESS", "HOST"]
 
 
-def _duration(context: click.Context, parameter: click.Parameter, text: str) -> int:
-    try:
-        return parse_duration(text)
-    except TideError as error:
-        raise click.BadParameter(error.detail) from None
-
-
-_source = click.argument("source", metavar="SOURCE")
 _timeout = click.option(
     "--timeout",
     "timeout_ms",
     default=TIMEOUT_DEFAULT,
     show_default=True,
     metavar="DURATION",
-    callback=_duration,
+    callback=as_duration,
     help="Stop waiting after DURATION, such as 30s or 5min. The change may still be completed.",
 )
 
@@ -56,14 +44,9 @@ def cluster() -> None:
 cluster.add_command(set_)
 
 
-def _command(name: str, line: str) -> Callable[[Callable[..., Any]], click.Command]:
-    """Declare a subcommand; ``line`` is its summary in the list of subcommands."""
-    return cluster.command(name, short_help=line)
-
-
-@_command("status", "Show the state of each metaserver")
-@_source
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@cluster.command("status", short_help="Show the state of each metaserver")
+@source_argument
+@json_option
 @click.option(
     "--verify",
     is_flag=True,
@@ -81,16 +64,16 @@ def status(context: click.Context, source: str, as_json: bool, verify: bool) -> 
     target = Target(source)
     report = target.run(lambda observer: fetch_report(target, observer, verify=verify))
     if as_json:
-        click.echo(json.dumps(report.as_builtins(), indent=2))
+        print_json(msgspec.to_builtins(report))
     else:
-        click.echo("\n".join(_lines(report)))
+        print_lines(_lines(report))
     if not report.reachable:
         context.exit(Exit.UNREACHABLE)
     context.exit(Exit.OK if report.healthy else Exit.FAILURE)
 
 
-@_command("add", "Add metaservers: tidefs cluster add DIR")
-@_source
+@cluster.command("add", short_help="Add metaservers: tidefs cluster add DIR")
+@source_argument
 @click.option(
     "--count",
     "number",
@@ -126,7 +109,7 @@ def add(source: str, number: int | None, addresses: tuple[str, ...], timeout_ms:
                 "--count starts new metaservers in a cluster directory, --address adds running"
                 " ones: use one of the two"
             )
-        _print_lines(membership_commands.add_running(target, addresses, timeout_ms))
+        print_lines(membership_commands.add_running(target, addresses, timeout_ms))
     elif target.cluster is None:
         raise Failure(
             Exit.USAGE,
@@ -135,13 +118,13 @@ def add(source: str, number: int | None, addresses: tuple[str, ...], timeout_ms:
         )
     else:
         chosen = 2 if number is None else number
-        _print_lines(
+        print_lines(
             membership_commands.add_local_members(target, target.cluster, chosen, timeout_ms)
         )
 
 
-@_command("remove", "Remove metaservers permanently")
-@_source
+@cluster.command("remove", short_help="Remove metaservers permanently")
+@source_argument
 @click.argument("members", metavar="NAME|ID...", nargs=-1, required=True)
 @_timeout
 def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
@@ -154,11 +137,11 @@ def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
     The remaining number of members must be odd. Metaservers in the cluster directory SOURCE are
     stopped, and their data directories are preserved under another name.
     """
-    _print_lines(membership_commands.remove(Target(source), members, timeout_ms))
+    print_lines(membership_commands.remove(Target(source), members, timeout_ms))
 
 
-@_command("replace", "Replace a metaserver whose disk or machine is lost")
-@_source
+@cluster.command("replace", short_help="Replace a metaserver whose disk or machine is lost")
+@source_argument
 @click.argument("member", metavar="NAME|ID")
 @click.option(
     "--address",
@@ -180,16 +163,18 @@ def replace(source: str, member: str, address: str | None, timeout_ms: int) -> N
     """
     target = Target(source)
     if address is not None:
-        _print_lines(membership_commands.replace_running(target, member, address, timeout_ms))
+        print_lines(membership_commands.replace_running(target, member, address, timeout_ms))
     elif target.cluster is None:
         raise Failure(Exit.USAGE, "give the --address of the new metaserver")
     else:
-        _print_lines(
+        print_lines(
             membership_commands.replace_local_member(target, target.cluster, member, timeout_ms)
         )
 
 
-@_command("prepare", "Start a metaserver on this machine that waits to join the group")
+@cluster.command(
+    "prepare", short_help="Start a metaserver on this machine that waits to join the group"
+)
 @click.argument("source", metavar="DIR")
 def prepare(source: str) -> None:
     """Start a metaserver that waits to join the group, and print its address.
@@ -201,10 +186,10 @@ def prepare(source: str) -> None:
     target = Target(source)
     if target.cluster is None:
         raise Failure(Exit.USAGE, "give the cluster directory of this machine")
-    _print_lines(membership_commands.prepare(target, target.cluster))
+    print_lines(membership_commands.prepare(target, target.cluster))
 
 
-@_command("readdress", "Change the address of this machine, or of all machines")
+@cluster.command("readdress", short_help="Change the address of this machine, or of all machines")
 @click.argument("source", metavar="DIR")
 @click.argument("changes", metavar="NEW|OLD=NEW...", nargs=-1, required=True)
 @_timeout
@@ -221,12 +206,12 @@ def readdress(
     Exit code 8: the servers of this machine use the new address, but the cluster has no leader yet.
     """
     sentences, is_recorded = readdressing.readdress(Target(source), changes, timeout_ms)
-    _print_lines(sentences)
+    print_lines(sentences)
     context.exit(Exit.OK if is_recorded else Exit.PARTIAL)
 
 
-@_command("transfer", "Transfer the leadership to another metaserver")
-@_source
+@cluster.command("transfer", short_help="Transfer the leadership to another metaserver")
+@source_argument
 @click.argument("member", metavar="[NAME|ID]", required=False)
 @_timeout
 def transfer(source: str, member: str | None, timeout_ms: int) -> None:
@@ -236,15 +221,11 @@ def transfer(source: str, member: str | None, timeout_ms: int) -> None:
     selects a metaserver by name (meta-1, or HOST:meta-1 on another machine), host, id, or id prefix
     of at least 4 digits. Default: the running follower with the most up-to-date log.
     """
-    _print_lines(membership_commands.transfer(Target(source), member, timeout_ms))
+    print_lines(membership_commands.transfer(Target(source), member, timeout_ms))
 
 
 for _subcommand in (recover, rejoin, reinvite):
     cluster.add_command(_subcommand)
-
-
-def _print_lines(sentences: list[str]) -> None:
-    click.echo("\n".join(sentences))
 
 
 def _lines(report: GroupReport) -> list[str]:

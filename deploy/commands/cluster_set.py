@@ -8,10 +8,11 @@ from ..admin.leader.leader_client import call_leader
 from ..admin.leader.target import Target
 from ..confirmation import confirm
 from ..console import count, echo
+from .common import source_argument
 
 
 @click.command("set", short_help="Set the cluster's replica count: set SOURCE --replicas 3")
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.option(
     "--replicas",
     "--copies",

@@ -5,7 +5,6 @@ maintains the list and locates the versions; `deploy/admin/offline/conflict_reso
 them.
 """
 
-import json
 import os
 import shutil
 import subprocess
@@ -17,14 +16,16 @@ from msgspec.structs import asdict
 from ...client.coda.disconnected.conflicts import Kind
 from ...fs.errors import TideError
 from ...fs.messages.mount import ConflictEntry, ConflictState, GetConnection, Located
+from ..admin.leader.paths import shown
 from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline.conflict_files import ConflictFiles
 from ..admin.offline.conflict_list import all_conflicts, changed_at, conflict_lines
-from ..admin.offline.conflict_resolution import BOTH, OURS, THEIRS, Resolution, shown
+from ..admin.offline.conflict_resolution import BOTH, OURS, THEIRS, Resolution
 from ..admin.offline.connection_format import describe_pause
 from ..admin.offline.reintegration import retry_paused, send_unpaused
 from ..console import on_one_line
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines
 from .mount_argument import mount_argument
 
 ALL = "all"
@@ -32,7 +33,6 @@ ALIASES = {"local": OURS, "remote": THEIRS}
 """The glossary's names for the released resolutions."""
 
 _number = click.argument("number", metavar="NUMBER", type=int)
-_as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 @click.group("conflicts")
@@ -47,7 +47,7 @@ def conflicts() -> None:
 
 @conflicts.command("list", short_help="List the unresolved conflicts")
 @mount_argument
-@_as_json
+@json_option
 def list_all(mount_point: str, as_json: bool) -> None:
     """List the unresolved conflicts of a mount.
 
@@ -55,12 +55,12 @@ def list_all(mount_point: str, as_json: bool) -> None:
     """
     found = with_mount(mount_point, all_conflicts)
     if as_json:
-        click.echo(json.dumps({"conflicts": [asdict(one) for one in found]}, indent=2))
+        print_json({"conflicts": [asdict(one) for one in found]})
         return
     if not found:
         click.echo("no conflicts")
     else:
-        click.echo("\n".join(conflict_lines(found)))
+        print_lines(conflict_lines(found))
         click.echo(f"resolve one with: tidefs conflicts resolve {mount_point} NUMBER ours|theirs")
     status = ask_mount(mount_point, GetConnection())
     if status.paused:
@@ -70,7 +70,7 @@ def list_all(mount_point: str, as_json: bool) -> None:
 @conflicts.command("show", short_help="Show one conflict in detail")
 @mount_argument
 @_number
-@_as_json
+@json_option
 def show(mount_point: str, number: int, as_json: bool) -> None:
     """Show the cause of one conflict and the paths of its local and remote versions.
 
@@ -86,7 +86,7 @@ def show(mount_point: str, number: int, as_json: bool) -> None:
         reason = error.message if isinstance(error, Failure) else str(error)
         changes = [f"the versions cannot be verified: {reason}"]
     if as_json:
-        click.echo(json.dumps({**asdict(one), "changes": changes}, indent=2))
+        print_json({**asdict(one), "changes": changes})
         return
     lines = [("reason", one.detail), ("changed here", changed_at(one))]
     if state is not None:

@@ -1,6 +1,5 @@
 """``tidefs disconnect`` and ``tidefs reconnect``: take a mount offline, and back online."""
 
-import json
 from typing import NamedTuple
 
 import click
@@ -24,11 +23,10 @@ from ..admin.offline.connection_format import describe_backlog, describe_connect
 from ..admin.offline.reintegration import send_unpaused
 from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
+from .common import json_option, print_json
 from .mount_argument import mount_argument
 
 ROWS_SHOWN = 50
-
-_as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 @click.command()
@@ -39,7 +37,7 @@ _as_json = click.option("--json", "as_json", is_flag=True, help="Print the resul
     help="Stay weakly connected: fetch uncached files from the servers, and send changes slowly in"
     " the background.",
 )
-@_as_json
+@json_option
 def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     """Take a mount offline until `tidefs reconnect`.
 
@@ -50,7 +48,7 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     order = Order.WEAK if weak else Order.DISCONNECT
     status = ask_mount(mount_point, OrderConnection(order.value))
     if as_json:
-        click.echo(json.dumps(asdict(status), indent=2))
+        print_json(asdict(status))
         return
     click.echo(f"{mount_point}: {describe_connection(status)}")
     click.echo(f"connect it again with: tidefs reconnect {mount_point}")
@@ -64,7 +62,7 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     is_flag=True,
     help="Only list the changes that would be sent and the expected conflicts; do not reconnect.",
 )
-@_as_json
+@json_option
 def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
     """Reconnect a mount to its servers, and reintegrate its offline changes.
 
@@ -102,7 +100,7 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
             "unresolved": [asdict(one) for one in outcome.listed],
             "other_caches": unsent_work.as_json(others),
         }
-        click.echo(json.dumps(fields, indent=2))
+        print_json(fields)
     else:
         click.echo(
             "\n".join([*_lines(mount_point, outcome, stranded), *unsent_work.notices(others)])
@@ -175,7 +173,7 @@ async def _plan(mount: MountClient) -> list[PlannedChange]:
 
 def _print_plan(mount_point: str, planned: list[PlannedChange], *, as_json: bool) -> None:
     if as_json:
-        click.echo(json.dumps({"changes": [asdict(one) for one in planned]}, indent=2))
+        print_json({"changes": [asdict(one) for one in planned]})
         return
     for one in planned:
         what = on_one_line(one.what)

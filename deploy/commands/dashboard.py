@@ -10,6 +10,7 @@ from ..admin.leader.sources import HELP
 from ..admin.library_errors import command_errors
 from ..console import echo
 from ..exits import Exit, Failure
+from .common import source_argument
 
 PORT = 8433
 PACKAGES = ("hypercorn", "starlette")
@@ -22,7 +23,7 @@ PACKAGES = ("hypercorn", "starlette")
     " another machine, forward the port with `ssh -L`. The command needs the extra `dashboard`."
     f"\n\nSOURCE is {HELP}."
 )
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.option(
     "--port",
     type=click.IntRange(0, 65535),

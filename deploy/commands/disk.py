@@ -1,7 +1,5 @@
 """``tidefs disk``: show and change the disks of chunkservers while the cluster is in use."""
 
-import json
-
 import click
 import msgspec
 
@@ -12,10 +10,10 @@ from ..admin.leader.target import Target
 from ..admin.servers.disks import DiskCommands, DiskReport, reports
 from ..confirmation import confirm
 from ..console import on_one_line, table
+from .common import json_option, print_json, print_lines, source_argument
 
 HEADING = ["CHUNKSERVER", "HOST", "PATH", "STATE", "USED", "SPACE", "CHUNKS", "CAUSE"]
 
-_source = click.argument("source", metavar="SOURCE")
 _chunkserver = click.argument("chunkserver", metavar="CHUNKSERVER")
 _path = click.argument("path", metavar="PATH")
 
@@ -31,8 +29,8 @@ def disk() -> None:
 
 
 @disk.command("list", short_help="List all disks with their state and usage")
-@_source
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@source_argument
+@json_option
 def list_(source: str, as_json: bool) -> None:
     """List all disks of the cluster with their state and space usage.
 
@@ -40,13 +38,13 @@ def list_(source: str, as_json: bool) -> None:
     """
     found = reports(Target(source))
     if as_json:
-        click.echo(json.dumps({"disks": msgspec.to_builtins(found)}, indent=2))
+        print_json({"disks": msgspec.to_builtins(found)})
     else:
-        click.echo("\n".join(table([HEADING, *(_row(one) for one in found)])))
+        print_lines(table([HEADING, *(_row(one) for one in found)]))
 
 
 @disk.command("add", short_help="Add an empty directory as a disk, or use a failed disk again")
-@_source
+@source_argument
 @_chunkserver
 @_path
 def add(source: str, chunkserver: str, path: str) -> None:
@@ -62,7 +60,7 @@ def add(source: str, chunkserver: str, path: str) -> None:
 
 
 @disk.command("adopt", short_help="Take over the disk of another chunkserver, with its replicas")
-@_source
+@source_argument
 @_chunkserver
 @_path
 def adopt(source: str, chunkserver: str, path: str) -> None:
@@ -79,7 +77,7 @@ def adopt(source: str, chunkserver: str, path: str) -> None:
 
 
 @disk.command("drain", short_help="Move all replicas to the other disks of the chunkserver")
-@_source
+@source_argument
 @_chunkserver
 @_path
 @click.option(
@@ -100,7 +98,7 @@ def drain(source: str, chunkserver: str, path: str, undo: bool) -> None:
 
 
 @disk.command("remove", short_help="Remove an empty or failed disk")
-@_source
+@source_argument
 @_chunkserver
 @_path
 @click.option(

@@ -10,9 +10,11 @@ import click
 
 from ...fs.attributes import SECTOR_BYTES
 from ...fs.process.quantities import format_size
+from ..admin.leader.paths import shown
 from ..admin.mounts.call import mount_of
 from ..console import echo, on_one_line, table
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines
 
 SUMMARY = "user.tidefs.du"
 
@@ -45,7 +47,7 @@ class Usage(NamedTuple):
     is_flag=True,
     help="Print sizes in bytes, not in units such as MiB.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> None:
     """Show the space usage and the numbers of files and directories below each PATH.
 
@@ -57,11 +59,11 @@ def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> Non
     results = [result for path in paths for result in _measure(path, depth)]
     found = [one for one in results if isinstance(one, Usage)]
     if as_json:
-        rows = [one._replace(path=_shown(one.path))._asdict() for one in found]
-        click.echo(json.dumps({"paths": rows}, indent=2))
+        rows = [one._replace(path=shown(one.path))._asdict() for one in found]
+        print_json({"paths": rows})
     elif found:
         heading = ["SPACE", "SIZE", "FILES", "DIRECTORIES", "PATH"]
-        click.echo("\n".join(table([heading, *(_row(one, in_bytes) for one in found)])))
+        print_lines(table([heading, *(_row(one, in_bytes) for one in found)]))
         if not all(one.exact for one in found):
             echo("the latest changes may be missing from these totals: try again in a few seconds")
     failures = [one for one in results if isinstance(one, Failure)]
@@ -109,9 +111,5 @@ def _row(usage: Usage, in_bytes: bool) -> list[str]:
     return [
         *(str(one) if in_bytes else format_size(one) for one in sizes),
         *(str(one) if in_bytes else f"{one:,}" for one in counts),
-        on_one_line(_shown(usage.path)),
+        on_one_line(shown(usage.path)),
     ]
-
-
-def _shown(path: str) -> str:
-    return os.fsencode(path).decode(errors="backslashreplace")

@@ -1,7 +1,5 @@
 """``tidefs fsck``: check and repair a cluster while it is in use."""
 
-import json
-
 import click
 import msgspec
 
@@ -11,6 +9,7 @@ from ..admin.leader.target import Target
 from ..console import count, echo
 from ..fsck.report import Report
 from ..fsck.run import Options, Run
+from .common import json_option, print_json, print_lines, source_argument
 
 SHOWN_MAX = 100
 """Further findings appear only with ``--json``."""
@@ -21,7 +20,7 @@ SHOWN_MAX = 100
     " code 0: the check is complete and no errors remain. 1: errors remain. 8: no errors were"
     f" found, but the check is incomplete.\n\nSOURCE is {HELP}."
 )
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.option(
     "--read",
     is_flag=True,
@@ -32,7 +31,7 @@ SHOWN_MAX = 100
     is_flag=True,
     help="Repair the errors that can be repaired, and wait for the repairs to finish.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 @click.pass_context
 def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json: bool) -> None:
     """Print the report."""
@@ -42,9 +41,9 @@ def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json:
     exit_code = report.close()
     _name_servers(report, target)
     if as_json:
-        click.echo(json.dumps(msgspec.to_builtins(report), indent=2))
+        print_json(msgspec.to_builtins(report))
     else:
-        click.echo("\n".join(_lines(report)))
+        print_lines(_lines(report))
     context.exit(exit_code)
 
 

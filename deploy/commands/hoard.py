@@ -1,7 +1,5 @@
 """``tidefs hoard``: select the files that a mount in mode coda caches for offline use."""
 
-import json
-
 import click
 import trio
 from msgspec.structs import asdict
@@ -24,6 +22,7 @@ from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline.connection_format import duration
 from ..console import count, echo, table
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines
 from .mount_argument import mount_argument
 
 PRIORITY_DEFAULT = 100
@@ -32,7 +31,6 @@ REPORT_EACH = 10
 """Progress is reported once per this many polls: every two seconds."""
 
 _path = click.argument("path", metavar="PATH")
-_as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 @click.group("hoard")
@@ -93,7 +91,7 @@ def remove(path: str) -> None:
 
 @hoard.command("list", short_help="List the hoarded paths")
 @mount_argument
-@_as_json
+@json_option
 def list_all(mount_point: str, as_json: bool) -> None:
     """List the hoarded paths, highest priority first.
 
@@ -110,17 +108,17 @@ def list_all(mount_point: str, as_json: bool) -> None:
 
     lines = with_mount(mount_point, work)
     if as_json:
-        click.echo(json.dumps({"hoard": [asdict(one) for one in lines]}, indent=2))
+        print_json({"hoard": [asdict(one) for one in lines]})
     elif not lines:
         click.echo(f"the hoard is empty; add a path with: tidefs hoard add {mount_point}/PATH")
     else:
         rows = [[str(one.priority), "yes" if one.recursive else "no", one.path] for one in lines]
-        click.echo("\n".join(table([["PRIORITY", "RECURSIVE", "PATH"], *rows])))
+        print_lines(table([["PRIORITY", "RECURSIVE", "PATH"], *rows]))
 
 
 @hoard.command("walk", short_help="Fetch hoarded files that are missing or out of date")
 @mount_argument
-@_as_json
+@json_option
 def walk(mount_point: str, as_json: bool) -> None:
     """Fetch all hoarded files that are missing from the cache or out of date.
 
@@ -134,7 +132,7 @@ def walk(mount_point: str, as_json: bool) -> None:
 
 @hoard.command("status", short_help="Show which hoarded files would be unavailable offline")
 @mount_argument
-@_as_json
+@json_option
 def status(mount_point: str, as_json: bool) -> None:
     """Show which hoarded files would be unavailable if the mount went offline now.
 
@@ -153,12 +151,12 @@ def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
     if found.trouble:
         raise Failure(Exit.FAILURE, f"{mount_point}: {found.trouble}")
     if as_json:
-        click.echo(json.dumps({**asdict(found), "missing": missing}, indent=2))
+        print_json({**asdict(found), "missing": missing})
     else:
         if fetch:
             size = format_size(found.fetched_bytes)
             click.echo(f"{count(found.fetched, 'file')} fetched ({size})")
-        click.echo("\n".join(_lines(found, missing)))
+        print_lines(_lines(found, missing))
         click.echo(_freshness(found, mount_point))
         if missing and not fetch:
             click.echo(f"fetch them with: tidefs hoard walk {mount_point}")

@@ -26,10 +26,11 @@ from ..local_cluster.cluster import make_directory
 from ..local_cluster.cluster_directory import is_cluster, locked
 from ..local_cluster.cluster_file import new_server_id
 from ..local_cluster.mount_refs import keep_running
+from .common import source_argument
 
 
 @click.command()
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.argument("name", metavar="[NAME]", default="")
 @click.option(
     "--metaserver",

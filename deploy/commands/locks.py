@@ -1,7 +1,5 @@
 """``tidefs locks``: list file locks, their holders and their waiters."""
 
-import json
-
 import click
 
 from ..admin.leader.sources import HELP
@@ -9,6 +7,7 @@ from ..admin.leader.target import Target
 from ..admin.results import Lock
 from ..api.admin.commands import as_json_fields, without_session
 from ..console import table
+from .common import json_option, print_json, print_lines, source_argument
 
 
 @click.command(
@@ -16,17 +15,17 @@ from ..console import table
     " file are listed. PATH begins at the root of the file system, not at the mount"
     f" point.\n\nSOURCE is {HELP}."
 )
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.argument("path", metavar="[PATH]", required=False)
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 def locks(source: str, path: str | None, as_json: bool) -> None:
     """Print the locks. The exit code is 0 whether or not there are any."""
     reports = without_session(Target(source), lambda admin: admin.list_locks(path))
     if as_json:
         rows = [as_json_fields(one, position="place") for one in reports]
-        click.echo(json.dumps({"locks": rows}, indent=2))
+        print_json({"locks": rows})
     else:
-        click.echo("\n".join(_lines(reports)))
+        print_lines(_lines(reports))
 
 
 def _lines(reports: list[Lock]) -> list[str]:

@@ -1,19 +1,17 @@
 """``tidefs ls``: list directories, without a mount."""
 
-import grp
 import json
 import os
-import pwd
 import stat
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cache
 from typing import Any, NamedTuple
 
 import click
 
 from ..admin.leader.paths import shown
+from ..admin.quotas import owner_names
 from ..api.files.file_system import FileSystem
 from ..api.files.results import NS_PER_S, Stat
 from ..console import on_one_line, table
@@ -116,8 +114,8 @@ def _as_json(entry: Entry) -> dict[str, Any]:
     found = entry.status
     assert found is not None
     return {
-        "name": shown(os.fsencode(entry.name)),
-        "path": shown(os.fsencode(entry.path)),
+        "name": shown(entry.name),
+        "path": shown(entry.path),
         "type": TYPES[stat.S_IFMT(found.st_mode)],
         "size_bytes": found.st_size,
         "mode": f"{stat.S_IMODE(found.st_mode):04o}",
@@ -127,7 +125,7 @@ def _as_json(entry: Entry) -> dict[str, Any]:
         "mtime_ns": found.st_mtime_ns,
         "inode": found.st_ino,
         "version": found.version,
-        "target": None if entry.target is None else shown(os.fsencode(entry.target)),
+        "target": None if entry.target is None else shown(entry.target),
     }
 
 
@@ -137,7 +135,7 @@ def _long(entries: list[Entry]) -> list[str]:
     width = max((len(str(one.st_size)) for one in found), default=0)
     rows = [
         [
-            *(stat.filemode(one.st_mode), str(one.st_nlink), _user(one.st_uid), _group(one.st_gid)),
+            *(stat.filemode(one.st_mode), str(one.st_nlink), *owner_names(one.st_uid, one.st_gid)),
             str(one.st_size).rjust(width),
             time.strftime("%Y-%m-%d %H:%M", time.localtime(one.st_mtime_ns // NS_PER_S)),
         ]
@@ -150,20 +148,4 @@ def _long(entries: list[Entry]) -> list[str]:
 
 
 def _escaped(name: str) -> str:
-    return on_one_line(shown(os.fsencode(name)))
-
-
-@cache
-def _user(uid: int) -> str:
-    try:
-        return pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return str(uid)
-
-
-@cache
-def _group(gid: int) -> str:
-    try:
-        return grp.getgrgid(gid).gr_name
-    except KeyError:
-        return str(gid)
+    return on_one_line(shown(name))

@@ -1,28 +1,20 @@
 """``tidefs maintenance``: take servers down for a limited time without re-replication."""
 
-import json
-
 import click
 
-from ...fs.errors import TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.maintenance import DURATION_MAX_MS, DURATION_MIN_MS, ServerWindow
-from ...fs.process.quantities import parse_duration
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers import maintenance as admin
 from ..console import on_one_line, table
+from .common import as_duration, json_option, print_json, source_argument
 
 HEADING = ["ROLE", "NAME", "ID", "HOST", "STATE", "REMAINING"]
 
-_source = click.argument("source", metavar="SOURCE")
-
 
 def _duration(context: click.Context, parameter: click.Parameter, text: str) -> int:
-    try:
-        duration_ms = parse_duration(text)
-    except TideError as error:
-        raise click.BadParameter(error.detail) from None
+    duration_ms = as_duration(context, parameter, text) or 0
     if not DURATION_MIN_MS <= duration_ms <= DURATION_MAX_MS:
         raise click.BadParameter("a maintenance window lasts from 1s to 7d")
     return duration_ms
@@ -39,7 +31,7 @@ def maintenance() -> None:
 
 
 @maintenance.command("start", short_help="Put servers in maintenance: start SOURCE HOST --for 30m")
-@_source
+@source_argument
 @click.argument("servers", metavar="HOST|SERVER...", nargs=-1, required=True)
 @click.option(
     "--for",
@@ -73,7 +65,7 @@ def start(source: str, servers: tuple[str, ...], duration_ms: int, force: bool) 
 
 
 @maintenance.command("stop", short_help="End maintenance before its time limit")
-@_source
+@source_argument
 @click.argument("servers", metavar="[HOST|SERVER]...", nargs=-1)
 def stop(source: str, servers: tuple[str, ...]) -> None:
     """End the maintenance of servers before its time limit.
@@ -92,8 +84,8 @@ def stop(source: str, servers: tuple[str, ...]) -> None:
 
 
 @maintenance.command("list", short_help="Show the servers in maintenance")
-@_source
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@source_argument
+@json_option
 def list_(source: str, as_json: bool) -> None:
     """List the servers in maintenance, with their remaining time.
 
@@ -102,7 +94,7 @@ def list_(source: str, as_json: bool) -> None:
     target = Target(source)
     found = admin.in_maintenance(target)
     if as_json:
-        click.echo(json.dumps({"maintenance": [_fields(target, one) for one in found]}, indent=2))
+        print_json({"maintenance": [_fields(target, one) for one in found]})
     else:
         _show(target, found)
 

@@ -1,7 +1,5 @@
 """``tidefs quota``: limits for users and groups in a volume."""
 
-import json
-
 import click
 
 from ...fs.messages.quotas import OwnerKind
@@ -13,11 +11,11 @@ from ..admin.results import Quota
 from ..api.admin.commands import as_json_fields, with_session
 from ..console import table
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines, source_argument
 from .volume import NONE, bytes_or_none, number_or_none
 
 HEADING = ["KIND", "NAME", "ID", "USED", "QUOTA", "FILES", "OF"]
 
-_source = click.argument("source", metavar="SOURCE")
 _volume = click.argument("volume", metavar="VOLUME")
 
 
@@ -33,7 +31,7 @@ def quota() -> None:
 
 
 @quota.command("set", short_help="Set a quota: tidefs quota set DIR home --user ann --bytes 10GiB")
-@_source
+@source_argument
 @_volume
 @click.option(
     "--user", metavar="USER", help="The user to limit: an account on this machine, or a numeric id."
@@ -91,9 +89,9 @@ def set_(
 
 
 @quota.command("list", short_help="List the usage and the quotas of users and groups in a volume")
-@_source
+@source_argument
 @_volume
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 def list_(source: str, volume: str, as_json: bool) -> None:
     """List the usage and quota of each user and group that has files or a quota in a volume.
 
@@ -103,9 +101,9 @@ def list_(source: str, volume: str, as_json: bool) -> None:
     found = with_session(Target(source), lambda admin: admin.list_quotas(volume))
     if as_json:
         listed = {"volume": volume, "quotas": [as_json_fields(one) for one in found]}
-        click.echo(json.dumps(listed, indent=2))
+        print_json(listed)
     else:
-        click.echo("\n".join(table([HEADING, *map(_row, found)])))
+        print_lines(table([HEADING, *map(_row, found)]))
 
 
 def _sentence(one: Quota, volume: str) -> str:

@@ -1,7 +1,6 @@
 """``tidefs salvage``: find and export unsent work from the local cache."""
 
 import itertools
-import json
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -17,6 +16,7 @@ from ..admin.offline.cache_export import FILES, LIST, Export
 from ..admin.progress import ProgressLines
 from ..console import count, on_one_line, table
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines
 
 REPORT_S = 2
 
@@ -26,7 +26,7 @@ REPORT_S = 2
 @click.argument(
     "destination", metavar="[DESTINATION]]", required=False, type=click.Path(path_type=Path)
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 def salvage(cache: str | None, destination: Path | None, as_json: bool) -> None:
     """List the caches that hold unsent work, or export that work to DESTINATION.
 
@@ -72,7 +72,7 @@ def _directories(text: str) -> list[Path]:
 
 def _print_list(found: list[Cache], *, as_json: bool) -> None:
     if as_json:
-        click.echo(json.dumps({"caches": unsent_work.as_json(found)}, indent=2))
+        print_json({"caches": unsent_work.as_json(found)})
         return
     if not found:
         click.echo("no cache has unsent work, conflicts or preserved files")
@@ -82,7 +82,7 @@ def _print_list(found: list[Cache], *, as_json: bool) -> None:
         for one in found
     ]
     heading = ["MOUNT POINT", "MOUNTED", "CONTENT", "CACHE"]
-    click.echo("\n".join(table([heading, *([*map(on_one_line, row)] for row in rows)])))
+    print_lines(table([heading, *([*map(on_one_line, row)] for row in rows)]))
     click.echo("export one with: tidefs salvage CACHE DESTINATION")
 
 
@@ -98,7 +98,7 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
         ) from None
     if as_json:
         fields = {"files": export.files, "bytes": export.size_bytes, "problems": export.problems}
-        click.echo(json.dumps({"cache": str(cache.directory), **fields}, indent=2))
+        print_json({"cache": str(cache.directory), **fields})
     else:
         click.echo(
             f"exported {count(export.files, 'file')} ({format_size(export.size_bytes)}) to"

@@ -1,6 +1,5 @@
 """``tidefs snapshot``: create, list, schedule, restore and remove snapshots."""
 
-import json
 import time
 from pathlib import Path
 
@@ -9,7 +8,7 @@ import click
 from ...fs.process.quantities import format_size
 from ...fs.replicated_limits import SCHEDULED_MAX
 from ..admin.mounts.attributes import warn_of_omitted_volumes
-from ..admin.mounts.call import check_connected
+from ..admin.mounts.call import check_connected, sync
 from ..admin.progress import ProgressLines
 from ..admin.restores import steps
 from ..admin.restores.mount_files import MOUNT
@@ -20,6 +19,7 @@ from ..admin.snapshots.lists import schedule_of, snapshot_of
 from ..admin.snapshots.requests import new_name
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines
 
 _KEPT = click.IntRange(0, SCHEDULED_MAX)
 _HEADING = ["NAME", "MADE", "SPACE"]
@@ -54,7 +54,7 @@ def create(path: Path, name: str | None) -> None:
 
 @snapshot.command("list")
 @click.argument("source", metavar="PATH|SOURCE")
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 def list_(source: str, as_json: bool) -> None:
     """List the snapshots and schedules of a directory, or of a whole cluster.
 
@@ -90,10 +90,10 @@ def _list_directory(
     schedule = next(iter(schedules), Schedule(path, 0, 0, 0, ""))
     if as_json:
         rows = [_snapshot_json(one) for one in listed]
-        click.echo(json.dumps({"snapshots": rows, **_schedule_json(schedule)}, indent=2))
+        print_json({"snapshots": rows, **_schedule_json(schedule)})
         return
     if listed:
-        click.echo("\n".join(table([_HEADING, *map(_cells, listed)])))
+        print_lines(table([_HEADING, *map(_cells, listed)]))
     else:
         click.echo(f"{path} has no snapshots; create one:  tidefs snapshot create {path}")
     if schedules:
@@ -109,11 +109,11 @@ def _list_cluster(listed: list[Snapshot], schedules: list[Schedule], as_json: bo
             "snapshots": [{"path": _where(one), **_snapshot_json(one)} for one in listed],
             "schedules": [{"path": _where(one), **_schedule_json(one)} for one in schedules],
         }
-        click.echo(json.dumps(fields, indent=2))
+        print_json(fields)
         return
     if listed:
         rows = [[on_one_line(_where(one)), *_cells(one)] for one in listed]
-        click.echo("\n".join(table([["PATH", *_HEADING], *rows])))
+        print_lines(table([["PATH", *_HEADING], *rows]))
     else:
         click.echo("the cluster has no snapshots; create one:  tidefs snapshot create PATH")
     if schedules:
@@ -121,7 +121,7 @@ def _list_cluster(listed: list[Snapshot], schedules: list[Schedule], as_json: bo
             [on_one_line(_where(one)), str(one.hourly), str(one.daily), one.problem]
             for one in schedules
         ]
-        click.echo("\n".join(["", *table([["SCHEDULE OF", "HOURLY", "DAILY", "PROBLEM"], *rows])]))
+        print_lines(["", *table([["SCHEDULE OF", "HOURLY", "DAILY", "PROBLEM"], *rows])])
 
 
 def _where(one: Snapshot | Schedule) -> str:
@@ -207,7 +207,7 @@ def restore(path: Path, name: str) -> None:
         return
     saved = steps.SavedState(path, steps.name_for_state(MOUNT.snapshots_of(path)))
     mounted.create(subject, saved.name)
-    steps.restore(work, found, saved, lambda: mounted.sync(path))
+    steps.restore(work, found, saved, lambda: sync(path))
     click.echo(f"{path} is as it was at {name}; the previous state is in {saved.path}")
 
 

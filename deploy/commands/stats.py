@@ -2,7 +2,7 @@
 
 import itertools
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 import click
@@ -140,13 +140,7 @@ def _interval(before: Statistics, now: Statistics) -> Statistics:
 
 def line(before: Statistics, now: Statistics) -> str:
     """Format the difference between two samples."""
-    asked, waited, trips = (
-        _sum(now[key].values()) - _sum(before[key].values()) for key in _COUNTERS
-    )
+    asked, waited, trips = (sum(now[key].values()) - sum(before[key].values()) for key in _COUNTERS)
     recalls = now["recalls"] - before["recalls"]
     part = _part(asked, waited)
     return f"{asked:>10,}{part:>13}{trips:>13,}{recalls:>9,}{now['dirty_bytes']:>14,}"
-
-
-def _sum(numbers: Iterable[int]) -> int:
-    return sum(numbers)

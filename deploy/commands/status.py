@@ -1,6 +1,5 @@
 """``tidefs status``: show the servers, space, replication and health of a cluster."""
 
-import json
 from typing import Any
 
 import click
@@ -18,6 +17,7 @@ from ..admin.results import Mount, Server, Status
 from ..api.admin.commands import as_json_fields
 from ..console import count, table
 from ..exits import Exit, failure_of
+from .common import json_option, print_json, print_lines, source_argument
 
 
 @click.command(
@@ -25,8 +25,8 @@ from ..exits import Exit, failure_of
     " 0: the cluster is healthy. 1: there is a problem. 3: there is no leader, or no metaserver"
     f" answers. 5: this machine has no access.\n\nSOURCE is {HELP}."
 )
-@click.argument("source", metavar="SOURCE")
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@source_argument
+@json_option
 @click.option(
     "--metrics",
     "as_metrics",
@@ -44,12 +44,12 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
     caches = unsent_work.caches()
     if as_json:
         fields = {**json_of(report), "caches": unsent_work.as_json(caches)}
-        click.echo(json.dumps(fields, indent=2))
+        print_json(fields)
     else:
         access = _access(target, answers=exit_code in (Exit.OK, Exit.FAILURE))
         shown = [one.mount_point for one in report.mounts if one.connection]
         notices = unsent_work.notices(caches, except_mounted=shown)
-        click.echo("\n".join(_lines(report, access, notices)))
+        print_lines(_lines(report, access, notices))
     context.exit(exit_code)
 
 

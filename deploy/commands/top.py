@@ -20,6 +20,7 @@ from ..admin.leader.target import Target
 from ..admin.reports.activity import ActivityWatch, Interval
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
+from .common import print_lines, source_argument
 
 INTERVAL_MIN_MS = 100
 RATES = ["META OPS/S", "META MS", "DATA OPS/S", "DATA MS", "READ/S", "WRITTEN/S"]
@@ -35,7 +36,7 @@ Rates = dict[str, Any]
     " unlimited access."
     f"\n\nSOURCE is {HELP}."
 )
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.option(
     "--interval",
     default="2s",
@@ -72,7 +73,7 @@ def top(source: str, interval: str, reports: int | None, once: bool, as_json: bo
             screen = [line[:columns] for line in lines(target.name, measured, rows - 1)]
             click.echo(HOME_AND_CLEAR + "\n".join(screen))
         else:
-            click.echo("\n".join([*lines(target.name, measured), ""]))
+            print_lines([*lines(target.name, measured), ""])
 
     try:
         target.run(lambda observer: _watch(LeaderClient(observer), seconds, reports, show))

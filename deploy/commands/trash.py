@@ -1,8 +1,6 @@
 """``tidefs trash``: list, restore and purge deleted files."""
 
-import json
 import math
-import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -10,8 +8,8 @@ from pathlib import Path
 
 import click
 
-from ...fs.errors import TideError
-from ...fs.process.quantities import format_size, parse_duration
+from ...fs.process.quantities import format_size
+from ..admin.leader.paths import shown
 from ..admin.progress import ProgressLines
 from ..admin.restores.mount_files import MOUNT
 from ..admin.restores.trash import Found, listing, purge, resolved, search
@@ -19,15 +17,9 @@ from ..admin.restores.trash_restore import Selection, plan, some
 from ..admin.results import TrashEntry
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
+from .common import as_duration, print_json, print_lines
 
 _path = click.argument("path", metavar="PATH", type=click.Path(path_type=Path, readable=False))
-
-
-def _duration(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
-    try:
-        return None if text is None else parse_duration(text)
-    except TideError as error:
-        raise click.BadParameter(error.detail) from None
 
 
 @click.group()
@@ -50,10 +42,10 @@ def list_(path: Path, as_json: bool) -> None:
     with _os_errors("the trash cannot be read"):
         entries = listing(MOUNT, _search(resolved(path))).entries
     if as_json:
-        click.echo(json.dumps({"deleted": [_row(one) for one in entries]}, indent=2))
+        print_json({"deleted": [_row(one) for one in entries]})
     elif entries:
         heading = ["DELETED", "SIZE", "PATH", "IN THE TRASH"]
-        click.echo("\n".join(table([heading, *map(_cells, entries)])))
+        print_lines(table([heading, *map(_cells, entries)]))
     else:
         echo(f"the trash has nothing from {path}")
 
@@ -71,7 +63,7 @@ def list_(path: Path, as_json: bool) -> None:
     "--within",
     "within_ms",
     metavar="TIME",
-    callback=_duration,
+    callback=as_duration,
     help="Restore everything that any process deleted within TIME, such as 10m, before the last"
     " deletion. Cannot be combined with --all.",
 )
@@ -144,8 +136,8 @@ def _search(path: Path) -> Found:
 
 def _row(one: TrashEntry) -> dict[str, object]:
     return {
-        "path": _text(one.path),
-        "in_trash": _text(one.in_trash),
+        "path": shown(one.path),
+        "in_trash": shown(one.in_trash),
         "deleted_ns": one.deleted_ns,
         "directory": one.directory,
         "replaced": one.replaced,
@@ -157,13 +149,9 @@ def _cells(one: TrashEntry) -> list[str]:
     return [
         time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(one.deleted_ns // 10**9)),
         "-" if one.directory else format_size(one.size_bytes),
-        on_one_line(_text(one.path)) + "/" * one.directory,
-        on_one_line(_text(one.in_trash)),
+        on_one_line(shown(one.path)) + "/" * one.directory,
+        on_one_line(shown(one.in_trash)),
     ]
-
-
-def _text(path: str) -> str:
-    return os.fsencode(path).decode(errors="backslashreplace")
 
 
 def _progress(verb: str) -> Callable[[int], None]:

@@ -1,6 +1,5 @@
 """``tidefs volume``: manage subtrees with their own quota, replica count and mode."""
 
-import json
 from collections.abc import Callable
 from typing import Any
 
@@ -16,6 +15,7 @@ from ..admin.results import Volume
 from ..api.admin.commands import as_json_fields, with_session
 from ..console import count, table
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines, source_argument
 
 NONE = "none"
 """The value that removes a setting."""
@@ -60,9 +60,7 @@ def _time(context: click.Context, parameter: click.Parameter, text: str | None) 
         raise click.BadParameter(f"{error.detail}, or {NONE}") from None
 
 
-_source = click.argument("source", metavar="SOURCE")
 _name = click.argument("name", metavar="NAME")
-_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 _nowhere = click.option(
     "--detached",
     "--nowhere",
@@ -128,7 +126,7 @@ def volume() -> None:
 @volume.command(
     "create", short_help="Create a volume: tidefs volume create DIR projects --quota 10GiB"
 )
-@_source
+@source_argument
 @_name
 @click.option(
     "--at",
@@ -158,8 +156,8 @@ def create(source: str, name: str, path: str | None, nowhere: bool, **chosen: An
 
 
 @volume.command("list", short_help="List the volumes and their usage")
-@_source
-@_json
+@source_argument
+@json_option
 def list_(source: str, as_json: bool) -> None:
     """List the volumes with their usage, quota and settings.
 
@@ -173,15 +171,15 @@ def list_(source: str, as_json: bool) -> None:
         rows = [as_json_fields(one, replicas="copies") for one in found]
         for row in rows:
             del row["inode"]  # only the library reports it
-        click.echo(json.dumps({"volumes": rows}, indent=2))
+        print_json({"volumes": rows})
     else:
-        click.echo("\n".join(table([HEADING, *(_row(one) for one in found)])))
+        print_lines(table([HEADING, *(_row(one) for one in found)]))
 
 
 @volume.command(
     "set", short_help="Change the mode, replica count, quota or trash retention of a volume"
 )
-@_source
+@source_argument
 @_name
 @_settings
 @click.option(
@@ -213,7 +211,7 @@ def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
 
 
 @volume.command("quota", short_help="Change the quota of a volume")
-@_source
+@source_argument
 @_name
 @click.argument("bytes_max", metavar="SIZE", callback=bytes_or_none)
 def quota(source: str, name: str, bytes_max: int) -> None:
@@ -229,7 +227,7 @@ def quota(source: str, name: str, bytes_max: int) -> None:
 
 
 @volume.command("mount", short_help="Move a volume to another path, or out of the tree")
-@_source
+@source_argument
 @_name
 @click.argument("path", metavar="[PATH]", required=False)
 @_nowhere
@@ -245,7 +243,7 @@ def mount(source: str, name: str, path: str | None, nowhere: bool) -> None:
 
 
 @volume.command("remove", short_help="Delete a volume; --force: with all its files")
-@_source
+@source_argument
 @_name
 @click.option(
     "--force", is_flag=True, help="Delete the volume even if it is not empty, with all its files."

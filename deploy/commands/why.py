@@ -8,11 +8,12 @@ import click
 from ...client.modes import mode_named
 from ..admin.mounts.attributes import WHY, read_json
 from ..console import count
+from .common import json_option
 
 
 @click.command()
 @click.argument("path", metavar="PATH")
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 def why(path: str, as_json: bool) -> None:
     """Show what a mount has cached about a file, and why and how long the cache is valid.
 

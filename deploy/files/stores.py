@@ -1,4 +1,4 @@
-"""The two kinds of place that ``tidefs cp`` reads and writes: this machine, and a cluster."""
+"""The two kinds of place that a copy or a move reads and writes: this machine, and a cluster."""
 
 import errno
 import os
@@ -10,8 +10,8 @@ from typing import BinaryIO, NamedTuple, TypeAlias
 
 from ...fs.acl import ACCESS
 from ...fs.ports.randomness import RealRandomness
-from ..admin.leader.paths import shown
 from ..api.files.file_system import FileSystem
+from ..api.files.permissions import inherited_mode
 from ..api.files.results import Stat
 from ..console import on_one_line
 
@@ -74,13 +74,7 @@ def _inherit(descriptor: int, path: str, old: Status) -> None:
         os.setxattr(descriptor, ACCESS, acl)
     elif _acl_of(descriptor) is not None:  # from the directory's default ACL
         os.removexattr(descriptor, ACCESS)
-    os.fchmod(descriptor, _mode_for(os.fstat(descriptor), old))
-
-
-def _mode_for(new: Status, old: Status) -> int:
-    """The permissions of ``old``. Another group gets none that others lack."""
-    mode = old.st_mode & 0o777
-    return mode if new.st_gid == old.st_gid else mode & (~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3)
+    os.fchmod(descriptor, inherited_mode(old.st_mode, old.st_gid, os.fstat(descriptor).st_gid))
 
 
 def _acl_of(file: str | int) -> bytes | None:
@@ -106,7 +100,8 @@ def move_between_volumes(fs: FileSystem, old: str, new: str, found: Stat) -> Non
             for name in sorted(fs.listxattr(old), reverse=True):  # the ACL may forbid `user.` ones
                 with suppress(PermissionError):
                     fs.setxattr(temporary, name, fs.getxattr(old, name))
-            fs.chmod(temporary, _mode_for(fs.stat(temporary), found))
+            gid = fs.stat(temporary).st_gid
+            fs.chmod(temporary, inherited_mode(found.st_mode, found.st_gid, gid))
             fs.utime(temporary, ns=(found.st_atime_ns, found.st_mtime_ns))
     fs.remove(old)
 
@@ -119,7 +114,7 @@ class Place(NamedTuple):
     prefix: str = ""
 
     def __str__(self) -> str:
-        return on_one_line(shown(os.fsencode(self.prefix + self.path)))
+        return on_one_line(os.fsencode(self.prefix + self.path).decode(errors="backslashreplace"))
 
     def below(self, name: str) -> "Place":
         """An entry of this directory."""

@@ -9,9 +9,10 @@ from collections.abc import Container, Iterable
 
 from msgspec.structs import replace
 
+from ....fs.attributes import Attributes
 from ....fs.errors import Code, ErrorData, TideError
-from ....fs.limits import NAMES_SCANNED_MAX
-from ....fs.messages.meta import Lookup
+from ....fs.limits import NAMES_SCANNED_MAX, READDIR_ENTRIES_MAX
+from ....fs.messages.meta import Lookup, ReadDirectory
 from ....fs.messages.names import FindNames, FoundName, GetNames
 from ....fs.messages.refusals import NEEDS_FULL_ACCESS
 from ....fs.snapshot_inodes import inode_in, is_in_snapshot, split
@@ -55,9 +56,9 @@ async def directory_path(leader_client: RequestSender, directory: int) -> str:
     return "" if found is None else shown(found or b"/")
 
 
-def shown(path: bytes) -> str:
-    """A path for output and JSON."""
-    return path.decode(errors="backslashreplace")
+def shown(path: str | bytes) -> str:
+    """A path, or a text with paths, for output and JSON: bytes that are not UTF-8 are escaped."""
+    return os.fsencode(path).decode(errors="backslashreplace")
 
 
 class Directories:
@@ -197,3 +198,14 @@ def _take_some(searches: list[FindNames]) -> list[FindNames]:
         taken.append(searches.pop())
         left -= taken[-1].count_max
     return taken
+
+
+async def entries_of(leader_client: RequestSender, directory: int) -> dict[bytes, Attributes]:
+    """All entries of a directory."""
+    entries: dict[bytes, Attributes] = {}
+    cookie, end = 0, False
+    while not end:
+        page = await leader_client.call(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX))
+        entries |= {one.name: one.attributes for one in page.entries}
+        cookie, end = page.entries[-1].cookie if page.entries else cookie, page.end
+    return entries

@@ -110,3 +110,12 @@ def _exchange(stream: socket.socket, connection: Connection, reader: FrameReader
         raise ConnectionError("the process has closed the connection")
     for frame in reader.received(count):
         connection.received(frame)
+
+
+def sync(directory: Path) -> None:
+    """Wait until the changes of a directory have reached the servers."""
+    opened = os.open(directory, os.O_DIRECTORY)
+    try:
+        os.fsync(opened)
+    finally:
+        os.close(opened)

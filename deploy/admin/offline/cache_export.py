@@ -18,8 +18,9 @@ from ....client.mount.cache_contents import CacheContents, Origin, UnsentFile
 from ....client.mount.remembered import remembered_in
 from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory, MakeSymlink, RemoveXattr, SetAttributes, SetXattr
+from ...api.files.pieces import sparse_pieces, write_pieces
 from ...console import on_one_line
-from .export_directory import ExportDirectory, copy_sparse, write_all
+from .export_directory import ExportDirectory
 
 FILES, UNNAMED, LIST = b"files", b"unnamed", b"changes.txt"
 SCANS_MAX = 5
@@ -68,8 +69,8 @@ class Export:
         lines = [f"Unsent work in {self._contents.directory}"]
         for heading, rows in sections.items():
             lines += ["", f"{heading}:", *(f"  {row}" for row in rows)] if rows else []
-        with self._directory.new_file([LIST]) as (file, _):
-            write_all(file, "".join(f"{on_one_line(line)}\n" for line in lines).encode())
+        with self._directory.new_file([LIST]) as (new, _), open(new, "wb", closefd=False) as file:
+            file.write("".join(f"{on_one_line(line)}\n" for line in lines).encode())
 
     def _make_directories(self) -> None:
         for change in self._contents.journal.changes:
@@ -133,7 +134,11 @@ class Export:
                     raise OSError(0, "it is not a regular file")
             target, path = stack.enter_context(self._directory.new_file(names, mode))
             if source is not None:
-                copy_sparse(source, target)
+                with (
+                    open(source, "rb", 0, closefd=False) as old,
+                    open(target, "wb", closefd=False) as new,
+                ):
+                    write_pieces(new, sparse_pieces(old), lambda _: None)
                 is_logged = known is not None and file.origin is Origin.CLOSED
                 mtime_ns = known.mtime_ns if known and is_logged else os.fstat(source).st_mtime_ns
                 if redo is not None and redo.mtime_ns is not None:

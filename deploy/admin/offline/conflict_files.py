@@ -31,6 +31,7 @@ from ....fs.messages.mount import (
     RefusedChange,
     ReplaceContent,
 )
+from ..mounts.call import sync
 from ..mounts.client import MountClient, ask_mount, with_mount
 
 R = TypeVar("R", bound=Message)
@@ -163,11 +164,7 @@ class ConflictFiles:
     def sync_parent(self, name: Located) -> None:
         """Sync the parent directory of an entry, which raises the error of any refused change in
         it."""
-        directory = os.open(self.path(name).parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        sync(self.path(name).parent)
 
     def is_locked(self, file: Located) -> bool:
         """Whether a process has an fcntl lock on a file, as SQLite has on a database in use."""

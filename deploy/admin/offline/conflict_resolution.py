@@ -28,14 +28,10 @@ from ....fs.messages.mount import (
 )
 from ...console import echo
 from ...exits import Exit, Failure
+from ..leader.paths import shown
 from .conflict_files import ConflictFiles
 
 OURS, THEIRS, BOTH = "ours", "theirs", "both"
-
-
-def shown(path: object) -> str:
-    """A path, or a text with paths, for display: bytes that are not UTF-8 are escaped."""
-    return os.fsencode(str(path)).decode(errors="backslashreplace")
 
 
 class Resolution:

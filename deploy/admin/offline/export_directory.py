@@ -10,12 +10,10 @@ from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
 
-from ....fs.limits import MIB
 from ....fs.replicated_limits import NAME_MAX_BYTES
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_EXCL
-PIECE_BYTES = 1 * MIB
 
 
 class ExportDirectory:
@@ -81,30 +79,3 @@ def _candidates(name: bytes) -> Iterator[bytes]:
     for number in count(2):
         suffix = b" (%d)" % number
         yield name[: NAME_MAX_BYTES - len(suffix)] + suffix
-
-
-def copy_sparse(source: int, target: int) -> None:
-    """Copy a file, turning holes and all-zero ranges into holes."""
-    size_bytes, at = os.fstat(source).st_size, 0
-    while at < size_bytes:
-        try:
-            at = os.lseek(source, at, os.SEEK_DATA)
-            end = os.lseek(source, at, os.SEEK_HOLE)
-        except OSError as error:
-            if error.errno != errno.ENXIO:  # only a hole follows (lseek(2))
-                raise
-            break
-        piece = os.pread(source, min(PIECE_BYTES, end - at), at)
-        if not piece:
-            break  # a program has truncated it meanwhile
-        if piece.count(0) < len(piece):
-            write_all(target, piece, at)
-        at += len(piece)
-    os.ftruncate(target, size_bytes)
-
-
-def write_all(file: int, data: bytes, offset: int = 0) -> None:
-    """pwrite(2), repeated after a short write."""
-    done = 0
-    while done < len(data):
-        done += os.pwrite(file, data[done:], offset + done)

@@ -1,7 +1,6 @@
 """The report of ``tidefs cluster status``: the members of the group, and its problems."""
 
 from collections.abc import Collection
-from typing import Any
 
 import msgspec
 
@@ -76,10 +75,6 @@ class GroupReport(msgspec.Struct):
     verification: Verification | None
     notes: list[str] = msgspec.field(default_factory=list)
     """Sentences that need no action."""
-
-    def as_builtins(self) -> Any:
-        """Convert to JSON-compatible values."""
-        return msgspec.to_builtins(self)
 
 
 async def fetch_report(target: Target, observer: GroupObserver, *, verify: bool) -> GroupReport:

@@ -17,7 +17,7 @@ from ....fs.attributes import OWN_MODE_XATTR
 from ....fs.permissions import User
 from ....fs.snapshot_inodes import NAME, TRASH_NAME
 from ..leader.paths import shown
-from ..mounts.call import check_connected, mount_of
+from ..mounts.call import check_connected, mount_of, sync
 from ..snapshots import mounted
 from .file_operations import FreeSpace, Status, status_of
 
@@ -154,7 +154,7 @@ MOUNT = MountFiles()
 def sync_directory(directory: Path) -> None:
     """Sync a directory, so that the mount flushes its write-back log."""
     with suppress(PermissionError):
-        mounted.sync(directory)
+        sync(directory)
 
 
 def _copy_data(old: BinaryIO, new: BinaryIO) -> None:

@@ -56,7 +56,11 @@ def resolved(path: Path) -> Path:
 
 
 def search(
-    path: Path, progress: Callable[[int], None], files: Files = MOUNT, *, trees: bool = False
+    path: Path,
+    progress: Callable[[int], None] | None = None,
+    files: Files = MOUNT,
+    *,
+    trees: bool = False,
 ) -> Found:
     """Find all trash entries at and below a resolved path. Failure if the path is not in a
     mount. ``trees``: omit the entries of deleted directories below the path."""
@@ -78,7 +82,8 @@ def search(
     while pending:
         item = pending.pop()
         found.items.append(item)
-        progress(len(found.items))
+        if progress is not None:
+            progress(len(found.items))
         if trees and item.entry.is_deleted and item.original != path:
             continue
         try:

@@ -1,7 +1,6 @@
 """Queries the leader about chunkservers, and resolves their names."""
 
 from collections.abc import Sequence
-from typing import Any
 
 import msgspec
 
@@ -26,10 +25,6 @@ class ChunkserverReport(msgspec.Struct):
     total_bytes: int
     free_bytes: int
     chunks: int
-
-    def as_builtins(self) -> Any:
-        """Convert to JSON-compatible values."""
-        return msgspec.to_builtins(self)
 
 
 def reports(target: Target) -> list[ChunkserverReport]:

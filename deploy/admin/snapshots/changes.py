@@ -12,12 +12,11 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ....fs.attributes import Kind
-from ....fs.limits import READDIR_ENTRIES_MAX
-from ....fs.messages.meta import GetAttributes, ReadDirectory
+from ....fs.messages.meta import GetAttributes
 from ....fs.messages.snapshots import ChangedName, ListChanges
 from ....fs.snapshot_inodes import inode_in, split
 from ..leader.batching import RequestSender
-from ..leader.paths import Directories
+from ..leader.paths import Directories, entries_of
 
 
 class ChangeKind(Enum):
@@ -49,32 +48,21 @@ class Resolved(NamedTuple):
 Tree = dict[bytes, Resolved]
 
 
-class _SnapshotReader:
-    """Reads directories in a snapshot, using the inode numbers of the live tree."""
-
-    def __init__(self, leader_client: RequestSender, snapshot: int) -> None:
-        self._leader_client = leader_client
-        self._snapshot = snapshot
-
-    async def below(self, path: bytes, directory: int, skipped: Container[int] = ()) -> Tree:
-        """Return all entries below a directory by path, without descending into ``skipped``."""
-        found: Tree = {}
-        rest = [(path, inode_in(self._snapshot, directory))]
-        while rest:
-            above, number = rest.pop()
-            cookie, end = 0, False
-            while not end:
-                request = ReadDirectory(number, cookie, READDIR_ENTRIES_MAX)
-                listing = await self._leader_client.call(request)
-                for entry in listing.entries:
-                    inode, name = entry.attributes.inode, above + b"/" + entry.name
-                    is_directory = entry.attributes.kind is Kind.DIRECTORY
-                    found[name] = Resolved(split(inode)[1], is_directory)
-                    if is_directory and found[name].inode not in skipped:
-                        rest.append((name, inode))
-                    cookie = entry.cookie
-                end = listing.end
-        return found
+async def _below(
+    leader_client: RequestSender, path: bytes, directory: int, skipped: Container[int] = ()
+) -> Tree:
+    """Return all entries below a directory of a snapshot by path, with the inode numbers of the
+    live tree, and without descending into ``skipped``."""
+    found: Tree = {}
+    rest = [(path, directory)]
+    while rest:
+        above, number = rest.pop()
+        for entry, attributes in (await entries_of(leader_client, number)).items():
+            name, is_directory = above + b"/" + entry, attributes.kind is Kind.DIRECTORY
+            found[name] = Resolved(split(attributes.inode)[1], is_directory)
+            if is_directory and found[name].inode not in skipped:
+                rest.append((name, attributes.inode))
+    return found
 
 
 async def find_changes(
@@ -83,7 +71,6 @@ async def find_changes(
     """Return all changes below a directory, sorted by path. ``since`` and ``until`` are snapshot
     numbers."""
     names, inodes = await _collect(leader_client, since, until)
-    present = _SnapshotReader(leader_client, until)
     old, new = (Directories(leader_client, directory, one) for one in (since, until))
     was_at = await old.paths(one.directory for one in names if one.before)
     is_at = await new.paths(one.directory for one in names if one.after)
@@ -101,7 +88,7 @@ async def find_changes(
     for path, resolved in sorted(after.items()):
         # A new directory may have been moved in from outside, with unchanged entries.
         if resolved.is_directory and resolved.inode not in known and path not in listed:
-            listed |= await present.below(path, resolved.inode, skipped=known)
+            listed |= await _below(leader_client, path, inode_in(until, resolved.inode), known)
     after |= listed
     found = compared(before, after)
     if inodes:
@@ -142,13 +129,13 @@ def compared(before: Tree, after: Tree) -> list[PathChange]:
 async def to_copy(leader_client: RequestSender, until: int, found: list[PathChange]) -> list[bytes]:
     """Return every path that an incremental backup must copy, including the contents of directories
     that were renamed or that replaced others. ``found`` must list parents first."""
-    present, paths = _SnapshotReader(leader_client, until), set()
+    paths = set()
     listed: set[bytes] = set()
     for one in found:
         if one.what is ChangeKind.REMOVED:
             continue
         if one.is_directory and one.path not in listed:
-            listed.update(await present.below(one.path, one.inode))
+            listed.update(await _below(leader_client, one.path, inode_in(until, one.inode)))
         paths.add(one.path)
     return sorted(paths | listed)
 

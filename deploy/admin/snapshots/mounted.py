@@ -22,7 +22,7 @@ from ...console import count, echo
 from ...exits import Exit, Failure
 from ..leader.batching import RequestSender
 from ..leader.paths import ROOT
-from ..mounts.call import call_mount, is_in_tidefs, mount_of, stats_of
+from ..mounts.call import call_mount, is_in_tidefs, mount_of, stats_of, sync
 from ..results import ScheduleChange
 from . import relay, requests
 from .lists import Listing
@@ -196,12 +196,3 @@ def _send(subject: SnapshotDirectory, work: Callable[[RequestSender], Awaitable[
             raise
     sync(subject.path)  # the directory may be only in the write-back log
     return subject.call(work)
-
-
-def sync(directory: Path) -> None:
-    """Wait until the changes of a directory have reached the servers."""
-    opened = os.open(directory, os.O_DIRECTORY)
-    try:
-        os.fsync(opened)
-    finally:
-        os.close(opened)

@@ -14,6 +14,7 @@ from ...admin import quotas, volumes
 from ...admin.leader.status import observe_status
 from ...admin.library_errors import library_errors
 from ...admin.reports import client_sessions, locks
+from ...admin.restores import trash
 from ...admin.restores.trash_restore import Selection
 from ...admin.results import (
     ClientSession,
@@ -32,13 +33,12 @@ from ...admin.results import (
 )
 from ...admin.snapshots import lists, requests
 from . import arguments as check
-from . import trash
 from .arguments import PathArgument
 from .connection import Connection
 from .locations import directory_at, snapshots_at, top_of
-from .server_files import ServerFiles
+from .server_files import ServerFiles, in_thread
 from .server_paths import TOP, ServerPaths
-from .snapshot_restores import Progress, SnapshotRestores, Source
+from .snapshot_restores import Progress, SnapshotRestores, Source, restore_deleted
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -395,9 +395,9 @@ class AsyncAdmin:
         check.number("skip", skip)
         paths = ServerPaths(await self._route.reader(), as_user=check.flag("as_user", as_user))
         await paths.add_top(TOP, await top_of(self._route.target, paths.leader, volume))
-        return await trash.list_deleted(
-            ServerFiles(paths), path, trees=trees, newest=newest, skip=skip
-        )
+        files = ServerFiles(paths)
+        found = await in_thread(lambda: trash.search(Path(path), files=files, trees=trees))
+        return await in_thread(lambda: trash.listing(files, found, newest, skip))
 
     @_operation
     async def restore_trash(
@@ -432,4 +432,4 @@ class AsyncAdmin:
             paths = ServerPaths(tree.vfs.core.meta, as_user=as_user)
             await paths.add_top(TOP, await top_of(self._route.target, paths.leader, volume))
             files, selection = ServerFiles(paths, tree), Selection(within_s, version)
-            return await trash.restore(files, path, target, selection, on_progress)
+            return await restore_deleted(files, path, target, selection, on_progress)

@@ -10,12 +10,12 @@ from typing import TypeVar
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
-from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages import meta
 from ....fs.messages.base import Request
 from ....fs.permissions import READ, SEARCH, WRITE
 from ....fs.snapshot_inodes import is_hidden, is_in_snapshot
 from ...admin.leader.batching import RequestSender
+from ...admin.leader.paths import entries_of
 from ..files.permissions import Permissions, is_superuser
 
 R = TypeVar("R", meta.Node, meta.Entry)
@@ -61,15 +61,11 @@ class ServerPaths:
 
     async def listing(self, directory: Path) -> dict[str, Attributes]:
         """The entries of a directory."""
-        found, entries = await self.known(directory), dict[str, Attributes]()
+        found = await self.known(directory)
         if self.permissions is not None:
             await self.permissions.check(READ, found)
-        cookie, end = 0, False
-        while not end:
-            request = meta.ReadDirectory(found.inode, cookie, READDIR_ENTRIES_MAX)
-            page = await self.leader.call(request)
-            entries |= {os.fsdecode(one.name): one.attributes for one in page.entries}
-            cookie, end = page.entries[-1].cookie if page.entries else cookie, page.end
+        listed = await entries_of(self.leader, found.inode)
+        entries = {os.fsdecode(name): attributes for name, attributes in listed.items()}
         if self.permissions is None or await self.permissions.allows(SEARCH, found):
             for name, attributes in entries.items():
                 self._learn(directory / name, attributes)

@@ -1,8 +1,9 @@
-"""Restores and copies snapshots without a mount, by the steps of ``tidefs snapshot restore``."""
+"""Restores from snapshots and from the trash without a mount, by the steps of the commands."""
 
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
@@ -17,7 +18,10 @@ from ....fs.permissions import SEARCH
 from ....fs.snapshot_inodes import DIRECTORY, NAME, inode_in, is_in_snapshot
 from ...admin import results
 from ...admin.restores import steps
+from ...admin.restores.file_operations import is_directory
 from ...admin.restores.snapshot_restore import SnapshotRestore, replaces
+from ...admin.restores.trash import search
+from ...admin.restores.trash_restore import Selection, plan
 from ...admin.snapshots import requests
 from ...exits import Exit, Failure
 from ..files.errors import os_errors
@@ -47,7 +51,7 @@ class SnapshotRestores:
         self._as_user = as_user
         self._paths = ServerPaths(self._leader, as_user=as_user)
         self._files = ServerFiles(self._paths, tree)
-        self._on_progress = on_progress
+        self._report = partial(_report, on_progress)
 
     async def restore(
         self, source: Source, entry: Path, to: Path | None, *, replace: bool
@@ -108,10 +112,6 @@ class SnapshotRestores:
     async def _volume_roots(self) -> set[int]:
         return {one.root for one in (await self._leader.call(ListVolumes())).volumes}
 
-    def _report(self, names: int, copied_bytes: int) -> None:
-        if self._on_progress is not None:
-            trio.from_thread.run_sync(self._on_progress, names, copied_bytes)
-
     async def _save_state(self, preferred: Path, changed: Path) -> steps.SavedState:
         """Create a snapshot that contains the directory ``changed``. If possible, it is one of
         ``preferred``, because a directory with snapshots cannot be removed."""
@@ -146,3 +146,29 @@ async def _directory(paths: ServerPaths, path: Path) -> Attributes:
         message = f"{path} is in a snapshot or in the trash: name a live directory"
         raise Failure(Exit.FAILURE, message, code=Code.READ_ONLY)
     return found
+
+
+async def restore_deleted(
+    files: ServerFiles,
+    path: str,
+    target: str,
+    selection: Selection,
+    on_progress: Callable[[int], None] | None,
+) -> results.TrashRestore:
+    """Restore a deletion from the trash. The arguments are those of ``plan``."""
+
+    def run() -> results.TrashRestore:
+        if target != path and not is_directory(files, parent := Path(target).parent):
+            message = f"{parent} is not a directory: create it, or give another path as `to`"
+            raise Failure(Exit.FAILURE, message, code=Code.NO_ENTRY)
+        work = plan(files, partial(search, files=files), Path(path), Path(target), selection)
+        work.run(partial(_report, on_progress))
+        work.check_complete()
+        return results.TrashRestore(target, work.restored, work.earlier)
+
+    return await in_thread(run)
+
+
+def _report(on_progress: Callable[..., None] | None, *counts: int) -> None:
+    if on_progress is not None:
+        trio.from_thread.run_sync(on_progress, *counts)

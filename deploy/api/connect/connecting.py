@@ -148,17 +148,12 @@ class _Reconnect:
 async def _connected(settings: Settings, token: str | None) -> AsyncIterator[AsyncFileSystem]:
     check_trio()
     reactor.decline()
-    target = await _target_of(settings, token)
-    with ExitStack() as caches:
-        async with _tree_of(target, settings, caches) as tree:
-            yield AsyncFileSystem(tree, target.source)
-
-
-async def _target_of(settings: Settings, token: str | None) -> Target:
     with library_errors():
         target = await open_target(settings.source, token)
         target.check_running()
-    return target
+    with ExitStack() as caches:
+        async with _tree_of(target, settings, caches) as tree:
+            yield AsyncFileSystem(tree, target.source)
 
 
 @asynccontextmanager

@@ -91,6 +91,12 @@ def creation_mode(directory: Attributes, mode: int) -> int:
     return stat.S_IMODE(mode)
 
 
+def inherited_mode(mode: int, old_gid: int, new_gid: int) -> int:
+    """The permissions that a file passes on. Another group gets none that others lack."""
+    mode &= acl.PERMISSIONS
+    return mode if new_gid == old_gid else mode & (~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3)
+
+
 class Permissions:
     """The checks for one connection. Each ``check`` method raises TideError."""
 

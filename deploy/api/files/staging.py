@@ -10,7 +10,6 @@ import errno
 import inspect
 import os
 import re
-import stat
 from collections.abc import AsyncIterable, Iterable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
@@ -31,7 +30,7 @@ from .async_file import AsyncFile, copy_contents
 from .errors import ConflictError, is_error
 from .opening import FILE_PERMISSIONS, checked_file, open_path, place_to_create
 from .paths import AnyPath, Place
-from .permissions import creation_mode, current_caller, is_in_group, is_superuser
+from .permissions import creation_mode, current_caller, inherited_mode, is_in_group, is_superuser
 from .results import Stat, stat_of, version_of
 from .tree import Tree
 
@@ -207,16 +206,13 @@ class AsyncStagedFile(AsyncFile):
         return (await settled(vfs.getattr(self._inode, None))).attributes
 
     async def _inherit(self, old: Attributes) -> None:
-        """Take over the owner, group, mode and ACL of the replaced file, as far as the user may.
-        Another group gets no permission that others lack."""
+        """Take over the owner, group, mode and ACL of the replaced file, where the user may."""
         vfs, own = self._vfs, self._attributes
         uid = old.uid if is_superuser() else own.uid
         gid = old.gid if is_in_group(old.gid) else own.gid
         mode = None
         if self._goal.permissions is None:
-            mode = old.mode & acl.PERMISSIONS
-            if gid != old.gid:
-                mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
+            mode = inherited_mode(old.mode, old.gid, gid)
             if (value := await self._tree.permissions.acl_of(old)) is not None:
                 await settled(vfs.setxattr(own.inode, acl.ACCESS, value, 0))
             elif await self._tree.permissions.acl_of(own) is not None:

@@ -1,18 +1,16 @@
 """Describes a directory with one page of its entries, or a file with its replicas and clients."""
 
-import grp
 import json
-import pwd
 import stat
-from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from pathlib import PurePosixPath
 from typing import Any
 
 from starlette.requests import Request
 
 from ....fs.limits import CHUNK_BYTES
+from ...admin.quotas import owner_names
 from ...admin.tasks import run_all
 from ...api.files.async_file_system import AsyncFileSystem
 from ...api.files.results import DirEntry, Stat
@@ -62,22 +60,15 @@ async def entry(context: Context, request: Request) -> Fields:
 
 def described(status: Stat) -> Fields:
     """The attributes that a row shows. The size of a directory is the number of its entries."""
+    owner, group = owner_names(status.st_uid, status.st_gid)
     return {
         "kind": _KINDS[stat.S_IFMT(status.st_mode)],
         "size": status.st_size,
         "mode": stat.filemode(status.st_mode),
-        "owner": _name(pwd.getpwuid, status.st_uid),
-        "group": _name(grp.getgrgid, status.st_gid),
+        "owner": owner,
+        "group": group,
         "modified_ns": status.st_mtime_ns,
     }
-
-
-@lru_cache(maxsize=4096)
-def _name(look_up: Callable[[int], Sequence[Any]], identifier: int) -> str:
-    try:
-        return str(look_up(identifier)[0])
-    except KeyError:
-        return str(identifier)
 
 
 async def _with_details(
