@@ -13,8 +13,7 @@ if TYPE_CHECKING:
     from .deploy.api.connect.connecting import connect, connect_async
     from .deploy.api.files.async_file import AsyncFile
     from .deploy.api.files.async_file_system import AsyncFileSystem
-    from .deploy.api.files.blocking_files import StagedFile
-    from .deploy.api.files.blocking_handles import Lock, Watch
+    from .deploy.api.files.blocking_files import Lock, StagedFile, Watch
     from .deploy.api.files.errors import ConflictError, CursorExpiredError
     from .deploy.api.files.file_system import FileSystem
     from .deploy.api.files.locks import AsyncLock
@@ -47,8 +46,7 @@ __all__ = [
 _EXPORTS = {
     "deploy.api.files.async_file": ("AsyncFile",),
     "deploy.api.files.async_file_system": ("AsyncFileSystem",),
-    "deploy.api.files.blocking_files": ("StagedFile",),
-    "deploy.api.files.blocking_handles": ("Lock", "Watch"),
+    "deploy.api.files.blocking_files": ("Lock", "StagedFile", "Watch"),
     "deploy.api.files.errors": ("ConflictError", "CursorExpiredError"),
     "deploy.api.files.file_system": ("FileSystem",),
     "deploy.api.files.locks": ("AsyncLock",),

@@ -7,7 +7,7 @@ from ...fs.process.quantities import format_size
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers import chunkserver_commands as commands
-from ..admin.servers.chunkserver_view import ChunkserverReport, reports
+from ..admin.servers.chunkserver_commands import ChunkserverReport, reports
 from ..console import table
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines, source_argument

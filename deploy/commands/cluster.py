@@ -3,15 +3,68 @@
 import click
 import msgspec
 
+from ...fs.limits import REPLICAS_MAX
+from ...fs.messages.replica_count import ReplicaCountSet, SetReplicaCount
+from ..admin.leader.leader_client import call_leader
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.group_status import GroupReport, MemberReport, fetch_report
-from ..admin.servers import membership_commands, readdressing
-from ..console import table
+from ..admin.servers import membership, readdressing
+from ..confirmation import confirm
+from ..console import count, echo, table
 from ..exits import Exit, Failure
-from .cluster_set import set_
 from .common import as_duration, json_option, print_json, print_lines, source_argument
 from .recover import recover, reinvite, rejoin
+
+
+@click.command("set", short_help="Set the cluster's replica count: set SOURCE --replicas 3")
+@source_argument
+@click.option(
+    "--replicas",
+    "--copies",
+    "replicas",
+    type=click.IntRange(1, REPLICAS_MAX),
+    required=True,
+    metavar="N",
+    help="The number of replicas of each chunk.",
+)
+@click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation when the replica count is lowered."
+)
+def set_(source: str, replicas: int, yes: bool) -> None:
+    """Set the default replica count of the cluster.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    The count applies to all new and existing volumes that have no count of their own. Replicas of
+    existing data are added or deleted in the background.
+    """
+    target = Target(source)
+    plan = call_leader(target, SetReplicaCount(replicas, check_only=True))
+    for warning in plan.warnings:
+        echo(f"warning: {warning}")
+    if replicas < plan.before:
+        _confirm_lowering(plan, replicas, yes=yes)
+    call_leader(target, SetReplicaCount(replicas))
+    if replicas == plan.before:
+        click.echo(f"the replica count stays {replicas}")
+        return
+    click.echo(
+        f"the replica count is {replicas} (it was {plan.before}), for new volumes and"
+        f" {count(plan.volumes, 'existing volume')}"
+    )
+    work = "created" if replicas > plan.before else "deleted"
+    click.echo(f"replicas are {work} in the background: see `tidefs status {target.name}`")
+
+
+def _confirm_lowering(plan: ReplicaCountSet, replicas: int, *, yes: bool) -> None:
+    loss = (
+        f"warning: lowering the count from {plan.before} to {replicas} deletes replicas in"
+        f" {count(plan.volumes, 'volume')}; the failure of {count(replicas, 'disk')} can then lose"
+        " data"
+    )
+    confirm([loss], yes=yes, question="Lower the replica count?")
+
 
 TIMEOUT_DEFAULT = "10min"
 HEADING = ["NAME", "ID", "PID", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "SNAPSHOT"]
@@ -109,7 +162,7 @@ def add(source: str, number: int | None, addresses: tuple[str, ...], timeout_ms:
                 "--count starts new metaservers in a cluster directory, --address adds running"
                 " ones: use one of the two"
             )
-        print_lines(membership_commands.add_running(target, addresses, timeout_ms))
+        print_lines(membership.add_running(target, addresses, timeout_ms))
     elif target.cluster is None:
         raise Failure(
             Exit.USAGE,
@@ -118,9 +171,7 @@ def add(source: str, number: int | None, addresses: tuple[str, ...], timeout_ms:
         )
     else:
         chosen = 2 if number is None else number
-        print_lines(
-            membership_commands.add_local_members(target, target.cluster, chosen, timeout_ms)
-        )
+        print_lines(membership.add_local_members(target, target.cluster, chosen, timeout_ms))
 
 
 @cluster.command("remove", short_help="Remove metaservers permanently")
@@ -137,7 +188,7 @@ def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
     The remaining number of members must be odd. Metaservers in the cluster directory SOURCE are
     stopped, and their data directories are preserved under another name.
     """
-    print_lines(membership_commands.remove(Target(source), members, timeout_ms))
+    print_lines(membership.remove(Target(source), members, timeout_ms))
 
 
 @cluster.command("replace", short_help="Replace a metaserver whose disk or machine is lost")
@@ -163,13 +214,11 @@ def replace(source: str, member: str, address: str | None, timeout_ms: int) -> N
     """
     target = Target(source)
     if address is not None:
-        print_lines(membership_commands.replace_running(target, member, address, timeout_ms))
+        print_lines(membership.replace_running(target, member, address, timeout_ms))
     elif target.cluster is None:
         raise Failure(Exit.USAGE, "give the --address of the new metaserver")
     else:
-        print_lines(
-            membership_commands.replace_local_member(target, target.cluster, member, timeout_ms)
-        )
+        print_lines(membership.replace_local_member(target, target.cluster, member, timeout_ms))
 
 
 @cluster.command(
@@ -186,7 +235,7 @@ def prepare(source: str) -> None:
     target = Target(source)
     if target.cluster is None:
         raise Failure(Exit.USAGE, "give the cluster directory of this machine")
-    print_lines(membership_commands.prepare(target, target.cluster))
+    print_lines(membership.prepare(target, target.cluster))
 
 
 @cluster.command("readdress", short_help="Change the address of this machine, or of all machines")
@@ -221,7 +270,7 @@ def transfer(source: str, member: str | None, timeout_ms: int) -> None:
     selects a metaserver by name (meta-1, or HOST:meta-1 on another machine), host, id, or id prefix
     of at least 4 digits. Default: the running follower with the most up-to-date log.
     """
-    print_lines(membership_commands.transfer(Target(source), member, timeout_ms))
+    print_lines(membership.transfer(Target(source), member, timeout_ms))
 
 
 for _subcommand in (recover, rejoin, reinvite):

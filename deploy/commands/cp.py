@@ -6,11 +6,11 @@ import click
 
 from ...fs.process.quantities import format_size
 from ..api.connect.urls import is_url
+from ..api.files.stores import STANDARD_INPUT, LocalStore, Place
 from ..console import count, echo
 from ..exits import Exit, Failure
 from ..files.copying import Copier
 from ..files.file_command import URL_HELP, cluster_options, file_command, parse_url
-from ..files.stores import STANDARD_INPUT, LocalStore, Place
 
 _LIKE_A_URL = re.compile(r"tidefs:|\w+://", re.IGNORECASE)
 

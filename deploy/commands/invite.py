@@ -18,7 +18,7 @@ from ..admin.access.joining import join_servers, split_token
 from ..admin.leader.session import Session
 from ..admin.leader.sources import parse_directory, parse_source
 from ..admin.leader.target import Target
-from ..admin.servers.membership_commands import how_to_add
+from ..admin.servers.membership import how_to_add
 from ..console import count, echo
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address

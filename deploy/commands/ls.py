@@ -14,6 +14,7 @@ from ..admin.leader.paths import shown
 from ..admin.quotas import owner_names
 from ..api.files.file_system import FileSystem
 from ..api.files.results import NS_PER_S, Stat
+from ..api.files.stores import Place
 from ..console import on_one_line, table
 from ..files.file_command import (
     URL_HELP,
@@ -23,7 +24,6 @@ from ..files.file_command import (
     parse_url,
     write_output,
 )
-from ..files.stores import Place
 
 TYPES = {
     stat.S_IFREG: "file",

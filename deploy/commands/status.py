@@ -8,11 +8,11 @@ from ...fs.messages.health import ERROR, NOTICE
 from ...fs.process.quantities import format_size
 from ..admin.access.enrolment import authority_of
 from ..admin.leader.sources import HELP
-from ..admin.leader.status import observe_status
 from ..admin.leader.target import Target
 from ..admin.offline import unsent_work
 from ..admin.offline.connection_format import describe_connection
 from ..admin.reports import metrics
+from ..admin.reports.cluster_report import observe_status
 from ..admin.results import Mount, Server, Status
 from ..api.admin.commands import as_json_fields
 from ..console import count, table

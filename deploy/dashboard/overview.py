@@ -14,11 +14,11 @@ from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.monitoring import Activity, GetActivity
 from ...fs.ports.clock import RealClock
 from ..admin.leader.group_view import ACCESS_REFUSALS, GroupView
-from ..admin.leader.status import observe_status
 from ..admin.reports.activity import POLL_MAX_S, ActivityWatch
+from ..admin.reports.cluster_report import observe_status
 from ..admin.reports.group_status import group_report
 from ..admin.results import Status
-from ..admin.servers.chunkserver_view import state_of
+from ..admin.servers.chunkserver_commands import state_of
 from ..exits import failure_of
 from .context import Context
 from .feeds import REFUSED_RETRY_S, Feed

@@ -9,9 +9,9 @@ from functools import partial
 from ..api.files.file_system import FileSystem
 from ..api.files.permissions import current_caller
 from ..api.files.pieces import read_pieces, sparse_pieces, write_pieces
+from ..api.files.stores import STANDARD_INPUT, Place, Status, replacing
 from ..exits import Exit, Failure
 from .file_command import FileCommand
-from .stores import STANDARD_INPUT, Place, Status, replacing
 
 PERMISSIONS = 0o777
 NEW_FILE_PERMISSIONS = 0o666

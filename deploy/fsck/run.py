@@ -1,6 +1,7 @@
 """Runs the phases of ``tidefs fsck``, and assembles the report."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 import trio
@@ -9,16 +10,37 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.check import CheckCopies, ChunkReplicas
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus, ServerStatus
+from ...fs.messages.snapshots import ListSnapshots
 from ..admin.leader.group_view import GroupObserver, MemberView
 from ..admin.leader.leader_client import LeaderClient
-from ..admin.leader.paths import paths_of
+from ..admin.leader.paths import Directories, directory_path, paths_of, shown
 from ..console import count
 from . import messages
 from .checksum_check import ChecksumCheck, Replica, why_not_read
 from .replica_check import RECHECK_S, ReplicaCheck
 from .report import Finding, Report, Skipped
-from .snapshot_paths import snapshot_paths
 from .state import StateCheck
+
+SEARCH_TIMEOUT_S = 30.0
+"""A snapshot without back references needs a scan of all directory entries."""
+
+
+async def snapshot_paths(leader: LeaderClient, inodes: Collection[int]) -> dict[int, list[str]]:
+    """The paths of these inodes in all snapshots, as far as they are found within the timeout."""
+    found: dict[int, list[str]] = {}
+    if not inodes:
+        return found
+    with trio.move_on_after(SEARCH_TIMEOUT_S), suppress(TideError):
+        for snapshot in (await leader.call(ListSnapshots())).snapshots:
+            with suppress(TideError):  # the snapshot was removed meanwhile
+                directories = Directories(leader, snapshot.directory, snapshot.number)
+                if names := await directories.names_of(inodes):
+                    above = (await directory_path(leader, snapshot.directory)).rstrip("/")
+                    top = f"{above}/.snapshots/{shown(snapshot.name)}"
+                    for inode, paths in names.items():
+                        found.setdefault(inode, []).append(top + shown(min(paths)))
+    return found
+
 
 STUCK_S = 90.0
 """After this long without progress, the remaining errors count as unrepairable."""

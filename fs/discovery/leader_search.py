@@ -1,33 +1,301 @@
-"""Finds the leader among the metaservers.
+"""Finds the leader among the metaservers, and detects its failure.
 
 All members are polled in parallel (GetMember), each with its own backoff, until one claims to be
 the leader. A member that is down thus causes no delay. The connection to the leader is closed when
-the leader has failed or was replaced (`leader_watch.py`).
+the leader has failed or was replaced.
+
+An open connection proves nothing: it stays open during a partition, or when the machine hangs. When
+a call stays unanswered briefly, the leader *and* the other members are queried. If a later term has
+a leader, the connection is closed immediately. A leader that is merely busy is retained, because
+its followers still report it as the leader.
 """
 
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from typing import NamedTuple, TypeVar
 
 import trio
 
 from ..errors import Code, TideError
 from ..ids import ServerId, server_name
 from ..limits import (
+    LEADER_PROBE_TIMEOUT_MS,
+    LEADER_REFRESH_MS,
+    LEADER_TICK_MS,
+    LEADER_UNRESPONSIVE_MAX_MS,
     MEMBER_ANSWER_TIMEOUT_MS,
+    MEMBER_CONNECT_TIMEOUT_MS,
     SEARCH_FIRST_MS,
     SEARCH_MAX_MS,
     SEARCH_QUERIES_BEFORE_BACKOFF,
 )
-from ..messages.raft import MemberStatus
+from ..messages.hello import ANY_CLUSTER, METASERVER
+from ..messages.raft import GetMember, MembersAre, MemberStatus
 from ..ports import Ports
+from ..ports.clock import Clock
 from ..ports.randomness import Randomness
+from ..ports.resolver import connect_timeout
 from ..rpc.backoff import Backoff
 from ..rpc.handshake import Identity
-from ..rpc.peer import Handler
-from .leader_watch import Leader, Watch
-from .member_links import Answer, MemberLinks
-from .members import LEADER, UNIX, Members, Readdress
+from ..rpc.peer import Handler, Incoming, Peer, connect
+from .members import LEADER, UNIX, Contact, Members, Readdress
 from .members_file import MembersFile
+
+log = logging.getLogger(__name__)
+
+
+class Answer(NamedTuple):
+    """The status of a member, with the connection and the address on which it answered."""
+
+    peer: Peer
+    address: str
+    status: MemberStatus
+
+
+class MemberLinks:
+    """The connections to the members. They run in ``nursery``, and ``handler`` serves their
+    incoming requests. The membership that the members report is stored in ``members``."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        identity: Identity,
+        members: Members,
+        handler: Handler,
+        nursery: trio.Nursery,
+        on_error: Callable[[], object],
+    ) -> None:
+        self.errors: dict[str, TideError] = {}
+        """The last error of each address."""
+        self._on_error = on_error
+        self._ports = ports
+        self._identity = identity
+        self._members = members
+        self._handler = handler
+        self._nursery = nursery
+        self._peers: dict[int, Peer] = {}
+        self._is_logging = False
+        self._logged: set[tuple[str, Code]] = set()
+
+    @property
+    def cluster(self) -> str:
+        """The id of the cluster that answered; ANY_CLUSTER before the first answer."""
+        return self._identity.cluster
+
+    async def query_status(self, contact: Contact, timeout_ms: int) -> Answer | None:
+        """Query the status of a member, and close its connection after a timeout.
+
+        Returns None if the member did not answer; ``errors`` then has the reason.
+        """
+        reached = await self._reach(contact)
+        if reached is None:
+            return None
+        peer, address = reached
+        try:
+            status = await peer.call(GetMember(), timeout_ms=timeout_ms)
+        except TideError as error:
+            peer.close("it does not answer a status query")
+            self.record_error(address, error)
+            return None
+        self._members.record_status(status)
+        return Answer(peer, address, status)
+
+    # --- connections ---------------------------------------------------------------------------
+
+    async def _reach(self, contact: Contact) -> tuple[Peer, str] | None:
+        """Return an existing or new connection to a member, and its address.
+
+        The address may now belong to a member that replaced one whose disk was lost. If the wanted
+        member is not found, that successor is used, because it knows the other members.
+        """
+        for address in contact.addresses:
+            existing = self._open_peer(contact.server or self._members.server_at(address))
+            if existing is not None:
+                return existing, address
+        successor: tuple[Peer, str] | None = None
+        for address in contact.addresses:
+            peer = self._open_peer(self._members.server_at(address))
+            try:
+                peer = peer or await self._connect(address)
+            except TideError as error:
+                self.record_error(address, error)
+                continue
+            if contact.server in (0, peer.remote.server):
+                return peer, address
+            successor = successor or (peer, address)
+        return successor
+
+    def _open_peer(self, server: int) -> Peer | None:
+        peer = self._peers.get(server)
+        return None if peer is None or peer.closed else peer
+
+    def _handle(self, incoming: Incoming) -> Awaitable[None] | None:
+        if not isinstance(incoming.request, MembersAre):
+            return self._handler(incoming)
+        if self._open_peer(incoming.peer.remote.server) is incoming.peer:
+            self._members.record_status(incoming.request.status)
+        return None
+
+    async def _connect(self, address: str) -> Peer:
+        peer: Peer | None = None
+        with connect_timeout(MEMBER_CONNECT_TIMEOUT_MS):
+            peer = await connect(
+                self._ports,
+                address,
+                self._identity.hello(),
+                self._handle,
+                self._nursery,
+                expected_role=METASERVER,
+            )
+        if peer is None:
+            raise TideError(
+                Code.DISCONNECTED,
+                f"no connection to {address} within {MEMBER_CONNECT_TIMEOUT_MS} ms",
+            )
+        return self._register(peer, address)
+
+    def _register(self, peer: Peer, address: str) -> Peer:
+        """Store a new connection, unless one to the same server exists."""
+        cluster, server = peer.remote.cluster, peer.remote.server
+        if self.cluster == ANY_CLUSTER:
+            self._identity = self._identity._replace(cluster=cluster)
+        elif cluster != self.cluster:
+            peer.close("it belongs to another cluster")
+            raise TideError(Code.WRONG_CLUSTER, f"{address}: {cluster!r}, not {self.cluster!r}")
+        self._members.record_address(address, server)
+        before = self._open_peer(server)
+        if before is not None:
+            peer.close("there is another connection to that server")
+            return before
+        self._peers[server] = peer
+        return peer
+
+    # --- errors --------------------------------------------------------------------------------
+
+    def record_error(self, address: str, error: TideError) -> None:
+        """Record an error of an address."""
+        self.errors[address] = error
+        if self._is_logging:
+            self._log_once(address, error)
+        self._on_error()
+
+    def start_logging(self) -> None:
+        """Start logging errors, each code once per address."""
+        self._is_logging = True
+        for address, error in self.errors.items():
+            self._log_once(address, error)
+
+    def clear_errors(self) -> None:
+        """Clear the errors and stop logging them, after a leader was found."""
+        self._is_logging = False
+        self._logged.clear()
+        self.errors.clear()
+
+    def _log_once(self, address: str, error: TideError) -> None:
+        if (address, error.code) not in self._logged:
+            self._logged.add((address, error.code))
+            log.warning("metaserver at %s: %s", address, error)
+
+
+NS_PER_MS = 10**6
+
+
+class Leader(NamedTuple):
+    """A member that claims to be the leader. ``peer`` is closed when it should be replaced."""
+
+    peer: Peer
+    address: str
+    server: int
+    term: int
+
+
+class Watch:
+    """Closes the connection to ``leader`` when it should be replaced."""
+
+    def __init__(self, clock: Clock, links: MemberLinks, members: Members, leader: Leader) -> None:
+        self._clock = clock
+        self._links = links
+        self._members = members
+        self._leader = leader
+        self._oldest_call = 0
+        self._silent_since_ns: int | None = None
+
+    async def run(self) -> None:
+        """Run until the connection is closed."""
+        peer = self._leader.peer
+        refreshed_ns = self._clock.monotonic_ns()
+        while not peer.closed:
+            with trio.move_on_after(LEADER_TICK_MS / 1000):
+                await peer.wait_closed()
+            now_ns = self._clock.monotonic_ns()
+            if self._is_stuck():
+                self._judge(await self._query(self._others()), now_ns)
+            elif now_ns - refreshed_ns >= LEADER_REFRESH_MS * NS_PER_MS:
+                # Membership can change, and a leader can fail while no call is pending.
+                refreshed_ns = now_ns
+                self._judge(await self._query([]), now_ns)
+
+    def _is_stuck(self) -> bool:
+        """Whether a call has been pending since the last tick, or the last status query failed."""
+        before, self._oldest_call = self._oldest_call, self._leader.peer.oldest_call
+        return self._silent_since_ns is not None or self._oldest_call == before != 0
+
+    def _others(self) -> list[Contact]:
+        members = self._members
+        contacts = members.contacts()
+        return [one for one in contacts if members.server_of(one) != self._leader.server]
+
+    async def _query(self, others: list[Contact]) -> dict[int, MemberStatus]:
+        """Query the status of the leader and of ``others``. Return the replies by server id."""
+        statuses: dict[int, MemberStatus] = {}
+        with trio.move_on_after(LEADER_PROBE_TIMEOUT_MS / 1000):
+            async with trio.open_nursery() as asking:
+
+                async def ask_leader() -> None:
+                    try:
+                        status = await self._leader.peer.call(GetMember())
+                    except TideError:
+                        return
+                    self._members.record_status(status)
+                    statuses[self._leader.server] = status
+
+                async def ask_other(contact: Contact) -> None:
+                    answer = await self._links.query_status(contact, MEMBER_ANSWER_TIMEOUT_MS)
+                    if answer is not None:
+                        statuses[answer.status.server] = answer.status
+                    if self._members.leader_term > self._leader.term:
+                        asking.cancel_scope.cancel()
+
+                asking.start_soon(ask_leader)
+                for contact in others:
+                    asking.start_soon(ask_other, contact)
+        return statuses
+
+    def _judge(self, statuses: dict[int, MemberStatus], now_ns: int) -> None:
+        leader, members = self._leader, self._members
+        its_own = statuses.pop(leader.server, None)
+        if members.leader_term > leader.term:
+            who = server_name(ServerId(members.leader_id))
+            self._leave(f"{who} leads in term {members.leader_term}")
+        elif its_own is not None and not members.leads(its_own):
+            self._leave("it is no longer the leader")
+        elif its_own is not None or self._is_named_by(statuses.values()) or not self._others():
+            self._silent_since_ns = None
+        elif self._silent_since_ns is None:
+            self._silent_since_ns = now_ns
+        elif now_ns - self._silent_since_ns >= LEADER_UNRESPONSIVE_MAX_MS * NS_PER_MS:
+            self._leave("it does not answer, and no other member confirms it as the leader")
+
+    def _is_named_by(self, others: Iterable[MemberStatus]) -> bool:
+        leader = self._leader
+        return any((other.leader, other.term) == (leader.server, leader.term) for other in others)
+
+    def _leave(self, reason: str) -> None:
+        peer = self._leader.peer
+        if not peer.closed:
+            log.warning("%s: looking for another leader: %s", peer.name, reason)
+            peer.close(reason)
+
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.admin.restores.checks import RestoreChecks
+from tidefs.deploy.admin.restores.steps import RestoreChecks
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.commands import snapshot as _loaded  # noqa: F401 - users may not read the source
 from tidefs.fs.codec import pack

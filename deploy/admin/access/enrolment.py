@@ -1,25 +1,82 @@
-"""Enrols other machines in a cluster: access requests to the leader, and invitation tokens."""
+"""Enrols other machines in a cluster: access requests to the leader, and invitation tokens.
 
-from collections.abc import Awaitable, Callable
+The access record of an invited machine lists the servers that it may run. A machine without the
+authority's key receives certificates only for the servers in that list.
+"""
+
+import math
+import shlex
+import time
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from hashlib import sha256
 from typing import TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.access.tokens import SECRET_BYTES, new_token
-from ....fs.messages.access import Access, AddAccess, ListAccess
+from ....fs.errors import Code, TideError
+from ....fs.messages.access import ANY_USER, Access, AddAccess, ListAccess
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.raft import ChangeMembers, GetMember, MemberStatus
+from ....fs.messages.volumes import ListVolumes
 from ....fs.ports.randomness import RealRandomness
-from ...console import echo
+from ...console import echo, on_one_line
 from ...exits import Exit, Failure
+from ...local_cluster import access
 from ...local_cluster import access as files
+from ...local_cluster.cluster_file import Member
 from ...local_cluster.mount_refs import started
+from ..leader.paths import directory_path
 from ..leader.session import Session, in_session
 from ..leader.target import Target
-from .limits import widening_warning
+from ..offline.connection_format import HOUR_S
+
+
+async def widening_warning(session: Session, source: str, new: Access) -> str:
+    """Name the limits that ``new`` removes from the machine of the same name, and the command that
+    restores them. Empty if no limit is removed."""
+    accesses = (await session.call(ListAccess())).accesses
+    old = next((one for one in accesses if one.name == new.name), None)
+    if old is None:
+        return ""
+    limits: list[tuple[list[str], bool]] = []  # the options, and whether ``new`` retains the limit
+    if old.volume:
+        limits.append((await _root_option(session, old), new.root == old.root))
+    if old.uid != ANY_USER:
+        user = f"{old.uid}:{','.join(map(str, old.groups))}".removesuffix(":")
+        limits.append((["--user", user], new.uid == old.uid and {*new.groups} <= {*old.groups}))
+    if old.read_only:
+        limits.append((["--read-only"], new.read_only))
+    if old.until_s:
+        hours = max(1, math.ceil(((new.until_s or old.until_s) - time.time()) / HOUR_S))
+        limits.append((["--for", f"{hours}h"], bool(new.until_s)))
+    removed = [word for option, is_retained in limits if not is_retained for word in option]
+    if not removed:
+        return ""
+    command = ["tidefs", "access", "add", source, new.name]
+    command += [word for option, _ in limits for word in option]
+    result = "" if new.is_limited else "; the new token grants unlimited access"
+    return (
+        f"warning: these limits of {new.name} were removed: {_shown(removed)}{result}\n"
+        f"to retain the limits, and replace the new token:  {_shown(command)}"
+    )
+
+
+async def _root_option(session: Session, access: Access) -> list[str]:
+    """The option for the volume or directory of an access; with a placeholder if that is
+    deleted."""
+    if access.directory:
+        return ["--path", await directory_path(session, access.directory) or "DIR"]
+    names = {one.root: one.name for one in (await session.call(ListVolumes())).volumes}
+    return ["--volume", names.get(access.volume, "NAME")]
+
+
+def _shown(words: list[str]) -> str:
+    return on_one_line(shlex.join(words))
+
 
 T = TypeVar("T")
 
@@ -147,3 +204,34 @@ def _source_of(leader: MemberStatus, target: Target) -> str:
     ]
     usable = [one for one in found if one.startswith(_TCP) and not one.startswith("tcp:0.0.0.0:")]
     return ",".join(address.removeprefix(_TCP) for address in dict.fromkeys(usable))
+
+
+def allow(target: Target, new: Sequence[Member]) -> None:
+    """Add servers that are about to be created to the access of this machine."""
+    cluster = target.cluster
+    assert cluster is not None
+    number = access.machine_number(cluster.directory, cluster.file.cluster)
+    if number is None:
+        return
+    present = {one for member in cluster.file.members for one in (member.server, *member.replaces)}
+    has_new_metaserver = any(member.role == METASERVER for member in new)
+
+    async def work(session: Session) -> None:
+        listed = (await session.call(ListAccess())).accesses
+        own = next((one for one in listed if one.number == number), None)
+        if own is None:
+            raise Failure(Exit.FAILURE, "this machine has no access any more: invite it again")
+        kept = [
+            (role, server)
+            for role, server in own.servers
+            if server in present or (role == METASERVER and not has_new_metaserver)
+        ]
+        servers = [*kept, *((member.role, member.server) for member in new)]
+        try:
+            await session.call(AddAccess(replace(own, servers=servers)))
+        except TideError as error:
+            if error.code is not Code.EXISTS:
+                raise
+            raise Failure(Exit.FAILURE, UPGRADE_FIRST) from None
+
+    in_session(target, work)

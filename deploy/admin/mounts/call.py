@@ -1,7 +1,7 @@
 """Finds the mount that contains a path, and sends single synchronous requests to its process.
 
 Importing trio and the session code takes most of the run time of a short command, up to a second on
-a busy machine, so this module needs no event loop. `mount_client.py` handles longer exchanges.
+a busy machine, so this module needs no event loop. `client.py` handles longer exchanges.
 """
 
 import json

@@ -4,6 +4,7 @@ import socket
 from collections.abc import Callable
 from dataclasses import replace
 
+import trio
 from msgspec.structs import asdict
 
 from ....client.fuse import mountinfo
@@ -11,16 +12,25 @@ from ....client.mount import status_file
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.health import ERROR, NOTICE, WARNING, Alert, from_sentence
-from ....fs.messages.hello import METASERVER
+from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.meta import ServerStatus, Status
 from ...exits import Failure, failure_of
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_file import Member
 from ...local_cluster.data_directories import is_fenced, is_lost
-from ...local_cluster.mount_refs import MountRef
+from ...local_cluster.mount_refs import MountRef, live_refs
 from ...local_cluster.supervisor_state import crash_loops
 from .. import results
-from ..leader.group_view import JOINING, LEADER, REMOVED, GroupView, full_disk
+from ..leader.group_view import (
+    JOINING,
+    LEADER,
+    REMOVED,
+    GroupObserver,
+    GroupView,
+    full_disk,
+    leader_status,
+)
+from ..leader.target import Target
 from ..mounts.client import connection_of
 from ..results import Mount, MountConnection, Server
 
@@ -316,3 +326,44 @@ def _assess_server(report: Report, cluster: Cluster, member: Member, server: Ser
     if member.joining:
         report.add(from_sentence("MEMBER_NOT_VOTING", WARNING, cluster.joining_message(member)))
     return state
+
+
+def name_servers(report: Report, target: Target) -> None:
+    """Fill in the names of remote servers and the hosts of all servers in a report."""
+    names = {role: target.servers(role) for role in (METASERVER, CHUNKSERVER)}
+    for at, server in enumerate(report.servers):
+        if server.role in names:
+            number = int(server.id, 16)
+            name = server.name or names[server.role].label(number)
+            host = server.host or names[server.role].host_of(number)
+            report.servers[at] = replace(server, name=name, host=host)
+    if len({server.host for server in report.servers if server.host}) > 1:
+        report.servers.sort(key=lambda one: (one.role != METASERVER, one.host))
+    report.rename(target.with_names)
+
+
+async def observe_status(
+    target: Target, observer: GroupObserver
+) -> tuple[results.Status, TideError | None, GroupView]:
+    """Return the status, the error if the leader did not answer, and the view of the group."""
+    answer, view = await leader_status(observer)
+    if not isinstance(answer, TideError):
+        target.learn_servers(answer)
+    # The local processes and mounts are queried with blocking calls.
+    status = await trio.to_thread.run_sync(_status, target, answer, view)
+    return status, answer if isinstance(answer, TideError) else None, view
+
+
+def _status(target: Target, answer: Status | TideError, view: GroupView) -> results.Status:
+    if isinstance(answer, TideError):
+        report = report_without_leader(target.name, answer, view)
+    else:
+        report = report_of(target.name, answer)
+        add_full_disks(report, view)
+    if (cluster := target.cluster) is not None:
+        add_local(report, cluster, cluster.running(), live_refs(cluster.directory), view)
+    else:
+        add_mounts(report, target.addresses)
+    name_servers(report, target)
+    add_mount_findings(report)
+    return report.status()

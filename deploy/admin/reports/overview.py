@@ -1,7 +1,6 @@
-"""Summarises and names the servers of all machines, for ``tidefs up`` and ``tidefs status``."""
+"""Summarises the servers of all machines, for ``tidefs up``."""
 
 from collections.abc import Iterable
-from dataclasses import replace
 
 from ....fs.errors import TideError
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
@@ -10,7 +9,6 @@ from ...console import count
 from ...local_cluster.cluster import Cluster
 from ..leader.group_view import leader_status
 from ..leader.target import Target
-from .cluster_report import Report
 
 
 def summary(cluster: Cluster) -> str:
@@ -41,20 +39,6 @@ def _several_machines(cluster: Cluster, status: Status | TideError) -> str:
     hosts = {one.host for one in status.servers if one.host}
     hosts |= {cluster.address_of(member).host for member in cluster.file.members}
     return f"{_counted(roles.values())} on {', '.join(sorted(hosts))}"
-
-
-def name_servers(report: Report, target: Target) -> None:
-    """Fill in the names of remote servers and the hosts of all servers in a report."""
-    names = {role: target.servers(role) for role in (METASERVER, CHUNKSERVER)}
-    for at, server in enumerate(report.servers):
-        if server.role in names:
-            number = int(server.id, 16)
-            name = server.name or names[server.role].label(number)
-            host = server.host or names[server.role].host_of(number)
-            report.servers[at] = replace(server, name=name, host=host)
-    if len({server.host for server in report.servers if server.host}) > 1:
-        report.servers.sort(key=lambda one: (one.role != METASERVER, one.host))
-    report.rename(target.with_names)
 
 
 def _counted(roles: Iterable[str]) -> str:

@@ -1,19 +1,160 @@
 """The steps of a snapshot restore, for the command and the library: compare, check, save the
 current state in another snapshot, and copy."""
 
+from __future__ import annotations
+
 import errno
 import os
+import stat
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import NamedTuple
 
 from ....fs.errors import Code, TideError
+from ....fs.permissions import READ, SEARCH, SUPERUSER, WRITE
+from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import NAME
-from ...console import on_one_line
+from ...console import count, on_one_line
 from ...exits import Exit, Failure
-from ..snapshots.requests import new_name
-from .checks import RestoreChecks
+from ..snapshots.requests import new_name, some
+from .file_operations import Status
 from .snapshot_restore import Difference, SnapshotRestore, replaces
+
+
+class RestoreChecks:
+    """The checks for one restore."""
+
+    def __init__(self, work: SnapshotRestore) -> None:
+        self._files = work.files
+        self._source = work.source
+        self._target = work.target
+        self._volumes = work.volumes
+        self._uid, self._groups = work.files.user()
+        self._work = work
+        self._directory = work.target
+        """A live directory in the volume that receives the files."""
+        self._with_snapshots: list[str] = []
+        self._with_volumes: list[str] = []
+        self._forbidden: list[str] = []
+        self._new_bytes = 0
+        self._new_inodes = 0
+        self._replaces = False
+        """Whether any file is replaced, which briefly needs an additional inode."""
+
+    def check(self, differences: list[Difference]) -> None:
+        """Raise a Failure that names the obstacles and the remedy, if there are any."""
+        self._examine_parent(differences[0])
+        self._examine(differences)
+        if self._with_snapshots:
+            raise _refusal(
+                Exit.FAILURE,
+                Code.NOT_EMPTY,
+                "the restore would remove directories that have snapshots of their own:"
+                f" {some(self._with_snapshots)}",
+                f"move these directories out of {self._target}, or remove their snapshots with"
+                " `tidefs snapshot remove DIRECTORY NAME...`",
+            )
+        if self._with_volumes:
+            raise _refusal(
+                Exit.FAILURE,
+                Code.IN_USE,
+                "the snapshot has files in place of directories that contain other volumes:"
+                f" {some(self._with_volumes)}",
+                "rename these directories",
+            )
+        if self._forbidden:
+            raise _refusal(
+                Exit.MISSING_PREREQUISITE,
+                Code.NOT_PERMITTED,
+                "the restore would change files that belong to other users or groups, or are"
+                f" unreadable: {some(self._forbidden)}",
+                f"ask root to restore it, or copy single files out of {self._source}",
+            )
+        self._directory = self._work.directory_of(differences)
+        self._check_space()
+
+    def _examine_parent(self, top: Difference) -> None:
+        """Check the directory above a single file or a new tree, which is not restored itself."""
+        parent = (self._target / top.path).parent
+        stays = top.is_directory and top.has_live_directory
+        if not (stays or self._files.allows(parent, WRITE | SEARCH)):
+            self._forbidden.append(str(parent))
+
+    def _examine(self, differences: list[Difference]) -> None:
+        counted: set[int] = set()
+        for one in differences:
+            path, then, now, others = one
+            target, is_file = self._target / path, stat.S_ISREG(then.st_mode)
+            is_readable = not is_file or self._files.allows(self._source / path, READ)
+            if not (is_readable and self._may_create(then, now)):
+                self._forbidden.append(str(target))
+            if one.is_directory and one.has_live_directory:
+                for name in others:
+                    self._examine_removal(target / name)
+                continue
+            if one.has_live_directory and not self._examine_removal(target):
+                self._with_volumes.append(str(target))
+            if then.st_ino not in counted:
+                counted.add(then.st_ino)
+                self._new_bytes += then.st_blocks * 512 if is_file else 0
+                self._new_inodes += now is None
+                self._replaces |= now is not None
+
+    def _may_create(self, then: Status, now: Status | None) -> bool:
+        """Whether the caller can restore the owner and group of an inode."""
+        if self._uid == SUPERUSER:
+            return True
+        if now is not None and stat.S_ISDIR(now.st_mode) and stat.S_ISDIR(then.st_mode):
+            is_own = now.st_uid == then.st_uid == self._uid
+            return is_own and then.st_gid in {now.st_gid, *self._groups}
+        return then.st_uid == self._uid and then.st_gid in self._groups
+
+    def _examine_removal(self, top: Path) -> bool:
+        """Check the removal of a tree, and return whether it is possible. Other volumes and their
+        ancestor directories are not removed."""
+        pending, directories, staying = [(top, self._files.lstat(top))], list[Path](), set[Path]()
+        while pending:
+            path, status = pending.pop()
+            if not stat.S_ISDIR(status.st_mode):
+                continue
+            if status.st_ino in self._volumes:
+                staying |= {path, *path.parents}
+                continue
+            entries = self._files.entries(path)
+            if entries and not self._may_empty(path, status):
+                self._forbidden.append(str(path))
+            directories.append(path)
+            pending += [(path / name, entries[name]) for name in sorted(entries, reverse=True)]
+        for path in directories:
+            if path not in staying and (found := self._files.snapshots_of(path)):
+                self._with_snapshots.append(f"{path} ({some(found)})")
+        return not staying
+
+    def _may_empty(self, directory: Path, status: Status) -> bool:
+        if self._uid in (SUPERUSER, status.st_uid):
+            return True
+        return self._files.allows(directory, WRITE | SEARCH) and not status.st_mode & stat.S_ISVTX
+
+    def _check_space(self) -> None:
+        """Check the free space and inodes. Files are copied before anything is removed."""
+        space, inodes = self._files.free_space(self._directory), self._new_inodes + self._replaces
+        if self._new_bytes > space.free_bytes:
+            needed, free = format_size(self._new_bytes), format_size(space.free_bytes)
+        elif inodes > space.inodes:
+            needed, free = count(inodes, "more file"), f"{space.inodes:,}"
+        else:
+            return
+        raise _refusal(
+            Exit.MISSING_PREREQUISITE,
+            Code.OVER_QUOTA if space.by_quota else Code.NO_SPACE,
+            f"{self._target} needs space for {needed}, and its quota or the disks leave {free}",
+            f"delete files, have the quota raised, or copy single files out of {self._source}",
+        )
+
+
+def _refusal(exit_code: Exit, code: Code, cause: str, remedy: str) -> Failure:
+    return Failure(exit_code, f"{cause}. Nothing was changed: {remedy}", code=code)
+
 
 _REMEDIES = {
     errno.EDQUOT: "delete files or have the quota raised,",

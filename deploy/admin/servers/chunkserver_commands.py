@@ -1,4 +1,4 @@
-"""Adds, drains and removes chunkservers while the cluster is in use.
+"""Lists, adds, drains and removes chunkservers while the cluster is in use.
 
 The leader validates each operation before it starts, and the cluster records which chunkservers are
 draining, so an interrupted command can be repeated.
@@ -9,28 +9,103 @@ Each operation returns the messages that describe its result.
 from collections.abc import Sequence
 from functools import partial
 
+import msgspec
+
 from ....fs.errors import Code, TideError
+from ....fs.ids import ServerId, server_name
 from ....fs.labels import check_labels, value_of
 from ....fs.messages.chunkservers import (
     DOWN,
     UP,
+    Chunkserver,
     Chunkservers,
     DrainChunkservers,
     ForgetChunkservers,
     ListChunkservers,
 )
 from ....fs.messages.hello import CHUNKSERVER
+from ....fs.messages.meta import GetStatus
 from ...console import count, echo
 from ...exits import Exit, Failure
 from ...local_cluster import chunkserver_slots
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_directory import locked
-from ..access.own_servers import allow
+from ..access.enrolment import allow
 from ..leader.leader_client import call_leader, poll_leader
 from ..leader.server_names import short_name
 from ..leader.target import Target
 from ..progress import ProgressLines
-from .chunkserver_view import find, name_of
+
+
+class ChunkserverReport(msgspec.Struct):
+    """One chunkserver, as ``list --json`` prints it. ``state``: up, down, reporting (sending its
+    chunk list), draining or empty."""
+
+    name: str
+    id: str
+    host: str
+    labels: list[str]
+    state: str
+    total_bytes: int
+    free_bytes: int
+    chunks: int
+
+
+def reports(target: Target) -> list[ChunkserverReport]:
+    """Report all chunkservers, beginning with those in the cluster directory."""
+    target.learn_servers(call_leader(target, GetStatus()))
+    names = target.servers(CHUNKSERVER)
+    found = [
+        ChunkserverReport(
+            name=names.label(one.server),
+            id=server_name(ServerId(one.server)),
+            host=one.host,
+            labels=list(one.labels),
+            state=state_of(one),
+            total_bytes=one.total_bytes,
+            free_bytes=one.free_bytes,
+            chunks=one.chunks,
+        )
+        for one in call_leader(target, ListChunkservers()).servers
+    ]
+    return sorted(
+        found,
+        key=lambda one: (
+            not one.name,
+            one.name.rpartition(":")[0],
+            len(one.name),
+            one.name,
+            one.id,
+        ),
+    )
+
+
+def state_of(one: Chunkserver) -> str:
+    """The state as in ``ChunkserverReport``."""
+    if one.state != UP or not one.draining:
+        return one.state
+    return "draining" if one.chunks else "empty"
+
+
+def name_of(target: Target, server: int) -> str:
+    """The name of a chunkserver, or its id."""
+    return target.servers(CHUNKSERVER).name_of(server)
+
+
+def find(target: Target, selectors: Sequence[str]) -> list[int]:
+    """Resolve names, hosts, ids or id prefixes to chunkserver ids. Failure(USAGE) if one is unknown
+    or ambiguous."""
+    listed = [one.server for one in call_leader(target, ListChunkservers()).servers]
+    target.learn_servers(call_leader(target, GetStatus()))
+    names = target.servers(CHUNKSERVER)
+    found: list[int] = []
+    for selector in selectors:
+        server = names.find(selector, listed, "is not a chunkserver of this cluster")
+        if server in found:
+            raise Failure(Exit.USAGE, f"{names.name_of(server)} is named twice")
+        found.append(server)
+    return found
+
 
 PROGRESS_EVERY_S = 5
 DETECTION_TIMEOUT_MS = 20_000

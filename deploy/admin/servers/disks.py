@@ -29,7 +29,7 @@ from ...exits import Exit, Failure
 from ..leader.leader_client import call_leader, poll_leader
 from ..leader.target import Target
 from ..progress import ProgressLines
-from .chunkserver_view import find, name_of
+from .chunkserver_commands import find, name_of
 
 PROGRESS_EVERY_S = 5.0
 UNKNOWN = "unknown"

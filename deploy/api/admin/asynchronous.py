@@ -7,13 +7,20 @@ from collections.abc import Callable, Coroutine, Iterable
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
+from ....fs.access.keyring import Keyring, keyring_directory
+from ....fs.attributes import Kind
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import GetAttributes
 from ....fs.messages.own_snapshots import ListedSnapshot
 from ....fs.messages.volumes import Settings
 from ....fs.replicated_limits import SCHEDULED_MAX
 from ...admin import quotas, volumes
-from ...admin.leader.status import observe_status
+from ...admin.leader.batching import RequestSender
+from ...admin.leader.paths import ROOT, inode_at
+from ...admin.leader.target import Target
 from ...admin.library_errors import library_errors
 from ...admin.reports import client_sessions, locks
+from ...admin.reports.cluster_report import observe_status
 from ...admin.restores import trash
 from ...admin.restores.trash_restore import Selection
 from ...admin.results import (
@@ -32,13 +39,38 @@ from ...admin.results import (
     Volume,
 )
 from ...admin.snapshots import lists, requests
+from ...admin.snapshots.lists import Listing
 from . import arguments as check
 from .arguments import PathArgument
 from .connection import Connection
-from .locations import directory_at, snapshots_at, top_of
-from .server_files import ServerFiles, in_thread
-from .server_paths import TOP, ServerPaths
-from .snapshot_restores import Progress, SnapshotRestores, Source, restore_deleted
+from .restores import Progress, SnapshotRestores, Source, restore_deleted
+from .server_files import TOP, ServerFiles, ServerPaths, in_thread
+
+
+async def top_of(target: Target, leader: RequestSender, volume: str | None) -> int:
+    """The inode at which paths begin: the root of the volume, or the root that a mount shows."""
+    if volume is not None:
+        return (await volumes.named(leader, check.text("volume", volume))).root
+    return Keyring(keyring_directory()).limits(target.addresses).volume or ROOT
+
+
+async def directory_at(target: Target, leader: RequestSender, path: str, volume: str | None) -> int:
+    """The inode of a directory."""
+    inode = await inode_at(leader, path, await top_of(target, leader, volume))
+    if (await leader.call(GetAttributes(inode))).attributes.kind is not Kind.DIRECTORY:
+        raise TideError(Code.NOT_A_DIRECTORY, path)
+    return inode
+
+
+async def snapshots_at(
+    route: Connection, path: check.PathArgument | None, volume: str | None
+) -> tuple[str, Listing]:
+    """The absolute path of a directory, and its snapshots and schedule. None is the root."""
+    where = "/" if path is None else check.plain_path("path", path)
+    leader = await route.reader()
+    inode = await directory_at(route.target, leader, where, volume)
+    return where, await requests.listing(leader, inode)
+
 
 P = ParamSpec("P")
 T = TypeVar("T")

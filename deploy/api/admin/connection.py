@@ -23,8 +23,7 @@ from ...admin.leader.session import open_session
 from ...admin.leader.target import Target
 from ...local_cluster.access import real_ports
 from ..files.clients import options_for
-from ..files.tree import Tree, View
-from ..files.tree_lifetime import open_tree
+from ..files.tree import Tree, View, open_tree
 
 
 class Connection:

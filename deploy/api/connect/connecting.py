@@ -1,17 +1,30 @@
-"""``tidefs.connect`` and ``tidefs.connect_async``: real ports, the identity, the root."""
+"""``tidefs.connect`` and ``tidefs.connect_async``: the arguments, the identity, the root."""
 
 import errno
+import math
 import os
+import shutil
 import socket
-from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
+from typing import NamedTuple, Self
 
 import trio
 
 from ....client.client import Client, Identity, open_client
-from ....client.modes import Mode
+from ....client.modes import MODES, Mode
+from ....client.wholefile.cache_dir import default_directory
+from ....client.wholefile.paths import IDENTITY
 from ....fs.access.keyring import Keyring, Limits, client_network, keyring_directory
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
@@ -20,6 +33,7 @@ from ....fs.messages.volumes import ListVolumes
 from ....fs.ports import reactor
 from ....fs.ports.disk_real import RealDisk
 from ....fs.ports.network_real import wait_resolved
+from ....fs.process.process import locked
 from ...admin.leader.opening import open_target
 from ...admin.leader.target import Target, readdressed
 from ...admin.library_errors import library_errors
@@ -30,10 +44,78 @@ from ..files.connection import Connection
 from ..files.errors import connection_errors, os_errors
 from ..files.file_system import FileSystem
 from ..files.loop import check_trio
-from ..files.tree import Tree, View
-from ..files.tree_lifetime import open_tree
-from .file_cache import file_cache
-from .settings import Settings, text_of
+from ..files.tree import Tree, View, open_tree
+from .urls import is_url, split_url
+
+
+class Settings(NamedTuple):
+    """All that is needed to connect again. A token is not: it was exchanged for an identity."""
+
+    source: str
+    root: str
+    volume: str | None
+    mode: str | None
+    read_only: bool
+    timeout: float | None
+    connect_timeout: float
+    host: str | None
+    top: int | None = None
+    """The inode in which the first connection has resolved ``root``. The access determines it."""
+    follow_symlinks: bool = True
+
+    def checked(self) -> Self:
+        """The settings with the path of a URL as their root. Raises ValueError."""
+        if self.mode is not None and self.mode not in MODES:
+            raise ValueError(f"mode {self.mode!r} is unknown; use one of {', '.join(MODES)}")
+        _check_seconds("connect_timeout", self.connect_timeout)
+        if self.timeout is not None:
+            _check_seconds("timeout", self.timeout)
+        for name, value in (("volume", self.volume), ("host", self.host)):
+            if value is not None and not (isinstance(value, str) and value):
+                raise ValueError(f"{name} must be a name or None, not {value!r}")
+        if not is_url(self.source):
+            return self
+        source, path = split_url(self.source)
+        if path != "/" and self.root != "/":
+            raise ValueError("the URL has a path, which is the root: omit the argument `root`")
+        return self._replace(source=source, root=self.root if path == "/" else path)
+
+    @property
+    def timeout_ms(self) -> int | None:
+        return None if self.timeout is None else math.ceil(self.timeout * 1000)
+
+
+def text_of(path: str | os.PathLike[str]) -> str:
+    """A SOURCE as text. A path object is a directory, whatever its name looks like."""
+    return path if isinstance(path, str) else os.path.abspath(os.fsdecode(path))
+
+
+def _check_seconds(name: str, value: float) -> None:
+    if not (isinstance(value, int | float) and 0 < value < math.inf):
+        raise ValueError(f"{name} must be a positive number of seconds, not {value!r}")
+
+
+CACHE_PARENT = "+connections"
+"""A subdirectory of the user's cache directory. No mount point has such a name there."""
+CACHE_ROLE = "connection"
+
+
+@contextmanager
+def file_cache() -> Iterator[str]:
+    """A new locked directory for mode ``afs``, which lasts as long as the connection. Those of
+    killed processes are removed first; a directory is locked before it gets its identity."""
+    parent = Path(default_directory(), CACHE_PARENT)
+    parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for identity in list(parent.glob(f"*/{IDENTITY}")):
+        with suppress(TideError), locked(str(identity.parent), CACHE_ROLE):
+            shutil.rmtree(identity.parent, ignore_errors=True)
+    directory = tempfile.mkdtemp(dir=parent)
+    with locked(directory, CACHE_ROLE):
+        try:
+            yield directory
+        finally:
+            shutil.rmtree(directory, ignore_errors=True)
+
 
 TIMEOUT_S = SOFT_TIMEOUT_MS / 1000
 CONNECT_TIMEOUT_S = API_CONNECT_TIMEOUT_MS / 1000

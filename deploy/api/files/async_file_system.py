@@ -10,7 +10,7 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from ....fs.errors import Code, TideError
-from . import attributes, listings, locks, names, opening, staging, watching, xattrs
+from . import attributes, listings, locks, names, opening, staging, watching
 from . import locations as _locations
 from . import snapshots as _snapshots
 from .errors import closed_error, os_error
@@ -75,10 +75,10 @@ class AsyncFileSystem:
     chmod = _method(attributes.chmod, changes=True)
     chown = _method(attributes.chown, changes=True)
     utime = _method(attributes.utime, changes=True)
-    getxattr = _method(xattrs.getxattr)
-    listxattr = _method(xattrs.listxattr)
-    setxattr = _method(xattrs.setxattr, changes=True)
-    removexattr = _method(xattrs.removexattr, changes=True)
+    getxattr = _method(attributes.getxattr)
+    listxattr = _method(attributes.listxattr)
+    setxattr = _method(attributes.setxattr, changes=True)
+    removexattr = _method(attributes.removexattr, changes=True)
 
     scandir = _method(listings.scandir)
     listdir = _method(listings.listdir)

@@ -21,8 +21,16 @@ from typing import (
 )
 
 from .async_file_system import AsyncFileSystem
-from .blocking_files import RawFile, StagedFile, check_layers, raw_of, with_layers
-from .blocking_handles import Entries, Lock, Watch
+from .blocking_files import (
+    Entries,
+    Lock,
+    RawFile,
+    StagedFile,
+    Watch,
+    check_layers,
+    raw_of,
+    with_layers,
+)
 from .connection import Connection, Reopener
 from .errors import closed_error, connection_errors
 from .opening import FILE_PERMISSIONS, flags_of

@@ -11,9 +11,11 @@ import logging
 import os
 import sys
 import threading
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from queue import SimpleQueue
 from typing import Any, Generic, TypeVar, cast
 
 import trio
@@ -21,11 +23,93 @@ import trio
 from ....fs.errors import first_error
 from ....fs.ports import reactor
 from . import check_unpatched
-from .callbacks import Callbacks
 from .errors import closed_error
-from .running_clock import RunningClock
+
+TICK_S = 1.0
+"""The loop reads the clock at least this often."""
+PAUSE_S = 3 * TICK_S
+"""A longer gap between two readings is a pause, and counts as one tick."""
+
+
+class RunningClock(trio.abc.Clock):
+    """The seconds for which the event loop has been running.
+
+    A process that continues after SIGSTOP, a debugger or a long call that holds the GIL must not
+    find all its timeouts expired. Leases are unaffected: they use the clock port.
+    """
+
+    def __init__(self) -> None:
+        self._last_s = time.monotonic()
+        self._paused_s = 0.0
+
+    def start_clock(self) -> None:
+        pass
+
+    def current_time(self) -> float:
+        now_s = time.monotonic()
+        if now_s - self._last_s > PAUSE_S:
+            self._paused_s += now_s - self._last_s - TICK_S
+        self._last_s = now_s
+        return now_s - self._paused_s
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        return min(deadline - self.current_time(), TICK_S)
+
 
 log = logging.getLogger(__name__)
+
+RECORDS_MAX = 1_000
+"""Further log records are dropped while a handler blocks."""
+JOIN_TIMEOUT_S = 1.0
+"""The caller of ``join`` may hold a lock for which a handler waits."""
+
+_diverted = threading.local()
+
+
+class Callbacks:
+    """A second thread that runs functions one after another. They may wait for the client's thread,
+    as a log handler does that writes to the cluster."""
+
+    def __init__(self) -> None:
+        self._queue: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
+        self._thread = threading.Thread(target=self._run, name="tidefs-callbacks", daemon=True)
+        self._thread.start()
+
+    def add(self, function: Callable[[], object] | None) -> None:
+        """Queue a function; None ends the thread. This never blocks, even in a finalizer."""
+        self._queue.put(function)
+
+    def join(self) -> None:
+        """Wait briefly for the end of the thread."""
+        if threading.current_thread() is not self._thread:
+            self._thread.join(JOIN_TIMEOUT_S)
+
+    def divert_logging(self) -> None:
+        """Handle here what the calling thread logs. Loggers do not inherit filters."""
+        _diverted.queue = self._queue
+        for name, logger in list(logging.root.manager.loggerDict.items()):
+            if name.startswith("tidefs.") and isinstance(logger, logging.Logger):
+                logger.filters = [_divert, *(one for one in logger.filters if one is not _divert)]
+
+    def _run(self) -> None:
+        while function := self._queue.get():
+            try:
+                function()
+            except Exception as error:
+                log.error("tidefs: %r", error)
+            del function  # it may refer to the connection
+
+
+def _divert(record: logging.LogRecord) -> bool:
+    queue = getattr(_diverted, "queue", None)
+    if queue is not None and queue.qsize() < RECORDS_MAX:
+        queue.put(partial(_handle, record))
+    return queue is None
+
+
+def _handle(record: logging.LogRecord) -> None:
+    logging.getLogger(record.name).handle(record)
+
 
 R = TypeVar("R")
 T = TypeVar("T")

@@ -5,6 +5,7 @@ import os
 import shutil
 import stat
 import warnings
+from contextlib import suppress
 from datetime import UTC, datetime
 from hashlib import sha256
 from typing import IO, Any
@@ -14,20 +15,39 @@ from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.compression import compr
 from fsspec.core import get_compression
 from fsspec.implementations.local import LocalFileSystem
+from fsspec.mapping import FSMap
 from fsspec.spec import make_instance
 from fsspec.utils import check_contained
 
-from ...files.stores import move_between_volumes
 from ..connect.connecting import CONNECT_TIMEOUT_S, TIMEOUT_S, check_top
 from ..files.file_system import FileSystem
 from ..files.opening import flags_of
 from ..files.pieces import read_pieces, sparse_pieces, write_pieces
+from ..files.results import Stat
+from ..files.stores import move_between_volumes
 from . import patterns, urls
 from .connections import Options, WorkingDirectory, check_known, connection_for, forget_connections
 from .files import NewFile, NewTextFile, ReadFile, WholeFiles, open_at
-from .info import MISSING, info_of, listing_of, stat_or_none
-from .mapper import Mapper
 from .routing import AnyCluster
+
+
+class Mapper(FSMap):  # type: ignore[misc]
+    """When the base class removes keys, it takes an outage for a missing key."""
+
+    def __delitem__(self, key: str) -> None:
+        try:
+            self.delitems([key])
+        except self.missing_exceptions as error:
+            raise KeyError(key) from error
+
+    def clear(self) -> None:
+        with suppress(FileNotFoundError):
+            self.fs.rm(self.root, recursive=True)
+            self.fs.mkdir(self.root)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return Mapper, super().__reduce__()[1]
+
 
 _TEXT_OPTIONS = ("encoding", "errors", "newline")
 
@@ -449,3 +469,63 @@ def _writing_mode(mode: str) -> str:
     if mode not in ("overwrite", "create"):
         raise ValueError(f"mode must be 'overwrite' or 'create', not {mode!r}")
     return "xb" if mode == "create" else "wb"
+
+
+MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+
+
+def stat_or_none(fs: FileSystem, path: str) -> Stat | None:
+    """None only for a missing file. fsspec's own predicates answer False also in an outage."""
+    try:
+        return fs.stat(path)
+    except OSError as error:
+        if error.errno not in MISSING:
+            raise
+        return None
+
+
+def info_of(fs: FileSystem, path: str) -> dict[str, Any]:
+    """The attributes of a path. A symbolic link shows its target."""
+    return _described(fs, path, fs.lstat(path), is_listed=False)
+
+
+def listing_of(fs: FileSystem, path: str, *, detail: bool) -> list[Any]:
+    """The entries of a directory, or else the file itself. A symbolic link is never listed as a
+    directory, so that no walk loops."""
+    try:
+        entries = sorted(fs.scandir(path), key=lambda entry: entry.name)
+    except NotADirectoryError:
+        own = info_of(fs, path)
+        return [own if detail else path]
+    if not detail:
+        return [entry.path for entry in entries]
+    found = []
+    for entry in entries:
+        with suppress(FileNotFoundError):  # a symbolic link that was just removed
+            found.append(_described(fs, entry.path, entry.stat(), is_listed=True))
+    return found
+
+
+def _described(fs: FileSystem, path: str, own: Stat, *, is_listed: bool) -> dict[str, Any]:
+    found, link = own, {}
+    if own.is_symlink():
+        link["destination"] = fs.readlink(path)
+        with suppress(PermissionError):
+            target = stat_or_none(fs, path)
+            if target is not None and not (is_listed and target.is_dir()):
+                found = target
+    return {
+        "name": path,
+        "type": "directory" if found.is_dir() else "file" if found.is_file() else "other",
+        "size": found.st_size if found.is_file() else 0,
+        "mtime": found.st_mtime,
+        "created": found.st_ctime,
+        "mode": found.st_mode,
+        "uid": found.st_uid,
+        "gid": found.st_gid,
+        "ino": found.st_ino,
+        "nlink": found.st_nlink,
+        "version": found.version,
+        "islink": own.is_symlink(),
+        **link,
+    }

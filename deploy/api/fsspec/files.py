@@ -1,4 +1,9 @@
-"""The file objects of the fsspec interface."""
+"""The file objects of the fsspec interface.
+
+The context managers of some libraries call only ``close`` on their file, whatever ends their
+``with``. A program that closes a complete file in an exception handler makes the same call, so
+``adapt_wrappers`` makes these classes tell their files that an error has ended the block.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +20,8 @@ import warnings
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from functools import cache, wraps
 from types import TracebackType
 from typing import IO, TYPE_CHECKING, Any, BinaryIO, Self
 
@@ -26,7 +33,53 @@ from ..files.blocking_files import StagedFile
 from ..files.connection import before_exit, uncaught_error
 from ..files.errors import is_error
 from ..files.file_system import FileSystem
-from .wrappers import adapt_wrappers, close_writers, leaving
+
+_WRAPPERS = {
+    "fsspec.core": "OpenFile",
+    "pandas.io.common": "IOHandles",
+    "pyarrow.parquet.core": "ParquetWriter",
+}
+
+leaving: ContextVar[BaseException | None] = ContextVar("leaving", default=None)
+"""While the ``__exit__`` of such a class runs, the exception that it has received."""
+
+
+def adapt_wrappers() -> None:
+    """Adapt the classes that are imported. For other files than ours they behave as before."""
+    for module, name in _WRAPPERS.items():
+        if (kind := getattr(sys.modules.get(module), name, None)) is not None:
+            _adapt(kind)
+
+
+def close_writers(files: list[Any]) -> None:
+    """At exit, have pyarrow write the footers of these files. Its finalizer would come too late."""
+    module = sys.modules.get("pyarrow.parquet.core")
+    if module is None or not files:
+        return
+    for writer in [one for one in gc.get_objects() if issubclass(type(one), module.ParquetWriter)]:
+        where = getattr(writer, "where", "")
+        if any(where is one or str(where).endswith(one.path.lstrip("/")) for one in files):
+            with suppress(OSError, ValueError):  # closing the file reports the failure
+                writer.close()
+
+
+@cache
+def _adapt(kind: Any) -> None:
+    original: Callable[..., object] = kind.__exit__
+
+    @wraps(original)
+    def leave(self: object, *outcome: Any) -> object:
+        token = leaving.set(outcome[1] if outcome[1:] else None)
+        try:
+            return original(self, *outcome)
+        finally:
+            leaving.reset(token)
+
+    kind.__exit__ = leave
+
+
+adapt_wrappers()  # `with fsspec.open(...)` looks up its ``__exit__`` before it opens the file
+
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer

@@ -9,7 +9,7 @@ from typing import Any
 from ...admin.access.joining import split_token
 from ...admin.leader.sources import parse_source
 from ...admin.library_errors import library_errors
-from ..connect.settings import text_of
+from ..connect.connecting import text_of
 from ..connect.urls import SCHEME, split_file_url
 
 _IPV6 = re.compile(r"(?<=\[)[0-9A-Fa-f:.]+(?=\]:)")

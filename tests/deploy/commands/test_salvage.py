@@ -9,8 +9,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 from tidefs.client.wholefile.cache_dir import cache_directory
-from tidefs.deploy.admin.offline.cache_export import Export
-from tidefs.deploy.admin.offline.export_directory import ExportDirectory
+from tidefs.deploy.admin.offline.cache_export import Export, ExportDirectory
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.fs.ports.disk_real import RealDisk

@@ -8,12 +8,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import BinaryIO, NamedTuple, TypeAlias
 
-from ...fs.acl import ACCESS
-from ...fs.ports.randomness import RealRandomness
-from ..api.files.file_system import FileSystem
-from ..api.files.permissions import inherited_mode
-from ..api.files.results import Stat
-from ..console import on_one_line
+from ....fs.acl import ACCESS
+from ....fs.ports.randomness import RealRandomness
+from ...console import on_one_line
+from .file_system import FileSystem
+from .permissions import inherited_mode
+from .results import Stat
 
 Status: TypeAlias = Stat | os.stat_result
 STANDARD_INPUT = "-"

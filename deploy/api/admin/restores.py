@@ -26,8 +26,7 @@ from ...admin.snapshots import requests
 from ...exits import Exit, Failure
 from ..files.errors import os_errors
 from ..files.tree import Tree
-from .server_files import ServerFiles, in_thread
-from .server_paths import TOP, ServerPaths
+from .server_files import TOP, ServerFiles, ServerPaths, in_thread
 
 Progress: TypeAlias = Callable[[int, int], None]
 
