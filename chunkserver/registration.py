@@ -11,8 +11,7 @@ from typing import NamedTuple
 import trio
 from msgspec.structs import replace
 
-from ..fs.discovery.leader_search import LeaderSearch
-from ..fs.discovery.leader_watch import Leader
+from ..fs.discovery.leader_search import Leader, LeaderSearch
 from ..fs.discovery.members import Members
 from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError

@@ -12,8 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 import trio
 
-from ...fs.discovery.leader_search import LeaderSearch
-from ...fs.discovery.leader_watch import Leader
+from ...fs.discovery.leader_search import Leader, LeaderSearch
 from ...fs.discovery.members import Members, Readdress
 from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
