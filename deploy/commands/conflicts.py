@@ -5,7 +5,6 @@ maintains the list and locates the versions; `deploy/admin/offline/conflict_reso
 them.
 """
 
-import json
 import os
 import shutil
 import subprocess
@@ -17,14 +16,16 @@ from msgspec.structs import asdict
 from ...client.coda.disconnected.conflicts import Kind
 from ...fs.errors import TideError
 from ...fs.messages.mount import ConflictEntry, ConflictState, GetConnection, Located
-from ..admin.mounts.client import MountClient, with_mount
+from ..admin.leader.paths import shown
+from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline.conflict_files import ConflictFiles
-from ..admin.offline.conflict_list import changed_at, conflict_lines, conflicts_after
-from ..admin.offline.conflict_resolution import BOTH, OURS, THEIRS, Resolution, shown
+from ..admin.offline.conflict_list import all_conflicts, changed_at, conflict_lines
+from ..admin.offline.conflict_resolution import BOTH, OURS, THEIRS, Resolution
 from ..admin.offline.connection_format import describe_pause
 from ..admin.offline.reintegration import retry_paused, send_unpaused
 from ..console import on_one_line
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines
 from .mount_argument import mount_argument
 
 ALL = "all"
@@ -32,7 +33,6 @@ ALIASES = {"local": OURS, "remote": THEIRS}
 """The glossary's names for the released resolutions."""
 
 _number = click.argument("number", metavar="NUMBER", type=int)
-_as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 @click.group("conflicts")
@@ -47,22 +47,22 @@ def conflicts() -> None:
 
 @conflicts.command("list", short_help="List the unresolved conflicts")
 @mount_argument
-@_as_json
+@json_option
 def list_all(mount_point: str, as_json: bool) -> None:
     """List the unresolved conflicts of a mount.
 
     MOUNT is the mount point of a mount in mode coda, or any path below it.
     """
-    found = _all(mount_point)
+    found = with_mount(mount_point, all_conflicts)
     if as_json:
-        click.echo(json.dumps({"conflicts": [asdict(one) for one in found]}, indent=2))
+        print_json({"conflicts": [asdict(one) for one in found]})
         return
     if not found:
         click.echo("no conflicts")
     else:
-        click.echo("\n".join(conflict_lines(found)))
+        print_lines(conflict_lines(found))
         click.echo(f"resolve one with: tidefs conflicts resolve {mount_point} NUMBER ours|theirs")
-    status = with_mount(mount_point, lambda mount: mount.call(GetConnection()))
+    status = ask_mount(mount_point, GetConnection())
     if status.paused:
         click.echo(describe_pause(status))
 
@@ -70,7 +70,7 @@ def list_all(mount_point: str, as_json: bool) -> None:
 @conflicts.command("show", short_help="Show one conflict in detail")
 @mount_argument
 @_number
-@_as_json
+@json_option
 def show(mount_point: str, number: int, as_json: bool) -> None:
     """Show the cause of one conflict and the paths of its local and remote versions.
 
@@ -86,7 +86,7 @@ def show(mount_point: str, number: int, as_json: bool) -> None:
         reason = error.message if isinstance(error, Failure) else str(error)
         changes = [f"the versions cannot be verified: {reason}"]
     if as_json:
-        click.echo(json.dumps({**asdict(one), "changes": changes}, indent=2))
+        print_json({**asdict(one), "changes": changes})
         return
     lines = [("reason", one.detail), ("changed here", changed_at(one))]
     if state is not None:
@@ -217,20 +217,13 @@ async def _send_paused(mount: MountClient) -> list[Failure]:
     return []
 
 
-def _all(mount_point: str) -> list[ConflictEntry]:
-    async def work(mount: MountClient) -> list[ConflictEntry]:
-        return await conflicts_after(mount, 0)
-
-    return with_mount(mount_point, work)
-
-
 def _find(mount_point: str, number: int) -> ConflictEntry:
     return _chosen(mount_point, [str(number)])[0]
 
 
 def _chosen(mount_point: str, selectors: Iterable[str]) -> list[ConflictEntry]:
     """Return the conflicts with the given numbers, or all conflicts for ``all``."""
-    known = {str(one.number): one for one in _all(mount_point)}
+    known = {str(one.number): one for one in with_mount(mount_point, all_conflicts)}
     if list(selectors) == [ALL]:
         return list(known.values())
     for selector in selectors:

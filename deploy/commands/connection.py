@@ -1,6 +1,5 @@
 """``tidefs disconnect`` and ``tidefs reconnect``: take a mount offline, and back online."""
 
-import json
 from typing import NamedTuple
 
 import click
@@ -17,18 +16,17 @@ from ...fs.messages.mount import (
     PlannedChange,
 )
 from ...fs.process.quantities import format_size
-from ..admin.mounts.client import MountClient, with_mount
+from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline import unsent_work
-from ..admin.offline.conflict_list import conflict_lines, conflicts_after
+from ..admin.offline.conflict_list import all_conflicts, conflict_lines
 from ..admin.offline.connection_format import describe_backlog, describe_connection, describe_pause
 from ..admin.offline.reintegration import send_unpaused
 from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
+from .common import json_option, print_json
 from .mount_argument import mount_argument
 
 ROWS_SHOWN = 50
-
-_as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 @click.command()
@@ -39,7 +37,7 @@ _as_json = click.option("--json", "as_json", is_flag=True, help="Print the resul
     help="Stay weakly connected: fetch uncached files from the servers, and send changes slowly in"
     " the background.",
 )
-@_as_json
+@json_option
 def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     """Take a mount offline until `tidefs reconnect`.
 
@@ -48,13 +46,9 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     it again.
     """
     order = Order.WEAK if weak else Order.DISCONNECT
-
-    async def work(mount: MountClient) -> ConnectionStatus:
-        return await mount.call(OrderConnection(order.value))
-
-    status = with_mount(mount_point, work)
+    status = ask_mount(mount_point, OrderConnection(order.value))
     if as_json:
-        click.echo(json.dumps(asdict(status), indent=2))
+        print_json(asdict(status))
         return
     click.echo(f"{mount_point}: {describe_connection(status)}")
     click.echo(f"connect it again with: tidefs reconnect {mount_point}")
@@ -68,7 +62,7 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     is_flag=True,
     help="Only list the changes that would be sent and the expected conflicts; do not reconnect.",
 )
-@_as_json
+@json_option
 def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
     """Reconnect a mount to its servers, and reintegrate its offline changes.
 
@@ -106,7 +100,7 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
             "unresolved": [asdict(one) for one in outcome.listed],
             "other_caches": unsent_work.as_json(others),
         }
-        click.echo(json.dumps(fields, indent=2))
+        print_json(fields)
     else:
         click.echo(
             "\n".join([*_lines(mount_point, outcome, stranded), *unsent_work.notices(others)])
@@ -131,10 +125,10 @@ class _Outcome(NamedTuple):
 
 
 async def _reconnect(mount: MountClient) -> _Outcome:
-    known = max((one.number for one in await conflicts_after(mount, 0)), default=0)
+    known = max((one.number for one in await all_conflicts(mount)), default=0)
     waited = (await mount.call(OrderConnection(Order.NONE.value))).changes
     status = await send_unpaused(mount)
-    return _Outcome(mount.point, waited, status, await conflicts_after(mount, 0), known)
+    return _Outcome(mount.point, waited, status, await all_conflicts(mount), known)
 
 
 def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:
@@ -179,7 +173,7 @@ async def _plan(mount: MountClient) -> list[PlannedChange]:
 
 def _print_plan(mount_point: str, planned: list[PlannedChange], *, as_json: bool) -> None:
     if as_json:
-        click.echo(json.dumps({"changes": [asdict(one) for one in planned]}, indent=2))
+        print_json({"changes": [asdict(one) for one in planned]})
         return
     for one in planned:
         what = on_one_line(one.what)

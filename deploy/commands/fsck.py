@@ -1,23 +1,16 @@
 """``tidefs fsck``: check and repair a cluster while it is in use."""
 
-import json
-
 import click
 import msgspec
 
-from ...fs.errors import Code, TideError
 from ...fs.process.quantities import format_size
-from ..admin.leader.rpc_client import RpcClient, run_with_client
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..console import count, echo
-from ..exits import Exit, Failure
 from ..fsck.report import Report
 from ..fsck.run import Options, Run
+from .common import json_option, print_json, print_lines, source_argument
 
-EARLIER_RELEASE = (
-    "the leader runs an earlier release, which does not support fsck: upgrade it first"
-)
 SHOWN_MAX = 100
 """Further findings appear only with ``--json``."""
 
@@ -27,7 +20,7 @@ SHOWN_MAX = 100
     " code 0: the check is complete and no errors remain. 1: errors remain. 8: no errors were"
     f" found, but the check is incomplete.\n\nSOURCE is {HELP}."
 )
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.option(
     "--read",
     is_flag=True,
@@ -38,28 +31,19 @@ SHOWN_MAX = 100
     is_flag=True,
     help="Repair the errors that can be repaired, and wait for the repairs to finish.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 @click.pass_context
 def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json: bool) -> None:
     """Print the report."""
     target = Target(source)
     report = Report(target.name)
-
-    async def check(client: RpcClient) -> None:
-        await Run(target.observer(client), report, Options(read, repair), echo).run()
-
-    try:
-        run_with_client(target.connection_settings, check)
-    except TideError as error:
-        if error.code is Code.UNKNOWN_METHOD:
-            raise Failure(Exit.FAILURE, EARLIER_RELEASE) from None
-        raise
+    target.run(lambda observer: Run(observer, report, Options(read, repair), echo).run())
     exit_code = report.close()
     _name_servers(report, target)
     if as_json:
-        click.echo(json.dumps(msgspec.to_builtins(report), indent=2))
+        print_json(msgspec.to_builtins(report))
     else:
-        click.echo("\n".join(_lines(report)))
+        print_lines(_lines(report))
     context.exit(exit_code)
 
 

@@ -1,7 +1,5 @@
 """``tidefs hoard``: select the files that a mount in mode coda caches for offline use."""
 
-import json
-
 import click
 import trio
 from msgspec.structs import asdict
@@ -20,10 +18,11 @@ from ...fs.messages.mount import (
 )
 from ...fs.process.quantities import format_size
 from ..admin.mounts.call import mount_of
-from ..admin.mounts.client import MountClient, with_mount
+from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline.connection_format import duration
 from ..console import count, echo, table
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines
 from .mount_argument import mount_argument
 
 PRIORITY_DEFAULT = 100
@@ -32,7 +31,6 @@ REPORT_EACH = 10
 """Progress is reported once per this many polls: every two seconds."""
 
 _path = click.argument("path", metavar="PATH")
-_as_json = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 
 
 @click.group("hoard")
@@ -65,11 +63,7 @@ def add(path: str, recursive: bool, priority: int) -> None:
     PATH is a path in a mount in mode coda. It need not exist yet.
     """
     point, inside = mount_of(path)
-
-    async def work(mount: MountClient) -> None:
-        await mount.call(AddToHoard(inside, priority, recursive))
-
-    with_mount(point, work)
+    ask_mount(point, AddToHoard(inside, priority, recursive))
     what = "everything below it" if recursive else "nothing below it"
     click.echo(f"{path} is hoarded, with {what} (priority {priority})")
     click.echo(f"fetch it now with: tidefs hoard walk {point}")
@@ -84,12 +78,8 @@ def remove(path: str) -> None:
     needed.
     """
     point, inside = mount_of(path)
-
-    async def work(mount: MountClient) -> None:
-        await mount.call(RemoveFromHoard(inside))
-
     try:
-        with_mount(point, work)
+        ask_mount(point, RemoveFromHoard(inside))
     except TideError as error:
         if error.code is not Code.NO_ENTRY:
             raise
@@ -101,7 +91,7 @@ def remove(path: str) -> None:
 
 @hoard.command("list", short_help="List the hoarded paths")
 @mount_argument
-@_as_json
+@json_option
 def list_all(mount_point: str, as_json: bool) -> None:
     """List the hoarded paths, highest priority first.
 
@@ -118,17 +108,17 @@ def list_all(mount_point: str, as_json: bool) -> None:
 
     lines = with_mount(mount_point, work)
     if as_json:
-        click.echo(json.dumps({"hoard": [asdict(one) for one in lines]}, indent=2))
+        print_json({"hoard": [asdict(one) for one in lines]})
     elif not lines:
         click.echo(f"the hoard is empty; add a path with: tidefs hoard add {mount_point}/PATH")
     else:
         rows = [[str(one.priority), "yes" if one.recursive else "no", one.path] for one in lines]
-        click.echo("\n".join(table([["PRIORITY", "RECURSIVE", "PATH"], *rows])))
+        print_lines(table([["PRIORITY", "RECURSIVE", "PATH"], *rows]))
 
 
 @hoard.command("walk", short_help="Fetch hoarded files that are missing or out of date")
 @mount_argument
-@_as_json
+@json_option
 def walk(mount_point: str, as_json: bool) -> None:
     """Fetch all hoarded files that are missing from the cache or out of date.
 
@@ -142,7 +132,7 @@ def walk(mount_point: str, as_json: bool) -> None:
 
 @hoard.command("status", short_help="Show which hoarded files would be unavailable offline")
 @mount_argument
-@_as_json
+@json_option
 def status(mount_point: str, as_json: bool) -> None:
     """Show which hoarded files would be unavailable if the mount went offline now.
 
@@ -157,20 +147,16 @@ def status(mount_point: str, as_json: bool) -> None:
 
 def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
     """Run a hoard walk to completion, print its result, and exit."""
-
-    async def work(mount: MountClient) -> tuple[Walk, list[str]]:
-        return await _walk(mount, fetch=fetch)
-
-    found, missing = with_mount(mount_point, work)
+    found, missing = with_mount(mount_point, lambda mount: _walk(mount, fetch=fetch))
     if found.trouble:
         raise Failure(Exit.FAILURE, f"{mount_point}: {found.trouble}")
     if as_json:
-        click.echo(json.dumps({**asdict(found), "missing": missing}, indent=2))
+        print_json({**asdict(found), "missing": missing})
     else:
         if fetch:
             size = format_size(found.fetched_bytes)
             click.echo(f"{count(found.fetched, 'file')} fetched ({size})")
-        click.echo("\n".join(_lines(found, missing)))
+        print_lines(_lines(found, missing))
         click.echo(_freshness(found, mount_point))
         if missing and not fetch:
             click.echo(f"fetch them with: tidefs hoard walk {mount_point}")
@@ -199,11 +185,6 @@ def _freshness(found: Walk, mount_point: str) -> str:
     """Describe when the hoard was last revalidated against the servers."""
     if found.current:
         return "compared with the servers just now"
-    if found.checked_ns is None:
-        return (
-            "the mount runs an older release, which does not say when it compared with the servers;"
-            f" only tidefs hoard walk {mount_point} makes it compare"
-        )
     if not found.checked_ns:
         return (
             "the hoard has not been compared with the servers yet: changes by others may be missing"

@@ -1,8 +1,7 @@
 """``tidefs salvage``: find and export unsent work from the local cache."""
 
-import json
+import itertools
 import os
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -14,8 +13,10 @@ from ...client.wholefile.cache_dir import all_directories, directories_in, is_ca
 from ...fs.process.quantities import format_size
 from ..admin.offline import unsent_work
 from ..admin.offline.cache_export import FILES, LIST, Export
-from ..console import count, echo, on_one_line, table
+from ..admin.progress import ProgressLines
+from ..console import count, on_one_line, table
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines
 
 REPORT_S = 2
 
@@ -25,7 +26,7 @@ REPORT_S = 2
 @click.argument(
     "destination", metavar="[DESTINATION]]", required=False, type=click.Path(path_type=Path)
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 def salvage(cache: str | None, destination: Path | None, as_json: bool) -> None:
     """List the caches that hold unsent work, or export that work to DESTINATION.
 
@@ -71,7 +72,7 @@ def _directories(text: str) -> list[Path]:
 
 def _print_list(found: list[Cache], *, as_json: bool) -> None:
     if as_json:
-        click.echo(json.dumps({"caches": unsent_work.as_json(found)}, indent=2))
+        print_json({"caches": unsent_work.as_json(found)})
         return
     if not found:
         click.echo("no cache has unsent work, conflicts or preserved files")
@@ -81,7 +82,7 @@ def _print_list(found: list[Cache], *, as_json: bool) -> None:
         for one in found
     ]
     heading = ["MOUNT POINT", "MOUNTED", "CONTENT", "CACHE"]
-    click.echo("\n".join(table([heading, *([*map(on_one_line, row)] for row in rows)])))
+    print_lines(table([heading, *([*map(on_one_line, row)] for row in rows)]))
     click.echo("export one with: tidefs salvage CACHE DESTINATION")
 
 
@@ -97,7 +98,7 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
         ) from None
     if as_json:
         fields = {"files": export.files, "bytes": export.size_bytes, "problems": export.problems}
-        click.echo(json.dumps({"cache": str(cache.directory), **fields}, indent=2))
+        print_json({"cache": str(cache.directory), **fields})
     else:
         click.echo(
             f"exported {count(export.files, 'file')} ({format_size(export.size_bytes)}) to"
@@ -125,13 +126,5 @@ def _prepare(cache: Cache, destination: Path) -> None:
 
 def _progress() -> Callable[[str], None]:
     """Return a callback that prints the current file every REPORT_S seconds."""
-    reported_at, files = time.monotonic(), 0
-
-    def report(path: str) -> None:
-        nonlocal reported_at, files
-        files += 1
-        if time.monotonic() - reported_at >= REPORT_S:
-            reported_at = time.monotonic()
-            echo(f"file {files:,}: {on_one_line(path)} ...")
-
-    return report
+    lines, numbers = ProgressLines(REPORT_S), itertools.count(1)
+    return lambda path: lines.show(f"file {next(numbers):,}: {on_one_line(path)} ...")

@@ -1,8 +1,6 @@
 """``tidefs snapshot``: create, list, schedule, restore and remove snapshots."""
 
-import json
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import click
@@ -10,16 +8,18 @@ import click
 from ...fs.process.quantities import format_size
 from ...fs.replicated_limits import SCHEDULED_MAX
 from ..admin.mounts.attributes import warn_of_omitted_volumes
-from ..admin.mounts.call import check_connected
-from ..admin.restores import steps as restore_steps
+from ..admin.mounts.call import check_connected, sync
+from ..admin.progress import ProgressLines
+from ..admin.restores import steps
 from ..admin.restores.mount_files import MOUNT
 from ..admin.restores.snapshot_restore import SnapshotRestore
 from ..admin.results import Schedule, Snapshot
-from ..admin.snapshots import mounted as snapshots
+from ..admin.snapshots import mounted
 from ..admin.snapshots.lists import schedule_of, snapshot_of
 from ..admin.snapshots.requests import new_name
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
+from .common import json_option, print_json, print_lines
 
 _KEPT = click.IntRange(0, SCHEDULED_MAX)
 _HEADING = ["NAME", "MADE", "SPACE"]
@@ -46,15 +46,15 @@ def create(path: Path, name: str | None) -> None:
     PATH is a directory in a mount. NAME is the name of the snapshot (default: the local time, as
     YYYY-MM-DDTHH.MM.SS).
     """
-    subject, name = snapshots.directory_at(path), name or new_name()
-    snapshots.create(subject, name)
+    subject, name = mounted.directory_at(path), name or new_name()
+    mounted.create(subject, name)
     warn_of_omitted_volumes(str(path), echo)
     click.echo(f"see {subject.within(name)}")
 
 
 @snapshot.command("list")
 @click.argument("source", metavar="PATH|SOURCE")
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@json_option
 def list_(source: str, as_json: bool) -> None:
     """List the snapshots and schedules of a directory, or of a whole cluster.
 
@@ -64,11 +64,11 @@ def list_(source: str, as_json: bool) -> None:
     The column SPACE is the amount of data that a snapshot shares with neither the live files nor a
     newer snapshot.
     """
-    subject = snapshots.directory_of_source(source)
+    subject = mounted.directory_of_source(source)
     if subject.mount is None:
         _list_cluster(*_of_cluster(subject.source), as_json)
         return
-    found, path = snapshots.with_space(subject), str(subject.path)
+    found, path = mounted.with_space(subject), str(subject.path)
     listed = [snapshot_of(one, path) for one in found.snapshots]
     _list_directory(path, listed, [schedule_of(one, path) for one in found.schedules], as_json)
 
@@ -90,10 +90,10 @@ def _list_directory(
     schedule = next(iter(schedules), Schedule(path, 0, 0, 0, ""))
     if as_json:
         rows = [_snapshot_json(one) for one in listed]
-        click.echo(json.dumps({"snapshots": rows, **_schedule_json(schedule)}, indent=2))
+        print_json({"snapshots": rows, **_schedule_json(schedule)})
         return
     if listed:
-        click.echo("\n".join(table([_HEADING, *map(_cells, listed)])))
+        print_lines(table([_HEADING, *map(_cells, listed)]))
     else:
         click.echo(f"{path} has no snapshots; create one:  tidefs snapshot create {path}")
     if schedules:
@@ -109,11 +109,11 @@ def _list_cluster(listed: list[Snapshot], schedules: list[Schedule], as_json: bo
             "snapshots": [{"path": _where(one), **_snapshot_json(one)} for one in listed],
             "schedules": [{"path": _where(one), **_schedule_json(one)} for one in schedules],
         }
-        click.echo(json.dumps(fields, indent=2))
+        print_json(fields)
         return
     if listed:
         rows = [[on_one_line(_where(one)), *_cells(one)] for one in listed]
-        click.echo("\n".join(table([["PATH", *_HEADING], *rows])))
+        print_lines(table([["PATH", *_HEADING], *rows]))
     else:
         click.echo("the cluster has no snapshots; create one:  tidefs snapshot create PATH")
     if schedules:
@@ -121,7 +121,7 @@ def _list_cluster(listed: list[Snapshot], schedules: list[Schedule], as_json: bo
             [on_one_line(_where(one)), str(one.hourly), str(one.daily), one.problem]
             for one in schedules
         ]
-        click.echo("\n".join(["", *table([["SCHEDULE OF", "HOURLY", "DAILY", "PROBLEM"], *rows])]))
+        print_lines(["", *table([["SCHEDULE OF", "HOURLY", "DAILY", "PROBLEM"], *rows])])
 
 
 def _where(one: Snapshot | Schedule) -> str:
@@ -164,7 +164,7 @@ def keep(path: Path, hourly: int | None, daily: int | None) -> None:
     """
     if hourly is None and daily is None:
         hourly = daily = 0
-    done = snapshots.keep(snapshots.directory_at(path), hourly, daily)
+    done = mounted.keep(mounted.directory_at(path), hourly, daily)
     click.echo(f"{path}: {_schedule(done.schedule)}")
     if hourly or daily:
         warn_of_omitted_volumes(str(path), echo)
@@ -190,19 +190,24 @@ def restore(path: Path, name: str) -> None:
     saved in another snapshot, whose name is printed. Do not change files below PATH during the
     restore. Other volumes below PATH are not affected. If the command is interrupted, repeat it.
     """
-    subject = snapshots.directory_at(path)
+    subject = mounted.directory_at(path)
     check_connected(path)
-    snapshots.check_owner(subject)
-    source, volumes = subject.snapshot(name), snapshots.other_volumes(subject)
+    mounted.check_owner(subject)
+    source, volumes = subject.snapshot(name), mounted.other_volumes(subject)
     warn_of_omitted_volumes(str(path), echo)
-    work = SnapshotRestore(MOUNT, source, path.resolve(), volumes, Progress(echo, "restored"))
-    found = restore_steps.checked_differences(work)
+    lines = ProgressLines(every_s=1)
+
+    def report(files: int, done_bytes: int) -> None:
+        lines.show(f"restored {count(files, 'file')}, {format_size(done_bytes)} ...")
+
+    work = SnapshotRestore(MOUNT, source, path.resolve(), volumes, report)
+    found = steps.checked_differences(work)
     if not found:
         click.echo(f"{path} is as it was at {name}")
         return
-    saved = restore_steps.SavedState(path, restore_steps.name_for_state(MOUNT.snapshots_of(path)))
-    snapshots.create(subject, saved.name)
-    restore_steps.restore(work, found, saved, lambda: snapshots.sync(path))
+    saved = steps.SavedState(path, steps.name_for_state(MOUNT.snapshots_of(path)))
+    mounted.create(subject, saved.name)
+    steps.restore(work, found, saved, lambda: sync(path))
     click.echo(f"{path} is as it was at {name}; the previous state is in {saved.path}")
 
 
@@ -216,7 +221,7 @@ def remove(path: Path, names: tuple[str, ...]) -> None:
     the background.
     """
     distinct = list(dict.fromkeys(names))
-    snapshots.remove(snapshots.directory_at(path), distinct)
+    mounted.remove(mounted.directory_at(path), distinct)
     click.echo(f"{count(len(distinct), 'snapshot is', 'snapshots are')} removed")
 
 
@@ -230,17 +235,3 @@ def _schedule(schedule: Schedule) -> str:
 
 def _date(time_ns: int) -> str:
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(time_ns // 10**9))
-
-
-class Progress:
-    """Reports the numbers of files and bytes done, once a second."""
-
-    def __init__(self, echo: Callable[[str], None], what: str) -> None:
-        self._echo = echo
-        self._what = what
-        self._next_s = time.monotonic() + 1
-
-    def __call__(self, files: int, done_bytes: int) -> None:
-        if time.monotonic() >= self._next_s:
-            self._next_s = time.monotonic() + 1
-            self._echo(f"{self._what} {count(files, 'file')}, {format_size(done_bytes)} ...")

@@ -2,7 +2,7 @@
 
 import itertools
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 import click
@@ -86,19 +86,19 @@ def lines(found: Statistics) -> list[str]:
 
 
 def _delta_lines(found: Statistics) -> list[str]:
-    saved = found.get("delta_saved_bytes", {})  # a mount of release 0.2 has none
+    saved = found["delta_saved_bytes"]
     if not any(saved.values()):
         return []
     return [f"delta transfers saved {saved['upload']:,} bytes up and {saved['fetch']:,} bytes down"]
 
 
 def _access_log_lines(found: Statistics) -> list[str]:
-    lost = found.get("access_log_lost_lines")  # a mount of release 0.2 has none
+    lost = found["access_log_lost_lines"]
     return [f"the access log has lost {lost:,} lines; the mount's log says why"] if lost else []
 
 
 def _inotify_lines(found: Statistics) -> list[str]:
-    inotify = found.get("inotify", {})  # a mount of release 0.2 has none
+    inotify = found["inotify"]
     if not any(inotify.values()):
         return []
     counts = (
@@ -140,13 +140,7 @@ def _interval(before: Statistics, now: Statistics) -> Statistics:
 
 def line(before: Statistics, now: Statistics) -> str:
     """Format the difference between two samples."""
-    asked, waited, trips = (
-        _sum(now[key].values()) - _sum(before[key].values()) for key in _COUNTERS
-    )
+    asked, waited, trips = (sum(now[key].values()) - sum(before[key].values()) for key in _COUNTERS)
     recalls = now["recalls"] - before["recalls"]
     part = _part(asked, waited)
     return f"{asked:>10,}{part:>13}{trips:>13,}{recalls:>9,}{now['dirty_bytes']:>14,}"
-
-
-def _sum(numbers: Iterable[int]) -> int:
-    return sum(numbers)

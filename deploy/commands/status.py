@@ -1,6 +1,5 @@
 """``tidefs status``: show the servers, space, replication and health of a cluster."""
 
-import json
 from typing import Any
 
 import click
@@ -8,17 +7,17 @@ import click
 from ...fs.messages.health import ERROR, NOTICE
 from ...fs.process.quantities import format_size
 from ..admin.access.enrolment import authority_of
-from ..admin.leader.rpc_client import run_with_client
 from ..admin.leader.sources import HELP
-from ..admin.leader.status import query_status
 from ..admin.leader.target import Target
 from ..admin.offline import unsent_work
 from ..admin.offline.connection_format import describe_connection
 from ..admin.reports import metrics
+from ..admin.reports.cluster_report import observe_status
 from ..admin.results import Mount, Server, Status
 from ..api.admin.commands import as_json_fields
 from ..console import count, table
 from ..exits import Exit, failure_of
+from .common import json_option, print_json, print_lines, source_argument
 
 
 @click.command(
@@ -26,8 +25,8 @@ from ..exits import Exit, failure_of
     " 0: the cluster is healthy. 1: there is a problem. 3: there is no leader, or no metaserver"
     f" answers. 5: this machine has no access.\n\nSOURCE is {HELP}."
 )
-@click.argument("source", metavar="SOURCE")
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@source_argument
+@json_option
 @click.option(
     "--metrics",
     "as_metrics",
@@ -45,20 +44,18 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
     caches = unsent_work.caches()
     if as_json:
         fields = {**json_of(report), "caches": unsent_work.as_json(caches)}
-        click.echo(json.dumps(fields, indent=2))
+        print_json(fields)
     else:
         access = _access(target, answers=exit_code in (Exit.OK, Exit.FAILURE))
         shown = [one.mount_point for one in report.mounts if one.connection]
         notices = unsent_work.notices(caches, except_mounted=shown)
-        click.echo("\n".join(_lines(report, access, notices)))
+        print_lines(_lines(report, access, notices))
     context.exit(exit_code)
 
 
 def _print_metrics(target: Target) -> Exit:
     """Print the metrics, which also report the members that do not answer."""
-    members = run_with_client(
-        target.connection_settings, lambda client: metrics.collect(target, client)
-    )
+    members = target.run(lambda observer: metrics.collect(target, observer))
     click.echo(metrics.prometheus_text(members), nl=False)
     for warning in filter(None, (one.warning for one in members)):
         click.echo(warning, err=True)
@@ -68,9 +65,7 @@ def _print_metrics(target: Target) -> Exit:
 
 def build_report(target: Target) -> tuple[Status, Exit]:
     """Query a cluster, and return its status and the exit code."""
-    report, error = run_with_client(
-        target.connection_settings, lambda client: query_status(target, target.observer(client))
-    )
+    report, error, _ = target.run(lambda observer: observe_status(target, observer))
     if error is not None:
         return report, Exit(failure_of(error).exit_code)
     return report, Exit.OK if report.healthy else Exit.FAILURE

@@ -10,17 +10,17 @@ from typing import Any
 import click
 import trio
 
-from ...fs.errors import Code, TideError
+from ...fs.errors import TideError
 from ...fs.messages.monitoring import Activity, GetActivity
 from ...fs.process.quantities import format_size, parse_duration
 from ..admin.leader.group_view import RETRYABLE
 from ..admin.leader.leader_client import LeaderClient
-from ..admin.leader.rpc_client import RpcClient, run_with_client
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.activity import ActivityWatch, Interval
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
+from .common import print_lines, source_argument
 
 INTERVAL_MIN_MS = 100
 RATES = ["META OPS/S", "META MS", "DATA OPS/S", "DATA MS", "READ/S", "WRITTEN/S"]
@@ -36,7 +36,7 @@ Rates = dict[str, Any]
     " unlimited access."
     f"\n\nSOURCE is {HELP}."
 )
-@click.argument("source", metavar="SOURCE")
+@source_argument
 @click.option(
     "--interval",
     default="2s",
@@ -73,13 +73,10 @@ def top(source: str, interval: str, reports: int | None, once: bool, as_json: bo
             screen = [line[:columns] for line in lines(target.name, measured, rows - 1)]
             click.echo(HOME_AND_CLEAR + "\n".join(screen))
         else:
-            click.echo("\n".join([*lines(target.name, measured), ""]))
+            print_lines([*lines(target.name, measured), ""])
 
     try:
-        run_with_client(
-            target.connection_settings,
-            lambda client: _watch(target, client, seconds, reports, show),
-        )
+        target.run(lambda observer: _watch(LeaderClient(observer), seconds, reports, show))
     except KeyboardInterrupt:
         if reports is not None:
             raise
@@ -98,15 +95,11 @@ def _seconds(text: str) -> float:
 
 
 async def _watch(
-    target: Target,
-    client: RpcClient,
-    seconds: float,
-    reports: int | None,
-    show: Callable[[Interval], None],
+    leader: LeaderClient, seconds: float, reports: int | None, show: Callable[[Interval], None]
 ) -> None:
     """Report at each interval. Once started, an unlimited run survives any outage; other runs fail
     without a leader."""
-    leader, may_retry = LeaderClient(target.observer(client)), False
+    may_retry = False
 
     async def query() -> Activity:
         nonlocal may_retry
@@ -114,11 +107,6 @@ async def _watch(
             try:
                 activity = await leader.call(GetActivity())
             except TideError as error:
-                if error.code is Code.UNKNOWN_METHOD:
-                    raise TideError(
-                        Code.NOT_SUPPORTED,
-                        "the leader runs a release without `tidefs top`: upgrade the metaservers",
-                    ) from None
                 if not may_retry or error.code not in RETRYABLE:
                     raise
                 echo(f"waiting for a leader: {error.detail}")

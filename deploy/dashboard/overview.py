@@ -6,7 +6,7 @@ from typing import Any
 import trio
 from starlette.routing import Route
 
-from ...fs.errors import Code, TideError
+from ...fs.errors import TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.labels import value_of
 from ...fs.messages.chunkservers import Chunkservers, ListChunkservers
@@ -14,11 +14,11 @@ from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.monitoring import Activity, GetActivity
 from ...fs.ports.clock import RealClock
 from ..admin.leader.group_view import ACCESS_REFUSALS, GroupView
-from ..admin.leader.status import observe_status
 from ..admin.reports.activity import POLL_MAX_S, ActivityWatch
+from ..admin.reports.cluster_report import observe_status
 from ..admin.reports.group_status import group_report
 from ..admin.results import Status
-from ..admin.servers.chunkserver_view import state_of
+from ..admin.servers.chunkserver_commands import state_of
 from ..exits import failure_of
 from .context import Context
 from .feeds import REFUSED_RETRY_S, Feed
@@ -57,7 +57,7 @@ class Overview:
         while True:
             status, view, domains = await feed.in_time(self._query_status)
             planned = [int(server, 16) for server in status.in_maintenance]
-            group = group_report(connection.target, view, _clock.wall_ns(), planned)
+            group = group_report(connection.target, view, planned)
             if leader not in (None, group.leader):
                 self._context.feeds.refresh()
             leader, self._sessions = group.leader, status.sessions
@@ -78,7 +78,7 @@ class Overview:
                 listed = await observer.client.call(view.leader.addresses, ListChunkservers())
             except TideError as error:
                 reason = failure_of(error).message
-                if error.code in (*ACCESS_REFUSALS, Code.UNKNOWN_METHOD):
+                if error.code in ACCESS_REFUSALS:
                     self._refusal = reason, trio.current_time() + REFUSED_RETRY_S
         unknown = reason if listed is None and status.reachable else ""
         return status, view, _by_domain(status, listed) | {"domains_unknown": unknown}

@@ -1,7 +1,7 @@
 """Finds the mount that contains a path, and sends single synchronous requests to its process.
 
 Importing trio and the session code takes most of the run time of a short command, up to a second on
-a busy machine, so this module needs no event loop. `mount_client.py` handles longer exchanges.
+a busy machine, so this module needs no event loop. `client.py` handles longer exchanges.
 """
 
 import json
@@ -110,3 +110,12 @@ def _exchange(stream: socket.socket, connection: Connection, reader: FrameReader
         raise ConnectionError("the process has closed the connection")
     for frame in reader.received(count):
         connection.received(frame)
+
+
+def sync(directory: Path) -> None:
+    """Wait until the changes of a directory have reached the servers."""
+    opened = os.open(directory, os.O_DIRECTORY)
+    try:
+        os.fsync(opened)
+    finally:
+        os.close(opened)

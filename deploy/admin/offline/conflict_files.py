@@ -31,8 +31,8 @@ from ....fs.messages.mount import (
     RefusedChange,
     ReplaceContent,
 )
-from ...exits import Exit, Failure
-from ..mounts.client import MountClient, with_mount
+from ..mounts.call import sync
+from ..mounts.client import MountClient, ask_mount, with_mount
 
 R = TypeVar("R", bound=Message)
 
@@ -51,20 +51,7 @@ class ConflictFiles:
 
     def call(self, request: Request[R]) -> R:
         """Send one request to the process of the mount."""
-
-        async def work(mount: MountClient) -> R:
-            return await mount.call(request, timeout_ms=TIMEOUT_MS)
-
-        try:
-            return with_mount(self.mount_point, work)
-        except TideError as error:
-            if error.code is not Code.UNKNOWN_METHOD:
-                raise
-            raise Failure(
-                Exit.FAILURE,
-                f"{self.mount_point} was mounted by an older release, which cannot verify the"
-                " versions of a conflict: unmount it and mount it again",
-            ) from None
+        return ask_mount(self.mount_point, request, TIMEOUT_MS)
 
     def inspect(self, number: int) -> ConflictState:
         """The current state of a conflict."""
@@ -177,11 +164,7 @@ class ConflictFiles:
     def sync_parent(self, name: Located) -> None:
         """Sync the parent directory of an entry, which raises the error of any refused change in
         it."""
-        directory = os.open(self.path(name).parent, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        sync(self.path(name).parent)
 
     def is_locked(self, file: Located) -> bool:
         """Whether a process has an fcntl lock on a file, as SQLite has on a database in use."""

@@ -5,7 +5,6 @@ from collections.abc import Callable
 import trio
 
 from ....client.coda.disconnected.connectivity import State
-from ....fs.errors import Code, TideError
 from ....fs.messages.mount import (
     ConnectionStatus,
     CountUnsent,
@@ -18,6 +17,7 @@ from ....fs.process.quantities import format_size
 from ...console import count, echo, on_one_line
 from ...exits import Exit, Failure
 from ..mounts.client import MountClient
+from ..progress import ProgressLines
 from .connection_format import describe_backlog, describe_pause
 
 POLL_S = 0.2
@@ -57,24 +57,15 @@ async def send_unpaused(
 
     Failure(UNREACHABLE), with the reason, if the reintegration cannot proceed.
     """
-    status = await _flush(mount)
+    status = await mount.call(FlushLog())
     progress = _Progress(status, report)
     while status.changes or status.state not in (State.CONNECTED.value, State.WEAK.value):
         if status.only_paused:
             break
         progress.check(mount.point, status)
         await trio.sleep(POLL_S)
-        status = await _flush(mount)
+        status = await mount.call(FlushLog())
     return status
-
-
-async def _flush(mount: MountClient) -> ConnectionStatus:
-    try:
-        return await mount.call(FlushLog())
-    except TideError as error:
-        if error.code is not Code.UNKNOWN_METHOD:
-            raise
-    return await mount.call(GetConnection())  # release 0.2 sends each change after its delay
 
 
 class _Progress:
@@ -82,10 +73,8 @@ class _Progress:
 
     def __init__(self, first: ConnectionStatus, report: Callable[[str], None]) -> None:
         self._first = self._last = first
-        self._report = report
-        self._reported = ""
-        now = trio.current_time()
-        self._answered_at = self._advanced_at = self._unblocked_at = self._reported_at = now
+        self._lines = ProgressLines(REPORT_S, report, trio.current_time)
+        self._answered_at = self._advanced_at = self._unblocked_at = trio.current_time()
 
     def check(self, point: str, status: ConnectionStatus) -> None:
         """Report progress. Failure if no server answers, or an obstacle persists, for too long."""
@@ -118,9 +107,7 @@ class _Progress:
                 " exports the files",
             )
         text = self._text(status, is_stalled=now - self._advanced_at > STALLED_S)
-        if now - self._reported_at >= REPORT_S and text != self._reported:
-            self._reported, self._reported_at = text, now
-            self._report(f"{text} ...")
+        self._lines.show(f"{text} ...")
 
     def _text(self, status: ConnectionStatus, *, is_stalled: bool) -> str:
         changes = max(self._first.changes, status.changes)
@@ -142,13 +129,7 @@ class _Progress:
 async def send_for_snapshot(mount: MountClient, directory: int) -> None:
     """Reintegrate the offline log of a connected mount before a snapshot; Failure if that fails.
     Warns about synced but unpublished writes below ``directory``."""
-    try:
-        paths = (await mount.call(ListSyncedOpen(directory))).paths
-    except TideError as error:
-        if error.code is not Code.UNKNOWN_METHOD:
-            raise
-        paths = []  # release 0.2 does not report them
-    if paths:
+    if paths := (await mount.call(ListSyncedOpen(directory))).paths:
         names = ", ".join(on_one_line(mount.point + path) for path in paths[:NAMES_SHOWN])
         echo(
             "warning: data that was synced to files that are still open is not included:"

@@ -1,4 +1,4 @@
-"""Adds, drains and removes chunkservers while the cluster is in use.
+"""Lists, adds, drains and removes chunkservers while the cluster is in use.
 
 The leader validates each operation before it starts, and the cluster records which chunkservers are
 draining, so an interrupted command can be repeated.
@@ -6,11 +6,13 @@ draining, so an interrupted command can be repeated.
 Each operation returns the messages that describe its result.
 """
 
-import math
 from collections.abc import Sequence
 from functools import partial
 
+import msgspec
+
 from ....fs.errors import Code, TideError
+from ....fs.ids import ServerId, server_name
 from ....fs.labels import check_labels, value_of
 from ....fs.messages.chunkservers import (
     DOWN,
@@ -22,18 +24,90 @@ from ....fs.messages.chunkservers import (
     ListChunkservers,
 )
 from ....fs.messages.hello import CHUNKSERVER
+from ....fs.messages.meta import GetStatus
 from ...console import count, echo
 from ...exits import Exit, Failure
 from ...local_cluster import chunkserver_slots
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_directory import locked
-from ...local_cluster.processes import elapsed_ms, now_ns
-from ..access.own_servers import allow
+from ..access.enrolment import allow
+from ..leader.leader_client import call_leader, poll_leader
 from ..leader.server_names import short_name
 from ..leader.target import Target
-from .chunkserver_view import call_leader, find, name_of, watch
+from ..progress import ProgressLines
 
-PROGRESS_EVERY_MS = 5_000
+
+class ChunkserverReport(msgspec.Struct):
+    """One chunkserver, as ``list --json`` prints it. ``state``: up, down, reporting (sending its
+    chunk list), draining or empty."""
+
+    name: str
+    id: str
+    host: str
+    labels: list[str]
+    state: str
+    total_bytes: int
+    free_bytes: int
+    chunks: int
+
+
+def reports(target: Target) -> list[ChunkserverReport]:
+    """Report all chunkservers, beginning with those in the cluster directory."""
+    target.learn_servers(call_leader(target, GetStatus()))
+    names = target.servers(CHUNKSERVER)
+    found = [
+        ChunkserverReport(
+            name=names.label(one.server),
+            id=server_name(ServerId(one.server)),
+            host=one.host,
+            labels=list(one.labels),
+            state=state_of(one),
+            total_bytes=one.total_bytes,
+            free_bytes=one.free_bytes,
+            chunks=one.chunks,
+        )
+        for one in call_leader(target, ListChunkservers()).servers
+    ]
+    return sorted(
+        found,
+        key=lambda one: (
+            not one.name,
+            one.name.rpartition(":")[0],
+            len(one.name),
+            one.name,
+            one.id,
+        ),
+    )
+
+
+def state_of(one: Chunkserver) -> str:
+    """The state as in ``ChunkserverReport``."""
+    if one.state != UP or not one.draining:
+        return one.state
+    return "draining" if one.chunks else "empty"
+
+
+def name_of(target: Target, server: int) -> str:
+    """The name of a chunkserver, or its id."""
+    return target.servers(CHUNKSERVER).name_of(server)
+
+
+def find(target: Target, selectors: Sequence[str]) -> list[int]:
+    """Resolve names, hosts, ids or id prefixes to chunkserver ids. Failure(USAGE) if one is unknown
+    or ambiguous."""
+    listed = [one.server for one in call_leader(target, ListChunkservers()).servers]
+    target.learn_servers(call_leader(target, GetStatus()))
+    names = target.servers(CHUNKSERVER)
+    found: list[int] = []
+    for selector in selectors:
+        server = names.find(selector, listed, "is not a chunkserver of this cluster")
+        if server in found:
+            raise Failure(Exit.USAGE, f"{names.name_of(server)} is named twice")
+        found.append(server)
+    return found
+
+
+PROGRESS_EVERY_S = 5
 DETECTION_TIMEOUT_MS = 20_000
 """The time within which the leader detects that a server has started or stopped."""
 
@@ -73,19 +147,32 @@ def drain(target: Target, selectors: Sequence[str]) -> list[str]:
     servers = find(target, selectors)
     names = ", ".join(name_of(target, one) for one in servers)
     call_leader(target, DrainChunkservers(servers))
-    progress = _Progress(target, servers)
+    lines = ProgressLines(PROGRESS_EVERY_S, at_once=True)
+    down: list[str] = []  # their drain cannot be awaited
+
+    def is_drained(now: Chunkservers) -> bool:
+        selected = [one for one in now.servers if one.server in servers]
+        down[:] = [name_of(target, one.server) for one in selected if one.state == DOWN]
+        left = "; ".join(
+            f"{name_of(target, one.server)}: {count(one.chunks, 'chunk')} left"
+            for one in selected
+            if one.state != DOWN and (one.state != UP or one.chunks)
+        )
+        if left:
+            lines.show(f"{left}. The drain cannot finish: {now.obstacle}" if now.obstacle else left)
+        return not left
+
     try:
-        watch(target, progress.update, math.inf)
+        poll_leader(target, ListChunkservers(), is_drained)
     except KeyboardInterrupt:
         raise Failure(
             Exit.INTERRUPTED,
             f"interrupted: the cluster continues to drain {names}. Repeat the command to wait for"
             " it; --undo ends it",
         ) from None
-    if progress.down:
+    if down:
         return [
-            f"{one} is down: its chunks are re-replicated from other chunkservers"
-            for one in progress.down
+            f"{one} is down: its chunks are re-replicated from other chunkservers" for one in down
         ]
     if remote := _remote(target, servers):
         return [
@@ -113,34 +200,6 @@ def _how_to_remove(target: Target, server: int, is_remote: bool) -> str:
         return f"stop its process; then {command} forgets it"
     name = short_name(server_address)
     return f"on {server_address.host}, `tidefs chunkserver remove DIR {name}` stops and forgets it"
-
-
-class _Progress:
-    """Prints how many chunks are left to be moved."""
-
-    def __init__(self, target: Target, servers: Sequence[int]) -> None:
-        self.down: list[str] = []
-        """The servers that are down, whose drain cannot be awaited."""
-        self._target = target
-        self._servers = servers
-        self._last_message, self._reported_ns = "", now_ns()
-
-    def update(self, now: Chunkservers) -> bool:
-        """Print the progress periodically. Returns whether the drain is complete."""
-        selected = [one for one in now.servers if one.server in self._servers]
-        left = [one for one in selected if one.state != DOWN and (one.state != UP or one.chunks)]
-        self.down = [name_of(self._target, one.server) for one in selected if one.state == DOWN]
-        message = "; ".join(self._describe(one) for one in left)
-        if now.obstacle:
-            message += f". The drain cannot finish: {now.obstacle}"
-        is_time = not self._last_message or elapsed_ms(self._reported_ns) >= PROGRESS_EVERY_MS
-        if left and message != self._last_message and is_time:
-            echo(message)
-            self._last_message, self._reported_ns = message, now_ns()
-        return not left
-
-    def _describe(self, one: Chunkserver) -> str:
-        return f"{name_of(self._target, one.server)}: {count(one.chunks, 'chunk')} left"
 
 
 def undo_drain(target: Target, selectors: Sequence[str]) -> list[str]:
@@ -184,4 +243,4 @@ def wait_detected(target: Target, servers: Sequence[int], *, up: bool) -> None:
         present = {one.server for one in now.servers if one.state != DOWN}
         return present.issuperset(servers) if up else present.isdisjoint(servers)
 
-    watch(target, is_detected, DETECTION_TIMEOUT_MS)
+    poll_leader(target, ListChunkservers(), is_detected, DETECTION_TIMEOUT_MS)

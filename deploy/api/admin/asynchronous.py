@@ -7,14 +7,21 @@ from collections.abc import Callable, Coroutine, Iterable
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
-from ....fs.messages.own_snapshots import ListedSnapshot, SetOwnSchedule
+from ....fs.access.keyring import Keyring, keyring_directory
+from ....fs.attributes import Kind
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import GetAttributes
+from ....fs.messages.own_snapshots import ListedSnapshot
 from ....fs.messages.volumes import Settings
-from ....fs.permissions import SUPERUSER
 from ....fs.replicated_limits import SCHEDULED_MAX
 from ...admin import quotas, volumes
-from ...admin.leader.status import query_status
+from ...admin.leader.batching import RequestSender
+from ...admin.leader.paths import ROOT, inode_at
+from ...admin.leader.target import Target
 from ...admin.library_errors import library_errors
 from ...admin.reports import client_sessions, locks
+from ...admin.reports.cluster_report import observe_status
+from ...admin.restores import trash
 from ...admin.restores.trash_restore import Selection
 from ...admin.results import (
     ClientSession,
@@ -31,16 +38,39 @@ from ...admin.results import (
     TrashRestore,
     Volume,
 )
-from ...admin.snapshots import lists as snapshot_lists
-from ...admin.snapshots import requests as snapshot_requests
+from ...admin.snapshots import lists, requests
+from ...admin.snapshots.lists import Listing
 from . import arguments as check
-from . import trash
 from .arguments import PathArgument
-from .connection import Route
-from .locations import directory_at, snapshots_at, top_of
-from .server_files import ServerFiles
-from .server_paths import TOP, ServerPaths
-from .snapshot_restores import Progress, SnapshotRestores, Source
+from .connection import Connection
+from .restores import Progress, SnapshotRestores, Source, restore_deleted
+from .server_files import TOP, ServerFiles, ServerPaths, in_thread
+
+
+async def top_of(target: Target, leader: RequestSender, volume: str | None) -> int:
+    """The inode at which paths begin: the root of the volume, or the root that a mount shows."""
+    if volume is not None:
+        return (await volumes.named(leader, check.text("volume", volume))).root
+    return Keyring(keyring_directory()).limits(target.addresses).volume or ROOT
+
+
+async def directory_at(target: Target, leader: RequestSender, path: str, volume: str | None) -> int:
+    """The inode of a directory."""
+    inode = await inode_at(leader, path, await top_of(target, leader, volume))
+    if (await leader.call(GetAttributes(inode))).attributes.kind is not Kind.DIRECTORY:
+        raise TideError(Code.NOT_A_DIRECTORY, path)
+    return inode
+
+
+async def snapshots_at(
+    route: Connection, path: check.PathArgument | None, volume: str | None
+) -> tuple[str, Listing]:
+    """The absolute path of a directory, and its snapshots and schedule. None is the root."""
+    where = "/" if path is None else check.plain_path("path", path)
+    leader = await route.reader()
+    inode = await directory_at(route.target, leader, where, volume)
+    return where, await requests.listing(leader, inode)
+
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -67,14 +97,14 @@ class AsyncAdmin:
     shows. No symbolic link is followed.
     """
 
-    def __init__(self, route: Route) -> None:
+    def __init__(self, route: Connection) -> None:
         self._route = route
 
     @_operation
     async def status(self) -> Status:
         """Return the servers, space and health. A cluster that does not answer, or refuses this
         machine, is no error: ``reachable`` is then False, and an alert has cause and remedy."""
-        return (await query_status(self._route.target, self._route.observer()))[0]
+        return (await observe_status(self._route.target, self._route.observer()))[0]
 
     # --- volumes
 
@@ -194,14 +224,11 @@ class AsyncAdmin:
         FileExistsError if the directory has a snapshot of this name.
         """
         path = check.plain_path("path", path)
-        name = snapshot_requests.new_name() if name is None else check.text("name", name)
+        name = requests.new_name() if name is None else check.text("name", name)
         async with self._route.session() as session:
             inode = await directory_at(self._route.target, session, path, volume)
-            with snapshot_requests.explained(path, name):
-                made = await snapshot_requests.create(
-                    session, snapshot_requests.creation(inode, name)
-                )
-        return snapshot_lists.snapshot_of(ListedSnapshot(made, None), path)
+            made = await requests.create(session, path, requests.creation(inode, name))
+        return lists.snapshot_of(ListedSnapshot(made, None), path)
 
     @_operation
     async def list_snapshots(
@@ -209,9 +236,9 @@ class AsyncAdmin:
     ) -> list[Snapshot]:
         """List the snapshots of one directory, or without arguments all, the oldest first."""
         if path is None and volume is None:
-            return await snapshot_lists.all_snapshots(await self._route.reader())
+            return await lists.all_snapshots(await self._route.reader())
         where, found = await snapshots_at(self._route, path, volume)
-        return [snapshot_lists.snapshot_of(one, where) for one in found.snapshots]
+        return [lists.snapshot_of(one, where) for one in found.snapshots]
 
     @_operation
     async def remove_snapshot(
@@ -222,10 +249,7 @@ class AsyncAdmin:
         check.text("name", name)
         async with self._route.session() as session:
             inode = await directory_at(self._route.target, session, path, volume)
-            existing = await snapshot_requests.listing(session, inode)
-            removals = snapshot_requests.removals(path, inode, existing, [name])
-            with snapshot_requests.explained(path):
-                await snapshot_requests.remove(session, removals)
+            await requests.remove(session, path, inode, [name])
 
     @_operation
     async def restore_snapshot(
@@ -292,9 +316,9 @@ class AsyncAdmin:
     ) -> list[Schedule]:
         """List the snapshot schedule of one directory, or without arguments all schedules."""
         if path is None and volume is None:
-            return await snapshot_lists.all_schedules(await self._route.reader())
+            return await lists.all_schedules(await self._route.reader())
         where, found = await snapshots_at(self._route, path, volume)
-        return [snapshot_lists.schedule_of(one, where) for one in found.schedules]
+        return [lists.schedule_of(one, where) for one in found.schedules]
 
     @_operation
     async def set_schedule(
@@ -314,10 +338,7 @@ class AsyncAdmin:
             raise check.bad("nothing to change: give hourly or daily")
         async with self._route.session() as session:
             inode = await directory_at(self._route.target, session, path, volume)
-            request = SetOwnSchedule(inode, SUPERUSER, hourly, daily)
-            with snapshot_requests.explained(path):
-                reply = await snapshot_requests.set_schedule(session, request)
-        return snapshot_lists.change_of(reply, path)
+            return await requests.set_schedule(session, path, inode, hourly, daily)
 
     # --- clients and locks
 
@@ -406,9 +427,9 @@ class AsyncAdmin:
         check.number("skip", skip)
         paths = ServerPaths(await self._route.reader(), as_user=check.flag("as_user", as_user))
         await paths.add_top(TOP, await top_of(self._route.target, paths.leader, volume))
-        return await trash.list_deleted(
-            ServerFiles(paths), path, trees=trees, newest=newest, skip=skip
-        )
+        files = ServerFiles(paths)
+        found = await in_thread(lambda: trash.search(Path(path), files=files, trees=trees))
+        return await in_thread(lambda: trash.listing(files, found, newest, skip))
 
     @_operation
     async def restore_trash(
@@ -443,4 +464,4 @@ class AsyncAdmin:
             paths = ServerPaths(tree.vfs.core.meta, as_user=as_user)
             await paths.add_top(TOP, await top_of(self._route.target, paths.leader, volume))
             files, selection = ServerFiles(paths, tree), Selection(within_s, version)
-            return await trash.restore(files, path, target, selection, on_progress)
+            return await restore_deleted(files, path, target, selection, on_progress)

@@ -1,19 +1,17 @@
 """Describes a directory with one page of its entries, or a file with its replicas and clients."""
 
-import grp
 import json
-import pwd
 import stat
-from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from pathlib import PurePosixPath
 from typing import Any
 
-import trio
 from starlette.requests import Request
 
 from ....fs.limits import CHUNK_BYTES
+from ...admin.quotas import owner_names
+from ...admin.tasks import run_all
 from ...api.files.async_file_system import AsyncFileSystem
 from ...api.files.results import DirEntry, Stat
 from ..context import Context
@@ -24,7 +22,6 @@ WHOLE_ENTRIES_MAX = 500
 """A directory of up to so many entries is sent whole, so that the page can sort it."""
 PAGE_ENTRIES = 100
 PAGE_CHUNKS = 32
-REQUESTS_AT_ONCE = 16
 _KINDS = {
     stat.S_IFREG: "file",
     stat.S_IFDIR: "directory",
@@ -63,40 +60,15 @@ async def entry(context: Context, request: Request) -> Fields:
 
 def described(status: Stat) -> Fields:
     """The attributes that a row shows. The size of a directory is the number of its entries."""
+    owner, group = owner_names(status.st_uid, status.st_gid)
     return {
         "kind": _KINDS[stat.S_IFMT(status.st_mode)],
         "size": status.st_size,
         "mode": stat.filemode(status.st_mode),
-        "owner": _name(pwd.getpwuid, status.st_uid),
-        "group": _name(grp.getgrgid, status.st_gid),
+        "owner": owner,
+        "group": group,
         "modified_ns": status.st_mtime_ns,
     }
-
-
-@lru_cache(maxsize=4096)
-def _name(look_up: Callable[[int], Sequence[Any]], identifier: int) -> str:
-    try:
-        return str(look_up(identifier)[0])
-    except KeyError:
-        return str(identifier)
-
-
-async def run_all(jobs: Sequence[Callable[[], Awaitable[object]]]) -> None:
-    """Run requests concurrently. The first OSError ends them, and is raised outside a group."""
-    pending, errors = [*reversed(jobs)], list[OSError]()
-
-    async def work() -> None:
-        while pending and not errors:
-            try:
-                await pending.pop()()
-            except OSError as error:
-                errors.append(error)
-
-    async with trio.open_nursery() as nursery:
-        for _ in range(REQUESTS_AT_ONCE):
-            nursery.start_soon(work)
-    if errors:
-        raise errors[0]
 
 
 async def _with_details(
