@@ -23,6 +23,7 @@ CONFIGURATIONS = {
     "small": Bounds((WRITER, (ANY, 1)), 1, 1),
     "any-calls": Bounds(((ANY, 2), (ANY, 1))),
     "cached-lock": Bounds((("claim lock", 2), LOCKER), 1, 1),
+    "relock": Bounds((("claim lock", 3), LOCKER)),
     "two-faults": Bounds((WRITER, (ANY, 1)), 1, 2),
     "reconnections": Bounds(((ANY, 1), (ANY, 1)), 1, 2, ("disconnection",) * 2),
     "messages": Bounds((("read claim", 2), READER, CHANGER), 1, 2, OF_MESSAGES),

@@ -51,6 +51,27 @@ async def test_repeated_locking_sends_no_requests(autojump_clock, cluster, pair,
         assert not held(cluster, inode)
 
 
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="each release delays the report")
+async def test_a_converted_lock_does_not_starve_an_earlier_waiter(autojump_clock, cluster, pair):
+    async with pair as (first, second), trio.open_nursery() as waiting:
+        _, one, two = await open_both(first, second)
+
+        async def wait_and_release():
+            await fcntl(second, two, B, wait=True)
+            await fcntl(second, two, B, "u")
+
+        await fcntl(first, one, A)
+        waiting.start_soon(wait_and_release)
+        await trio.testing.wait_all_tasks_blocked()
+        await have_it_alone(first, one)
+        for _ in range(100):
+            await fcntl(first, one, A, "r", wait=True)
+            await fcntl(first, one, A, "u")
+            await trio.sleep(RELEASE_DELAY_S / 2)
+        is_served = not waiting.child_tasks
+    assert is_served
+
+
 async def test_other_clients_do_not_see_a_released_lock(autojump_clock, cluster, pair):
     async with pair as (first, second):
         _, one, two = await open_both(first, second)
