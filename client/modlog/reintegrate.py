@@ -103,9 +103,8 @@ R = TypeVar("R", bound=Message)
 _INODE_FIELDS = ("inode", "parent")
 """The fields of queries that name inodes. (Changes wait for all of the log.)"""
 _NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure, ReturnGrants)
-_SPACE = GetSpace()
 _SPACE_OF_CLUSTER = GetSpace(without_quotas=True)
-_ABOUT_SPACE = (_SPACE, _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
+_ABOUT_SPACE = (GetSpace(), _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
 """Sent while the log is being sent."""
 _SENT_AGAIN = frozenset({Code.SESSION_EXPIRED, Code.LAYOUT_CHANGED})
 """After these errors a batch is resent: in another session, or with other chunks."""
@@ -143,8 +142,6 @@ class Reintegrator:
         self.accepted: Callable[[list[Record]], None] | None = None
         """Called when the servers have applied changes as predicted."""
         self.stage: Stage
-        self.is_scoped = False
-        """Whether the servers are known to report the scopes of write leases."""
         self.watched: Container[int] = ()
         """The volumes that have a change feed."""
         self.closes = LoggedCloses()
@@ -186,7 +183,7 @@ class Reintegrator:
         self._free_bytes = 0
         self._free_until_ns = 0
         self._is_free_space_wrong = False
-        """Whether the disks were full, or the root volume's quota was taken for the free space."""
+        """Whether the disks have been full since the free space was queried."""
         if enabled:
             meta.send_first(self)
 
@@ -468,12 +465,6 @@ class Reintegrator:
         self._budgets.void()
         return self.is_any
 
-    def scopes_named(self) -> None:
-        """Record that the servers have reported the scope of a write lease."""
-        if not self.is_scoped:
-            self.is_scoped = True
-            self._is_free_space_wrong = self._free_bytes < WRITE_BACK_FREE_MIN_BYTES
-
     def unpark(self, inode: int) -> None:
         """Record that the parked data of a file is stored or dropped."""
         self._log.unpark(inode)
@@ -668,8 +659,7 @@ class Reintegrator:
 
     async def _query_free_space(self) -> None:
         self._is_free_space_wrong = False
-        request = _SPACE_OF_CLUSTER if self.is_scoped else _SPACE
-        self._free_bytes = (await self._meta.call(request)).free_bytes
+        self._free_bytes = (await self._meta.call(_SPACE_OF_CLUSTER)).free_bytes
         self._free_until_ns = self._clock.monotonic_ns() + WRITE_BACK_SPACE_TTL_MS * NS_PER_MS
 
     def end_exclusivity(self) -> None:

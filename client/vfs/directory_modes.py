@@ -85,7 +85,7 @@ class DirectoryModes:
             for found in (await self._meta.call(GetNames([directory]))).found:
                 return found
         except TideError as error:
-            if error.code not in (Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED):
+            if error.code is not Code.NOT_SUPPORTED:  # the cluster has no back references yet
                 raise
         parent = (await self._meta.call(Lookup(directory, b".."))).attributes.inode
         behind = b""

@@ -51,9 +51,6 @@ class Leases:
         self._exist = exist
         self.awaited = Counter[int]()
         """By inode, the calls that wait for a lease."""
-        self._tried_scoped_on = 0
-        """The last connection on which a request for a write lease was repeated to get its
-        scope."""
 
     async def hold(self, file: File) -> None:
         """Acquire a lease on the file. No other task runs between the grant and the return."""
@@ -128,31 +125,18 @@ class Leases:
         await self._metadata.send(inode, GetAttributes(inode), learn)
 
     async def request_write_lease(self, inode: int) -> None:
-        """Request a write lease once.
-
-        Release 0.1 refuses a request with fields that it does not know. So requests are ``scoped``
-        only after a lease was ``limited``, and a scoped repetition has shown that this helps.
-        """
+        """Request a write lease once. Only write-back needs its scope."""
         reintegrator = self._reintegrator
 
-        def learn(reply: Claimed) -> bool:
+        def learn(reply: Claimed) -> None:
             self._metadata.absorb(reply.attributes, leased=reply.leased)
-            if reply.scope is not None:
-                reintegrator.scopes_named()
             if reply.leased:
                 self._attributes.grant_write_lease(
                     inode, reply.leased, reply.scope, limited=reply.limited
                 )
                 reintegrator.wanted()
-            return bool(reply.leased) and reply.limited
 
-        is_limited = await self._metadata.send(inode, Claim(inode, reintegrator.is_scoped), learn)
-        connection = self._attributes.leases.connection
-        is_untried = not reintegrator.is_scoped and self._tried_scoped_on != connection
-        if is_limited and is_untried and reintegrator.enabled:
-            self._tried_scoped_on = connection
-            with suppress(TideError):
-                await self._metadata.send(inode, Claim(inode, scoped=True), learn)
+        await self._metadata.send(inode, Claim(inode, scoped=reintegrator.enabled), learn)
 
     def confirm_in(self, nursery: trio.Nursery) -> None:
         """In modes with a file cache, renew the leases of known inodes in batches, so that files

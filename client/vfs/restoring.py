@@ -15,7 +15,7 @@ from ..servers.trash_fill import fill_directory
 from .kernel import Kernel
 from .metadata import Metadata
 
-_COPY_INSTEAD = (Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED, Code.WRONG_ROLE)
+_COPY_INSTEAD = (Code.NOT_SUPPORTED, Code.WRONG_ROLE)
 """The errors of servers that cannot restore. They become EXDEV, after which mv(1) copies."""
 
 

@@ -82,10 +82,6 @@ class TreeSizeXattrs:
         try:
             totals = await self._meta.call(GetTreeSize(inode))
         except TideError as error:
-            if error.code is Code.UNKNOWN_METHOD:
-                raise TideError(
-                    Code.NOT_SUPPORTED, "the metaservers run a release before 0.3: upgrade them"
-                ) from None
             if error.code is Code.NOT_A_DIRECTORY:
                 raise TideError(Code.NO_ATTRIBUTE, f"inode {inode} is not a directory") from None
             raise

@@ -180,4 +180,4 @@ class WriteLeases:
                 self._uncontended_until_ns = self._clock.monotonic_ns() + UNCONTENDED_NS
             return bool(claimed)
 
-        return then(self._meta.start(ClaimFree(inodes, self._reintegrator.is_scoped)), learn)
+        return then(self._meta.start(ClaimFree(inodes, scoped=self._reintegrator.enabled)), learn)

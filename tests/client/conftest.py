@@ -18,9 +18,10 @@ from tidefs.client.modes import MODES
 from tidefs.client.servers.counters import Counters
 from tidefs.client.vfs.core import Environment
 from tidefs.client.wholefile.opening import open_containers
+from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import FILE_CACHE_BYTES, KIB
+from tidefs.fs.limits import FILE_CACHE_BYTES, KIB, READDIR_ENTRIES_MAX
 from tidefs.fs.messages import locks, meta, names, prefetch
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.leases import (
@@ -58,7 +59,7 @@ from tidefs.tests.client.fake_chunks import FakeChunks, Weather
 from tidefs.tests.sim.crash_disk import CrashDisk
 from tidefs.tests.sim.ports import SimulatedRandomness
 
-NEWER_THAN_0_2 = (meta.KeepUpload, meta.DiscardUpload, prefetch.ReadTree, prefetch.GetLayouts)
+NEWER_THAN_0_2 = (meta.KeepUpload, meta.DiscardUpload)
 START_NS = 1_700_000_000_000_000_000
 
 
@@ -408,6 +409,8 @@ class FakeMeta:
             ListVolumes: lambda: Volumes(state.volumes()),
             Confirm: self.confirmed,
             ClaimFree: self.free,
+            prefetch.ReadTree: self.tree,
+            prefetch.GetLayouts: lambda inodes: prefetch.Layouts([]),  # a leader may omit any
         }
         return simple[type(request)](*unpack(pack(request))), b""
 
@@ -420,6 +423,19 @@ class FakeMeta:
         leases, state = self.cluster.leases, self.cluster.state
         found = [one for one in inodes if not leases.get(one, {}).keys() - {self}]
         return self.confirmed([one for one in found if not state.is_limited(one)])
+
+    def tree(self, inodes, _size_max):
+        """List the directories that need no recall. The walk continues below them."""
+        found = prefetch.Listings([], [])
+        for inode in inodes:
+            request = meta.ReadDirectory(inode, 0, READDIR_ENTRIES_MAX, unhindered=True)
+            with suppress(TideError):
+                listing, _ = self.answer(request, b"")
+                self.check_unhindered(request, listing)
+                found.listings.append(listing)
+                below = (one.attributes for one in listing.entries)
+                found.inodes.extend(one.inode for one in below if one.kind is Kind.DIRECTORY)
+        return found
 
     def content(self, request):
         attributes, inline = self.cluster.state.content(request.inode)

@@ -14,7 +14,7 @@ from functools import partial
 import trio
 
 from ....fs.attributes import Attributes, Kind
-from ....fs.errors import Code, TideError
+from ....fs.errors import TideError
 from ....fs.limits import (
     CHUNK_BYTES,
     GET_CONTENTS_FILES_MAX,
@@ -68,8 +68,6 @@ class ContentPrefetch:
         self._pace = Pace(backend.clock)
         self._in_flight_bytes = 0
         self._coming: dict[int, trio.Event] = {}
-        self._unknown_on = 0
-        """The last connection on which the leader did not know GetLayouts."""
 
     def hit(self, inode: int) -> None:
         """Record that a program reads an ``unused`` file."""
@@ -106,9 +104,7 @@ class ContentPrefetch:
         # The file cache fetches only the differences from an older version of a file with chunks.
         if held == attributes.data_version or inode in self._coming or is_in_trash(inode):
             return 0
-        if size > INLINE_MAX_BYTES and (
-            held or self._unknown_on == self._attributes.leases.connection
-        ):
+        if size > INLINE_MAX_BYTES and held:
             return 0
         return size + FILE_BYTES if self._is_current(attributes) else 0
 
@@ -173,13 +169,7 @@ class ContentPrefetch:
 
     async def _fetch_chunks(self, batch: list[Attributes]) -> None:
         connection = self._attributes.leases.connection
-        try:
-            reply = await self._meta.call(GetLayouts([one.inode for one in batch]))
-        except TideError as error:
-            if error.code is not Code.UNKNOWN_METHOD:
-                raise
-            self._unknown_on = connection
-            return
+        reply = await self._meta.call(GetLayouts([one.inode for one in batch]))
         read_all = partial(self._read_all, reply.layouts, connection)
         with trio.move_on_after(CHUNKS_TIMEOUT_MS / 1000):
             await self._pace.transfer(_bytes_of(batch), read_all, splits=False)

@@ -8,13 +8,13 @@ that directory and of its siblings are then fetched depth first, as far as the w
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 
 import trio
 
 from ....fs.attributes import Kind
-from ....fs.errors import Code, TideError
+from ....fs.errors import TideError
 from ....fs.limits import (
     PREFETCH_PAUSE_MS,
     PREFETCHED_TREE_SIZE_MAX,
@@ -40,8 +40,6 @@ FIRST_SIZE = 64
 """The least size of a request for a directory that a program waits for."""
 ENTRY_BYTES = 128
 """The approximate length of a directory entry in a reply."""
-SINGLE_LISTINGS_MAX = 8
-"""The number of concurrent listings that replace a ReadTree on servers of release 0.2."""
 TRACKED_MAX = 16_384
 """The most directories in each table."""
 WALKED, EXPANDED = -1, -2
@@ -81,8 +79,6 @@ class TreeWalks:
         self._retry_ns: dict[int, int] = {}
         """The earliest time at which to request a directory again. If it is still not cached, other
         clients are changing it."""
-        self._unknown_on = 0
-        """The last connection on which the leader did not know ReadTree."""
 
     def entered(self, inode: int) -> None:
         """Record that a program lists a directory, or uses a prefetched one."""
@@ -121,14 +117,11 @@ class TreeWalks:
         state = self._entered.setdefault(parent, inode)
         if state not in (inode, EXPANDED) and inode not in self._next:
             self._entered[parent] = EXPANDED
-            siblings = self._subdirectories(parent)
+            entries = entries_of(self._metadata, parent)
+            siblings = [one.inode for one in entries if one.kind is Kind.DIRECTORY]
             at = siblings.index(inode) if inode in siblings else 0
             self._put_first(siblings[at:] + siblings[:at])
         return state != inode or inode in self._next
-
-    def _subdirectories(self, inode: int) -> list[int]:
-        entries = entries_of(self._metadata, inode)
-        return [one.inode for one in entries if one.kind is Kind.DIRECTORY]
 
     def _is_wanted(self, inode: int) -> bool:
         return not (
@@ -201,29 +194,7 @@ class TreeWalks:
                     self._finish(inode, self._pages.learn_first(listing, leased=reply.leased))
             return reply.inodes
 
-        if self._unknown_on != connection:
-            try:
-                return await then(self._meta.start(request), learn)
-            except TideError as error:
-                if error.code is not Code.UNKNOWN_METHOD:
-                    raise
-                self._unknown_on = connection
-        first, rest = request.inodes[:SINGLE_LISTINGS_MAX], request.inodes[SINGLE_LISTINGS_MAX:]
-        return [*await self._read_singly(first), *rest]
-
-    async def _read_singly(self, inodes: Iterable[int]) -> list[int]:
-        """Fetch each listing with its own request. Returns the subdirectories."""
-        below: dict[int, list[int]] = {inode: [] for inode in inodes}
-
-        async def read(inode: int) -> None:
-            with suppress(TideError):
-                self._finish(inode, await self._pages.fetch_unhindered(inode))
-                below[inode] = self._subdirectories(inode)
-
-        async with trio.open_nursery() as nursery:
-            for inode in below:
-                nursery.start_soon(read, inode)
-        return [inode for found in below.values() for inode in found]
+        return await then(self._meta.start(request), learn)
 
     def _finish(self, inode: int, new: NewPage | None) -> None:
         """Record the outcome for a directory, and wake the programs that wait for it."""

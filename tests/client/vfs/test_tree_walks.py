@@ -1,15 +1,14 @@
-"""Listings are prefetched for programs that walk a tree, also from servers of release 0.2."""
+"""Listings are prefetched for programs that walk a tree."""
 
 from tidefs.client.vfs.interface import Caller
-from tidefs.client.vfs.prefetch.tree_walks import SINGLE_LISTINGS_MAX
 from tidefs.fs.attributes import Kind
-from tidefs.fs.messages.meta import ReadDirectory
+from tidefs.fs.messages.prefetch import ReadTree
 
 from .test_leases import names
 
 ME = Caller(1000, 1000, 1, 0o022)
 ROOT = 1
-WIDE = 2 * SINGLE_LISTINGS_MAX
+WIDE = 16
 
 
 async def list_all(mount, inode):
@@ -43,10 +42,10 @@ async def test_the_next_listings_are_prefetched(autojump_clock, cluster, on):
         sent = cluster.calls
         for at, inode in enumerate(found.values()):
             assert list(await list_all(second, inode)) == [b"in %d" % at]
-            assert len(sent) > SINGLE_LISTINGS_MAX
-        listed = [one.inode for one in sent if isinstance(one, ReadDirectory)]
+        listed = [inode for one in sent if isinstance(one, ReadTree) for inode in one.inodes]
         assert len(listed) == len(set(listed)), "none of them twice"
-        assert names(cluster).count("ReadTree") == 1, "it is not repeated on this connection"
+        assert set(listed) >= set(found.values())
+        assert len(sent) < WIDE / 2
 
 
 async def test_listing_one_directory_prefetches_nothing(autojump_clock, cluster, on):
