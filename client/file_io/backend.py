@@ -10,7 +10,8 @@ from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.meta import Extents, GetExtents, GetLayout, Layout
 from ...fs.ports.clock import Clock
 from ..modlog.reintegrate import Reintegrator
-from ..servers.interface import ChunkServers, MetaServers
+from ..servers.chunkserver import ChunkClient
+from ..servers.interface import MetaServers
 from ..servers.retry import Retry
 from .file import File
 
@@ -25,7 +26,7 @@ class Backend(NamedTuple):
     """The services and settings that all files of a mount share."""
 
     meta: MetaServers
-    chunks: ChunkServers
+    chunks: ChunkClient
     clock: Clock
     nursery: trio.Nursery
     absorb: Absorb

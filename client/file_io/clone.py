@@ -170,7 +170,7 @@ class Cloner:
         target.check_not_lost()
         reply = await self._backend.meta.call(request, session=target.locks.session)
         for index in reserved:
-            self._not_reserved(target, index)
+            self._writer.pusher.unreserve(target, index)
             slot = target.layout.writable(index)
             if slot is not None:
                 slot.mark_created()
@@ -187,13 +187,8 @@ class Cloner:
             slot = target.layout.writable(index)
             if slot is not None:
                 target.layout.forget_slot(slot)
-            self._not_reserved(target, index)
+            self._writer.pusher.unreserve(target, index)
             await release_reservation(self._backend, location.handle)
-
-    def _not_reserved(self, target: File, index: int) -> None:
-        held = target.writes.unreserve(index)
-        if held is not None:
-            self._backend.meta.committed(target.inode, index, held.handle)
 
 
 def _clonable(

@@ -149,9 +149,7 @@ class Committer:
         }:
             file.layout.forget_truncated(end // CHUNK_BYTES)
         for index in attempt.fresh:
-            held = file.writes.unreserve(index)
-            if held is not None:
-                self._backend.meta.committed(file.inode, index, held.handle)
+            self._pusher.unreserve(file, index)
         self._done(file, attempt, reply)
         file.writes.end_promotion()
         if file.version == reply.attributes.data_version:

@@ -4,7 +4,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Container
 
 from ...fs.attributes import Attributes
-from ...fs.limits import CACHE_BYTES, FILES_IDLE_MAX
+from ...fs.limits import FILES_IDLE_MAX
 from ..cache.blocks import BlockCache
 from .dirty_ranges import Account
 from .file import File
@@ -15,24 +15,17 @@ class FileTable:
     """All files of a mount. Up to FILES_IDLE_MAX idle files (not open, unchanged) are retained for
     their clean data; the least recently used is evicted first."""
 
-    def __init__(
-        self,
-        cache_bytes: int = CACHE_BYTES,
-        idle_max: int = FILES_IDLE_MAX,
-        deferred: Container[int] = (),
-        errors: WritebackErrors | None = None,
-    ) -> None:
+    def __init__(self, cache_bytes: int, deferred: Container[int], errors: WritebackErrors) -> None:
         """``deferred`` contains the inodes with deferred writes. ``errors`` receives the errors of
         lost changes."""
         self.deferred = deferred
-        self.errors = WritebackErrors() if errors is None else errors
+        self.errors = errors
         self.account = Account()
         self.blocks = BlockCache(self._evicted, cache_bytes)
         self._files: dict[int, File] = {}
         self.peek: Callable[[int], File | None] = self._files.get
         """The file, if it is known."""
         self._idle: OrderedDict[int, None] = OrderedDict()
-        self._idle_max = idle_max
 
     def is_inline(self, inode: int) -> bool:
         """Whether a file's data is certainly in its inode, provided that a write lease is held."""
@@ -76,7 +69,7 @@ class FileTable:
                 self.forget(file.inode)
                 return
             self._idle[file.inode] = None
-            while len(self._idle) > self._idle_max:
+            while len(self._idle) > FILES_IDLE_MAX:
                 inode = next(iter(self._idle))
                 file = self._files[inode]
                 if file.modified or file.has_deferred or file.is_busy:

@@ -164,7 +164,7 @@ class Pusher:
                 if slot is not None:
                     file.layout.forget_slot(slot)
                 self.redo(file, index)
-                self._unreserve(file, index)
+                self.unreserve(file, index)
 
     # --- layouts
 
@@ -216,15 +216,16 @@ class Pusher:
     def _reserve(self, file: File, location: ChunkLocation, session: int) -> None:
         held = file.writes.reserved.get(location.index)
         if held is not None and held.handle != location.handle:
-            self._unreserve(file, location.index)
+            self.unreserve(file, location.index)
         if location.fresh:
             file.writes.reserve(location.index, Reservation(location.handle, session))
             self._backend.meta.reserved(file.inode, location.index, location.handle)
 
-    def _unreserve(self, file: File, index: int) -> None:
-        reservation = file.writes.unreserve(index)
-        assert reservation is not None
-        self._backend.meta.committed(file.inode, index, reservation.handle)
+    def unreserve(self, file: File, index: int) -> None:
+        """End the reservation, if any, of a chunk that was committed or given up."""
+        held = file.writes.unreserve(index)
+        if held is not None:
+            self._backend.meta.committed(file.inode, index, held.handle)
 
     # --- data
 

@@ -120,11 +120,7 @@ class Reader:
         """Read the committed data from the servers, up to the end of the file as they have it.
         Uncommitted changes of this mount are excluded, since another mount might never see them."""
         file.layout.forget_read()
-        return b"".join(await self._bytes(file, offset, offset + length, newest=True))
-
-    async def fetch(self, file: File, start: int, end: int) -> list[Buffer]:
-        """Fetch the committed data of a range within the file, without caching it."""
-        return await self._bytes(file, start, end)
+        return b"".join(await self.fetch(file, offset, offset + length, newest=True))
 
     async def _fill(self, file: File, start: int, end: int, unit_bytes: int) -> None:
         """Fetch the first gap in the range, or a part of it; or wait for a fetch in flight."""
@@ -152,7 +148,7 @@ class Reader:
 
     async def _run(self, file: File, fetch: Fetch) -> None:
         try:
-            self._store(file, fetch, await self._bytes(file, fetch.start, fetch.end))
+            self._store(file, fetch, await self.fetch(file, fetch.start, fetch.end))
         finally:
             file.data.end_fetch(fetch)
 
@@ -162,7 +158,7 @@ class Reader:
             file.data.store(fetch, at, buffer)
             at += len(buffer)
 
-    async def _bytes(
+    async def fetch(
         self, file: File, start: int, end: int, *, newest: bool = False
     ) -> list[Buffer]:
         """Fetch the committed data of a range, with zeros for holes. With ``newest``, bypass the

@@ -10,8 +10,8 @@ from __future__ import annotations
 from ...fs.errors import TideError
 from ...fs.limits import CHUNK_BYTES
 from ..cache.intervals import Range
+from ..servers.chunkserver import Rest
 from ..servers.future import Future
-from ..servers.interface import Rest
 from .backend import Backend
 from .dirty_ranges import only_batch, write_offsets
 from .file import File

@@ -18,7 +18,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.locations import ChunkLocation
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import IntervalSet, Range
-from ..servers.interface import ChunkServers
+from ..servers.chunkserver import ChunkClient
 from .layout import Slot
 from .unstable_writes import Unsynced
 
@@ -32,7 +32,7 @@ class _Request(NamedTuple):
 class WriteOnce:
     """The progress of one write(2)."""
 
-    def __init__(self, chunks: ChunkServers, unsynced: Unsynced) -> None:
+    def __init__(self, chunks: ChunkClient, unsynced: Unsynced) -> None:
         self._chunks = chunks
         self._unsynced = unsynced
         self.turns: defaultdict[int, QuickLock] = defaultdict(QuickLock)

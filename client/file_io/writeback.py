@@ -160,15 +160,11 @@ class Writer:
     async def _commit_behind(self, file: File) -> None:
         """Commit the pushed data while the application continues to write."""
         before = file.writes.changes.redone
-        try:
-            if await self.pusher.push_head(file):
-                if file.moves_to_chunks:
-                    await self._syncer.sync(file)
-                if file.writes.changes.redone == before:
-                    await self.committer.commit(file)
-        except TideError as error:
-            if error.code not in HANDLED_BY_FLUSH:
-                raise
+        if await self.pusher.push_head(file):
+            if file.moves_to_chunks:
+                await self._syncer.sync(file)
+            if file.writes.changes.redone == before:
+                await self.committer.commit(file)
 
     async def flush_forever(self) -> None:
         """Flush files that have been dirty for a while, so that a crash of this machine loses
@@ -410,7 +406,10 @@ class Writer:
         because they could not be written and the error was reported. Parked data remains."""
         if file.parked is not None:
             start = max(start, file.parked.size)
-        if await self._drop(file, start):
+        async with file.writes.lock, Quiesced(file.writes):
+            replaced = await self.committer.discard(file, start)
+        self._space.unpark_all()
+        if replaced:
             await self.committer.invalidate_others(file)
 
     async def abandon(self, file: File) -> None:
@@ -420,14 +419,6 @@ class Writer:
         async with file.writes.lock, Quiesced(file.writes):
             await self.committer.discard(file, timeout_ms=ABANDON_TIMEOUT_MS)
         self._space.unpark_all()
-
-    async def _drop(self, file: File, start: int) -> bool:
-        """Discard changes from ``start`` on. Returns whether other clients must drop cached
-        data."""
-        async with file.writes.lock, Quiesced(file.writes):
-            replaced = await self.committer.discard(file, start)
-        self._space.unpark_all()
-        return replaced
 
     async def discard_at_last_close(self, file: File) -> None:
         """Discard uncommitted changes at the last close, unless the file was reopened meanwhile."""

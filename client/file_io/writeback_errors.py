@@ -29,9 +29,7 @@ class _Loss:
 class WritebackErrors:
     """The last error of each inode of a mount."""
 
-    def __init__(
-        self, open_on: Callable[[Collection[int]], Iterable[object]] = lambda inodes: ()
-    ) -> None:
+    def __init__(self, open_on: Callable[[Collection[int]], Iterable[object]]) -> None:
         """``open_on`` returns the files and directories that are open on any of the given
         inodes."""
         self._open_on = open_on

@@ -101,16 +101,14 @@ class Staging:
                 async with trio.open_nursery() as nursery:
                     for positions in of_each.values():
                         nursery.start_soon(stage_all, positions)
+            if failures:
+                raise failures[0]
         except BaseException:
             for one in found.values():
                 one.done(None)
             raise
         finally:
             self.inodes.clear()
-        if failures:
-            for one in found.values():
-                one.done(None)
-            raise failures[0]
         return found
 
 

@@ -58,7 +58,7 @@ from ...fs.rpc.peer import Mutation, Peer
 from .connection_pool import Connections
 from .direct_write import Failures, Replies, Serials
 from .future import Future, resolved
-from .interface import MetaServers, Rest
+from .interface import MetaServers
 from .local_chunks import LocalChunks
 from .pace import Pace
 from .transfer_meter import LOCAL_READ, TransferMeter
@@ -74,9 +74,16 @@ SUSPECT_NS = 5_000_000_000
 
 UNREACHABLE = frozenset({Code.DISCONNECTED, Code.TIMED_OUT, Code.BUSY})
 
+Rest = Callable[[], Awaitable[None]]
+"""Completes an operation that was started without a task."""
+
 
 class ChunkClient:
-    """Implements ``ChunkServers``."""
+    """The chunkservers, accessed one chunk at a time. Offsets are relative to the chunk.
+
+    After a placement error (STALE_VERSION, NO_CHUNK, REPLICA_FAILED, BAD_CHECKSUM, OUT_OF_ORDER,
+    UNAVAILABLE) the caller fetches a new layout and retries. Other errors are final.
+    """
 
     def __init__(
         self,
@@ -101,7 +108,7 @@ class ChunkClient:
         self._host = host
         self.sequence = 0
         """The number of the last write. The chunkservers take a repeated number of a session for a
-        retransmission, so a takeover passes it on."""
+        retransmission, so a takeover passes it on. It also supplies the identities of writes."""
         self._suspect_until_ns: dict[int, int] = {}
         self._capabilities: dict[tuple[int, bool], bytes] = {}
         """The capabilities, by chunk handle and by whether they permit writing."""
@@ -145,7 +152,8 @@ class ChunkClient:
     # --- reading -------------------------------------------------------------------------
 
     async def read(self, location: ChunkLocation, offset: int, length: int) -> Sequence[Buffer]:
-        """Read exactly ``length`` bytes, with zeros past the end of the chunk."""
+        """Read exactly ``length`` bytes, with zeros past the end of the chunk. Tries every
+        replica."""
         assert 0 < length <= FRAME_PAYLOAD_MAX_BYTES, length
         pace = self._pace(self._downlinks, self._in_order(location))
         if pace is None:
@@ -193,8 +201,13 @@ class ChunkClient:
     def start_read(
         self, location: ChunkLocation, offset: int, length: int, version: int
     ) -> Future[Sequence[Buffer]] | None:
-        """Read without a task, from the local disk or the first replica. Returns None if that
-        replica is not connected."""
+        """Like ``read``, but sends the request before returning, without a task. Returns None if it
+        would have to wait.
+
+        Only one replica is tried, with a short timeout: after an error, call ``read``. ``version``
+        is the data version of the file. While it is unchanged and this client does not write to the
+        chunk, the read may return the chunk's earlier data.
+        """
         began_ns = self._meter.begin()
         local_data = self._local.read(location.handle, version, offset, length)
         if local_data is not None:
@@ -271,7 +284,12 @@ class ChunkClient:
         also: Sequence[tuple[int, int]] = (),
         identity: int = 0,
     ) -> None:
-        """Write to the page caches of all replicas or, with ``sync``, to their stable storage."""
+        """Write to all replicas. If ``location`` is ``fresh``, the write creates the chunk. See
+        WriteChunk for ``fence``, ``sync``, ``also`` and ``identity``.
+
+        Raises FENCED, or REPLICA_FAILED after reporting the failure to the metaserver. The buffers
+        must not change before this returns, and must never change after a failure.
+        """
         if not location.replicas:
             raise TideError(
                 Code.UNAVAILABLE, f"chunk {location.handle:x} has no replica at present"
@@ -326,7 +344,12 @@ class ChunkClient:
         also: Sequence[tuple[int, int]],
         done: Callable[[Rest | None], None],
     ) -> bool:
-        """A write with ``sync``, without a task: see ``ChunkServers``."""
+        """Like ``write`` with ``sync``, but sends the request before returning, without a task.
+        Returns False, having sent nothing, if it would have to wait.
+
+        ``done`` is called once: with None if all replicas have synced the data. Otherwise the first
+        attempt has failed, and the argument must be called and awaited; it ends as ``write`` does.
+        """
         serial = self._serials.next(location)
         if serial and len(location.replicas) > 1 and sum(map(len, buffers)) <= DIRECT_MAX_BYTES:
             peers = self._connections.all_now(location.replicas)
@@ -466,7 +489,7 @@ class ChunkClient:
             self._local.changing(location.handle)
 
     async def have_applied(self, location: ChunkLocation, identity: int) -> list[bool | None]:
-        """Whether each replica has applied a write; None: in doubt."""
+        """Whether each replica has applied a write; None: in doubt. Fails as ``write`` does."""
         capability = self._capability(location.handle, write=True)
         request = GetReceipts(location.handle, self._metaservers.session, capability)
         found: list[bool | None] = []
@@ -496,7 +519,12 @@ class ChunkClient:
             raise error
 
     async def sync(self, location: ChunkLocation, since: int) -> None:
-        """Put all data written to a chunk on stable storage on every replica."""
+        """Put all data written to the chunk on stable storage on every replica of ``location``.
+
+        ``since`` is the version of this client's oldest unsynced write, or 0 if it wrote nothing.
+        Raises OUT_OF_ORDER if every replica has crashed since then and may have lost data. Other
+        failures are reported to the metaserver and raise REPLICA_FAILED.
+        """
         request = SyncChunk(
             location.handle, location.version, since, self._capability(location.handle)
         )
@@ -525,7 +553,7 @@ class ChunkClient:
     async def clone(self, location: ChunkLocation, source: ChunkLocation, length: int) -> None:
         """Copy a chunk to stable storage on all replicas of ``location``. Raises LAYOUT_CHANGED if
         the source was written meanwhile. No request is resent, since a late duplicate would
-        overwrite later writes."""
+        overwrite later writes. After a failure, replicas may have the data or receive it later."""
         request = CloneChunk(
             location.handle,
             location.version,
@@ -588,7 +616,7 @@ class ChunkClient:
     async def fingerprints(
         self, location: ChunkLocation, offset: int, length: int, seed: int
     ) -> Buffer:
-        """See GetFingerprints."""
+        """The packed segments of a range, from any replica: see GetFingerprints."""
         capability = self._capability(location.handle)
         request = GetFingerprints(
             location.handle, location.version, offset, length, seed, capability
@@ -596,7 +624,7 @@ class ChunkClient:
         return (await self._request_any(location, request, CALL_TIMEOUT_MS))[1]
 
     async def stored_ranges(self, location: ChunkLocation) -> list[tuple[int, int]]:
-        """See GetChunkRanges."""
+        """The ranges of a chunk that are not holes, from any replica."""
         request = GetChunkRanges(
             location.handle, location.version, self._capability(location.handle)
         )

@@ -1,21 +1,17 @@
-"""The interfaces through which the vfs uses the servers, with retries and failover hidden.
+"""The interfaces between the vfs and the metaservers, with retries and failover hidden.
 
-`metaserver.py` and `chunkserver.py` implement the two protocols over RPC; tests and the simulator
-have their own implementations. A call ends with a reply or a *final* TideError: a hard mount waits
-for the servers indefinitely, and a soft mount fails with TIMED_OUT.
+`metaserver.py` implements ``MetaServers`` over RPC, and `client/coda/disconnected/servers.py` adds
+the offline emulation. A call ends with a reply or a *final* TideError: a hard mount waits for the
+servers indefinitely, and a soft mount fails with TIMED_OUT.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Sequence
 from typing import Any, Protocol, TypeVar
 
 from ...fs.codec import Buffer
 from ...fs.messages.base import Message, Request
-from ...fs.messages.chunk import ChunkPart
-from ...fs.messages.locations import ChunkLocation
 from ...fs.messages.locks import LockAnswer, LocksGranted, SetLock
-from ...fs.messages.meta import Layout
 from .counters import Counters
-from .future import Future
 
 R = TypeVar("R", bound=Message)
 
@@ -177,116 +173,4 @@ class MetaServers(Protocol):
 
     def committed(self, inode: int, index: int, handle: int) -> None:
         """Record that a reserved chunk was committed or abandoned."""
-        ...
-
-
-Rest = Callable[[], Awaitable[None]]
-"""Completes an operation that was started without a task."""
-
-
-class ChunkServers(Protocol):
-    """The chunkservers, accessed one chunk at a time. Offsets are relative to the chunk.
-
-    After a placement error (STALE_VERSION, NO_CHUNK, REPLICA_FAILED, BAD_CHECKSUM, OUT_OF_ORDER,
-    UNAVAILABLE) the caller fetches a new layout and retries. Other errors are final.
-    """
-
-    sequence: int
-    """The number of the last write. It also supplies the identities of writes."""
-
-    async def read(self, location: ChunkLocation, offset: int, length: int) -> Sequence[Buffer]:
-        """Read exactly ``length`` bytes, with zeros past the end of the chunk. Tries every
-        replica."""
-        ...
-
-    def learn(self, layout: Layout, *, write: bool) -> None:
-        """Store the capabilities of a layout. ``write`` says whether they permit writing."""
-        ...
-
-    def start_read(
-        self, location: ChunkLocation, offset: int, length: int, version: int
-    ) -> Future[Sequence[Buffer]] | None:
-        """Like ``read``, but sends the request before returning, without a task. Returns None if it
-        would have to wait.
-
-        Only one replica is tried, with a short timeout: after an error, call ``read``. ``version``
-        is the data version of the file. While it is unchanged and this client does not write to the
-        chunk, the read may return the chunk's earlier data.
-        """
-        ...
-
-    async def write(
-        self,
-        location: ChunkLocation,
-        offset: int,
-        buffers: Sequence[Buffer],
-        fence: int = 0,
-        *,
-        sync: bool = False,
-        also: Sequence[tuple[int, int]] = (),
-        identity: int = 0,
-    ) -> None:
-        """Write to all replicas. If ``location`` is ``fresh``, the write creates the chunk. See
-        WriteChunk for ``fence``, ``sync``, ``also`` and ``identity``.
-
-        Raises FENCED, or REPLICA_FAILED after reporting the failure to the metaserver. The buffers
-        must not change before this returns, and must never change after a failure.
-        """
-        ...
-
-    def start_write(
-        self,
-        location: ChunkLocation,
-        offset: int,
-        buffers: Sequence[Buffer],
-        fence: int,
-        also: Sequence[tuple[int, int]],
-        done: Callable[[Rest | None], None],
-    ) -> bool:
-        """Like ``write`` with ``sync``, but sends the request before returning, without a task.
-        Returns False, having sent nothing, if it would have to wait.
-
-        ``done`` is called once: with None if all replicas have synced the data. Otherwise the first
-        attempt has failed, and the argument must be called and awaited; it ends as ``write`` does.
-        """
-        ...
-
-    async def sync(self, location: ChunkLocation, since: int) -> None:
-        """Put all data written to the chunk on stable storage on every replica of ``location``.
-
-        ``since`` is the version of this client's oldest unsynced write, or 0 if it wrote nothing.
-        Raises OUT_OF_ORDER if every replica has crashed since then and may have lost data. Other
-        failures are reported to the metaserver and raise REPLICA_FAILED.
-        """
-        ...
-
-    async def clone(self, location: ChunkLocation, source: ChunkLocation, length: int) -> None:
-        """Copy the first ``length`` bytes of a chunk to the fresh chunk ``location``, whose
-        replicas then all have the same data on stable storage. After a failure, some replicas may
-        have the data or receive it later."""
-        ...
-
-    async def assemble(
-        self,
-        location: ChunkLocation,
-        sources: Sequence[ChunkLocation],
-        parts: list[ChunkPart],
-        seed: int,
-        digest: bytes,
-    ) -> None:
-        """Like ``clone``, but from parts of several chunks: see AssembleChunk."""
-        ...
-
-    async def fingerprints(
-        self, location: ChunkLocation, offset: int, length: int, seed: int
-    ) -> Buffer:
-        """The packed segments of a range, from any replica: see GetFingerprints."""
-        ...
-
-    async def have_applied(self, location: ChunkLocation, identity: int) -> list[bool | None]:
-        """Whether each replica has applied a write; None: in doubt. Fails as ``write`` does."""
-        ...
-
-    async def stored_ranges(self, location: ChunkLocation) -> list[tuple[int, int]]:
-        """The ranges of a chunk that are not holes, from any replica."""
         ...

@@ -32,7 +32,7 @@ class CoherentReads:
         self._cache_bytes = core.files.blocks.capacity_bytes
         self._metadata = core.metadata
         self._attributes = core.metadata.attributes
-        self._kernel_pages = core.kernel_pages
+        self._kernel = core.kernel
         self._reintegrator = core.reintegrator
         self._leases = core.leases
         self._reader = core.reader
@@ -69,7 +69,7 @@ class CoherentReads:
         """Read data of one version, which was current at some time during the call."""
         file = opened.file
         if file.has_deferred and self._reintegrator.is_new(file.inode):
-            self._kernel_pages.filled(file)
+            self._kernel.pages_filled(file)
             return self._reader.read_new(file, offset, length)
         found = self._from_memory(file, offset, length)
         if found is not None:
@@ -109,11 +109,11 @@ class CoherentReads:
             return None
         end = min(offset + length, file.size)
         if offset >= end:
-            self._kernel_pages.filled(file)  # the kernel caches a page of zeros
+            self._kernel.pages_filled(file)  # the kernel caches a page of zeros
             return b""
         if not file.data.valid.covers(offset, end):
             return None
-        self._kernel_pages.filled(file)
+        self._kernel.pages_filled(file)
         if file.inode in self._prefetch.unused:
             self._prefetch.hit(file.inode)
         return file.data.get(offset, end)
@@ -128,7 +128,7 @@ class CoherentReads:
 
         def check(found: Buffer) -> MaybeAwaitable[Buffer]:
             if self._has_lasted(file, connection):
-                self._kernel_pages.filled(file)
+                self._kernel.pages_filled(file)
                 return found
             return self._read_when_leased(opened, offset, length)
 
@@ -182,5 +182,5 @@ class CoherentReads:
             finally:
                 file.data.read_ended()
             if self._has_lasted(file, connection):
-                self._kernel_pages.filled(file)
+                self._kernel.pages_filled(file)
                 return found

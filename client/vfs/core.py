@@ -13,6 +13,7 @@ from ...fs.limits import CACHE_BYTES
 from ...fs.ports.clock import Clock
 from ..cache.atimes import AtimeUpdates
 from ..coda.disconnected.overview import Overview
+from ..coda.disconnected.servers import DisconnectableServers
 from ..feed.closes import CloseReports, FeedLink
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
@@ -27,16 +28,16 @@ from ..modlog.log import WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.reintegrate import Reintegrator
 from ..options import AccessTimes
-from ..servers.interface import ChunkServers, MetaServers
+from ..servers.chunkserver import ChunkClient
+from ..servers.interface import MetaServers
 from .attributes import InodeAttributes
 from .directories import Directories
 from .directory_modes import DirectoryModes
 from .directory_pages import DirectoryPages
 from .free_space import FreeSpace
-from .kernel import Kernel, KernelPages
+from .kernel import Kernel
 from .leases import Leases
 from .local_changes import LocalChanges
-from .local_servers import LocalServers
 from .metadata import FileCache, Metadata
 from .mount_xattrs import MountXattrs
 from .names import Names
@@ -62,7 +63,7 @@ class Environment(NamedTuple):
     """The services and options that a vfs is given."""
 
     meta: MetaServers
-    chunks: ChunkServers
+    chunks: ChunkClient
     clock: Clock
     mode: Mode
     nursery: trio.Nursery
@@ -77,7 +78,7 @@ class Environment(NamedTuple):
     fsync_publishes: bool = False
     write_back: bool = True
     """Whether the write-back log is used, in modes with leases."""
-    local: LocalServers | None = None
+    local: DisconnectableServers | None = None
     """The emulation of the servers, in a mode that can work offline."""
     overview: Overview | None = None
     """The source of status reports for users, in a mode that can work offline."""
@@ -103,7 +104,6 @@ class Core:
         handles = HandleTables()
         lease_table = LeaseTable(self._is_in_use)
         self.kernel = Kernel(leases=mode.leases)
-        self.kernel_pages = KernelPages(self.kernel)
         self.free_space = FreeSpace(meta, clock, leases=mode.leases)
         self.files = FileTable(
             environment.cache_bytes, deferred=changes.kept, errors=WritebackErrors(handles.on)

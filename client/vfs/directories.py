@@ -12,6 +12,7 @@ from ...fs.messages.meta import DirectoryEntry, GetAttributes, Node
 from ...fs.ports.clock import Clock
 from ..cache.attributes import NS_PER_MS
 from ..cache.listings import Page
+from ..coda.disconnected.servers import DisconnectableServers
 from ..file_io.writeback_errors import WritebackErrors
 from ..modes import Mode, ValidityBasis
 from ..modlog.reintegrate import Reintegrator
@@ -22,7 +23,6 @@ from .directory_pages import DirectoryPages, fetch_ahead
 from .directory_streams import NewPage, PageAhead
 from .interface import Known, ListingState, OpenedDirectory
 from .kernel import Kernel
-from .local_servers import LocalServers
 from .metadata import Metadata
 from .open_files import OpenDirectory, OpenFiles
 from .prefetch.listings import Prefetch
@@ -42,7 +42,7 @@ class Directories:
         kernel: Kernel,
         errors: WritebackErrors,
         reintegrator: Reintegrator,
-        local: LocalServers | None,
+        local: DisconnectableServers | None,
         pages: DirectoryPages,
         prefetch: Prefetch,
     ) -> None:
@@ -307,7 +307,7 @@ class Directories:
             return None
         return self._reintegrator.flush() if self._local is None else self._flush_to(self._local)
 
-    async def _flush_to(self, local: LocalServers) -> None:
+    async def _flush_to(self, local: DisconnectableServers) -> None:
         """Send the write-back log, then sync the offline log if the mount went offline
         meanwhile."""
         await self._reintegrator.flush()

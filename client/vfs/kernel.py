@@ -95,50 +95,40 @@ class Kernel:
         if self.leased is not None:
             self.leased.forget_all(file.inode for file in opened)
 
+    # --- the page cache under leases. All pages of a file must be of its current data version, for
+    # read(2) and for splice(2)
 
-class KernelPages:
-    """Tracks the kernel's page cache in modes with leases. All pages of a file must be of its
-    current data version, for read(2) and for splice(2)."""
-
-    def __init__(self, kernel: Kernel) -> None:
-        self._kernel = kernel
-
-    def are_current(self, file: File) -> bool:
+    def has_current_pages(self, file: File) -> bool:
         """Whether the kernel has pages of a file that is being opened, all of the current
         version."""
-        leased = self._kernel.leased
-        assert leased is not None
-        return leased.pages_version(file.inode) == file.version
+        assert self.leased is not None
+        return self.leased.pages_version(file.inode) == file.version
 
-    def filled(self, file: File) -> None:
+    def pages_filled(self, file: File) -> None:
         """Record that the kernel receives data of the file's current version."""
-        leased = self._kernel.leased
-        if leased is not None and file.paged:
-            leased.note_pages(file.inode, file.version)
+        if self.leased is not None and file.paged:
+            self.leased.note_pages(file.inode, file.version)
 
-    def invalidate_old(self, file: File) -> bool:
+    def invalidate_old_pages(self, file: File) -> bool:
         """Invalidate pages of another version. Returns whether there are any."""
-        leased = self._kernel.leased
-        if leased is None or leased.pages_version(file.inode) in (None, file.version):
+        if self.leased is None or self.leased.pages_version(file.inode) in (None, file.version):
             return False
-        leased.invalidate_pages(file.inode)
+        self.leased.invalidate_pages(file.inode)
         return True
 
-    def invalidate(self, file: File) -> None:
+    def invalidate_pages(self, file: File) -> None:
         """Invalidate all pages, after a local change that the data version does not show yet."""
-        leased = self._kernel.leased
-        if leased is not None and leased.pages_version(file.inode) is not None:
-            leased.invalidate_pages(file.inode)
+        if self.leased is not None and self.leased.pages_version(file.inode) is not None:
+            self.leased.invalidate_pages(file.inode)
 
-    def without_old(self, file: File, opened: Opened) -> MaybeAwaitable[Opened]:
+    def without_old_pages(self, file: File, opened: Opened) -> MaybeAwaitable[Opened]:
         """The reply to an open(2), once the kernel has no pages of another version for splice(2) to
         read."""
-        if opened.direct_io or not self.invalidate_old(file):
+        if opened.direct_io or not self.invalidate_old_pages(file):
             return opened
         return self._when_invalidated(file, opened)
 
     async def _when_invalidated(self, file: File, opened: Opened) -> Opened:
-        leased = self._kernel.leased
-        if leased is not None:
-            await leased.wait_pages_invalidated(file.inode)
+        if self.leased is not None:
+            await self.leased.wait_pages_invalidated(file.inode)
         return opened

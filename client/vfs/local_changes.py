@@ -14,9 +14,9 @@ from ...fs.messages.base import Message
 from ...fs.messages.meta import Change, Entry, Lookup, Rename, Unlink
 from ..cache.dentries import Absence
 from ..coda.disconnected.logged import entries_of
+from ..coda.disconnected.servers import DisconnectableServers
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
-from .local_servers import LocalServers
 from .metadata import Metadata
 from .write_leases import WriteLeases
 
@@ -32,7 +32,7 @@ class LocalChanges:
         metadata: Metadata,
         write_leases: WriteLeases,
         reintegrator: Reintegrator,
-        local: LocalServers | None,
+        local: DisconnectableServers | None,
     ) -> None:
         self._local = local
         self._metadata = metadata

@@ -38,7 +38,6 @@ class PagedFiles:
         self._meta = core.meta
         self._clock = core.clock
         self._kernel = core.kernel
-        self._kernel_pages = core.kernel_pages
         self._files = core.files
         self._cache_bytes = core.files.blocks.capacity_bytes
         self._metadata = core.metadata
@@ -74,7 +73,7 @@ class PagedFiles:
             self._metadata.was_read(file.inode)
         if file.inode in self._kernel.grown:
             return self._extended(file, opened)
-        return self._kernel_pages.without_old(file, opened)
+        return self._kernel.without_old_pages(file, opened)
 
     async def _extended(self, file: File, opened: Opened) -> Opened:
         await self._kernel.extend(file)
@@ -102,7 +101,7 @@ class PagedFiles:
         shows_zeros = _pages_show_zeros(file) and not flags & os.O_ACCMODE
         paged = self._kernel.leased is not None and not (flags & past_pages or shows_zeros)
         if paged:
-            keep_cache = self._kernel_pages.are_current(file)
+            keep_cache = self._kernel.has_current_pages(file)
         # Other clients may append as well, so the kernel does not know the size.
         direct = (mode.direct_io and not paged) or append or shows_zeros
         mappable = flags & os.O_ACCMODE == os.O_RDWR and not direct
@@ -162,7 +161,7 @@ class PagedFiles:
         if self._mode.write_through:
             if self._deferred_writes.write(file, offset, data):
                 if file.paged:
-                    self._kernel_pages.invalidate(file)
+                    self._kernel.invalidate_pages(file)
                 return len(data)
             return self._write_through(opened, offset, data)
         if file.writes.failure is not None or file.lost or not self._writer.has_space(len(data)):
@@ -194,12 +193,12 @@ class PagedFiles:
             opened.check_not_lost()  # the lease may be of a later session than the lock
             if self._deferred_writes.write(file, offset, data, holds_append_lock=True):
                 if file.paged:
-                    self._kernel_pages.invalidate(file)
+                    self._kernel.invalidate_pages(file)
                 return len(data)
             file.write(offset, data, self._clock.wall_ns())
             await self._write_out(file, offset, offset + len(data))
         if file.paged:
-            self._kernel_pages.invalidate_old(file)
+            self._kernel.invalidate_old_pages(file)
         return len(data)
 
     def _append(self, file: File, assumed_end: int, data: Buffer) -> MaybeAwaitable[int]:

@@ -82,7 +82,7 @@ class Recalls:
                 busy.append(file)
             elif file is not None:
                 file.data.stop_fetching()
-        invalidating = self._invalidate_kernel(inodes)
+        invalidating = self._kernel.invalidate(inodes)
         if busy or has_unsent:
             return self._return_leases(
                 inodes, generation, self._table.connection, busy, invalidating
@@ -97,9 +97,6 @@ class Recalls:
             or self._locks.cached.has_unreported(inode)
         )
 
-    def _invalidate_kernel(self, inodes: list[int]) -> Awaitable[None] | None:
-        return self._kernel.invalidate(inodes)
-
     async def _return_leases(
         self,
         inodes: list[int],
@@ -110,7 +107,7 @@ class Recalls:
     ) -> None:
         with _closing(invalidating):
             await self._finish_work(inodes, generation, connection, busy)
-            cached_meanwhile = self._invalidate_kernel(inodes)
+            cached_meanwhile = self._kernel.invalidate(inodes)
             await _all_of(invalidating, cached_meanwhile, self._open_files.announced(inodes))
 
     async def _finish_work(

@@ -39,8 +39,8 @@ from ...fs.messages.own_snapshots import (
     VolumeRoots,
 )
 from ...fs.messages.volumes import ListVolumes, Volumes
+from ..coda.disconnected.servers import DisconnectableServers
 from ..servers.interface import MetaServers
-from .local_servers import LocalServers
 from .nested_volumes import omission
 
 TIMEOUT_S = 30
@@ -66,7 +66,7 @@ class _Submitted:
 class SnapshotXattrs:
     """The snapshot attributes of one vfs."""
 
-    def __init__(self, meta: MetaServers, local: LocalServers | None) -> None:
+    def __init__(self, meta: MetaServers, local: DisconnectableServers | None) -> None:
         self._meta = meta
         self._local = local
         self._submitted: dict[tuple[int, bytes], _Submitted] = {}

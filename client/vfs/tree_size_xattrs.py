@@ -16,11 +16,11 @@ from msgspec.structs import asdict, replace
 from ...fs.errors import Code, TideError
 from ...fs.messages.tree_size import GetTreeSize, TreeTotals
 from ...fs.snapshot_inodes import is_in_snapshot, is_in_trash
+from ..coda.disconnected.servers import DisconnectableServers
 from ..file_io.file_table import FileTable
 from ..file_io.writeback import Writer
 from ..modlog.reintegrate import Reintegrator
 from ..servers.interface import MetaServers
-from .local_servers import LocalServers
 
 _FIELDS = {
     b"user.tidefs.rbytes": "occupied_bytes",
@@ -42,7 +42,7 @@ class TreeSizeXattrs:
         files: FileTable,
         writer: Writer,
         reintegrator: Reintegrator,
-        local: LocalServers | None,
+        local: DisconnectableServers | None,
         *,
         publishes_on_close: bool,
     ) -> None:

@@ -41,7 +41,7 @@ class Weather:
 
 
 class FakeChunks:
-    """The ``ChunkServers`` of one mount. Asserts that a payload does not change in flight."""
+    """The ``ChunkClient`` of one mount. Asserts that a payload does not change in flight."""
 
     def __init__(self, cluster):
         self.cluster = cluster

@@ -56,9 +56,10 @@ from ....fs.ports.clock import Clock
 from ...modlog.log import Record, SentBatch
 from ...servers.counters import Counters
 from ...servers.future import resolved, then
-from ...servers.interface import HeldLocks, MetaServers, SessionEvents, UnsentChanges
+from ...servers.interface import HeldLocks, SessionEvents, UnsentChanges
+from ...servers.metaserver import MetaClient
 from ...servers.retryable_errors import opened_inode, opens
-from ...servers.slot_table import Observer, UnansweredError
+from ...servers.slot_table import UnansweredError
 from ...takeover_record import OfflineRecord
 from .connectivity import NS_PER_MS, Connectivity, State
 from .doubts import Doubts
@@ -88,24 +89,6 @@ METADATA_CHANGES = (
     *(Create, MakeDirectory, MakeSymlink, Link, Unlink, RemoveDirectory, Rename),
     *(SetXattr, RemoveXattr),
 )
-
-
-class RemoteServers(MetaServers, Protocol):
-    """The real metaservers."""
-
-    async def probe(self, timeout_ms: int) -> None:
-        """Wait for a reply from the leader; TideError on timeout."""
-        ...
-
-    def observe(self, observer: Observer) -> None:
-        """Report each change and its outcome to ``observer``."""
-        ...
-
-    def was_evicted(self, session: int) -> bool: ...
-
-    def set_offline(self, cut_off: bool) -> None:
-        """Set whether requests that wait for a server fail with NOT_CACHED."""
-        ...
 
 
 class WriteBack(Protocol):
@@ -151,7 +134,7 @@ class DisconnectableServers:
 
     def __init__(
         self,
-        remote: RemoteServers,
+        remote: MetaClient,
         emulator: Emulator,
         connectivity: Connectivity,
         numbers: InodeNumbers,
@@ -402,7 +385,8 @@ class DisconnectableServers:
         return {inode: known.attributes() for inode, known in found if known is not None}
 
     def catch_up(self) -> None:
-        """Apply all queued replies to the tree."""
+        """Apply all queued replies to the tree. A mount that is killed and then starts offline
+        shows only the applied replies."""
         if self._replies:
             self._learn(len(self._replies))
 

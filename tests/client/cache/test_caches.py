@@ -9,12 +9,19 @@ from tidefs.client.cache.blocks import BlockCache
 from tidefs.client.cache.dentries import ABSENT, DentryCache
 from tidefs.client.file_io.file_table import FileTable
 from tidefs.client.file_io.readahead import RANDOM_UNIT_BYTES, ReadAhead
+from tidefs.client.file_io.writeback_errors import WritebackErrors
 from tidefs.client.leases import LeaseTable
 from tidefs.client.modes import DEFAULT_MODE, MODES, Validity, ValidityBasis, mode_named
 from tidefs.client.vfs.open_files import Handles
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import CACHE_BLOCK_BYTES, CHECKSUM_BLOCK_BYTES, KIB, READ_AHEAD_BYTES
+from tidefs.fs.limits import (
+    CACHE_BLOCK_BYTES,
+    CACHE_BYTES,
+    CHECKSUM_BLOCK_BYTES,
+    KIB,
+    READ_AHEAD_BYTES,
+)
 
 SECOND = 1_000_000_000
 
@@ -302,7 +309,7 @@ class TestHandles:
 
 
 def test_a_reply_does_not_undo_changes_in_the_write_back_log():
-    files = FileTable(deferred={2})
+    files = FileTable(CACHE_BYTES, {2}, WritebackErrors(lambda inodes: ()))
     file = files.get(attributes())
     file.write(0, b"bytes", SECOND)
     file.move_to_chunks()

@@ -27,7 +27,7 @@ ROOT = 1
 
 
 class Link:
-    """A mount's link to the metaservers; implements ``RemoteServers``.
+    """A mount's link to the metaservers; stands in for ``MetaClient``.
 
     With ``silent``, nothing is delivered. With ``deaf``, requests are delivered but replies are
     not.

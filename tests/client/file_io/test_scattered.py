@@ -5,8 +5,9 @@ import sys
 
 import pytest
 from tidefs.client.file_io.file_table import FileTable
+from tidefs.client.file_io.writeback_errors import WritebackErrors
 from tidefs.fs.attributes import Attributes, Kind
-from tidefs.fs.limits import CHUNK_BYTES
+from tidefs.fs.limits import CACHE_BYTES, CHUNK_BYTES
 from tidefs.fs.messages.locations import ChunkLocation
 from tidefs.tests.client.file_io.test_written_back import ME, ROOT
 
@@ -31,7 +32,7 @@ class Steps:
 def steps_to_write_again(pages):
     """Count the calls needed to rewrite ``pages`` unsynced pages after a replica fails."""
     times = 1000 * 10**9, 1000 * 10**9, 1000 * 10**9
-    files = FileTable()
+    files = FileTable(CACHE_BYTES, (), WritebackErrors(lambda inodes: ()))
     file = files.get(Attributes(2, Kind.FILE, 0o644, 1, 0, 0, 0, CHUNK_BYTES, 0, *times, 1, 1))
     for number in range(pages):
         start = 2 * number * PAGE
