@@ -15,9 +15,9 @@ from ....fs.errors import TideError
 from ....fs.messages.meta import Publish
 from ...modlog.log import Record
 from ...vfs.core import Core
-from ...vfs.local_servers import LocalServers
 from ...wholefile.container import Container, checksum_of_all
 from ...wholefile.store import Containers
+from ..disconnected.servers import DisconnectableServers
 
 log = logging.getLogger(__name__)
 
@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 class HandOver:
     """Implements ``WriteBack`` for one mount."""
 
-    def __init__(self, core: Core, local: LocalServers, containers: Containers) -> None:
+    def __init__(self, core: Core, local: DisconnectableServers, containers: Containers) -> None:
         self._local = local
         self._containers = containers
         self._reintegrator = core.reintegrator

@@ -14,6 +14,7 @@ from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file
 from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import decoded
+from ...servers.metaserver import MetaClient
 from .conflicts import Conflict, Conflicts, Kind
 from .connectivity import Connectivity, Order, State
 from .emulator import Emulator
@@ -23,7 +24,7 @@ from .journal import Journal, Verifier, always
 from .offline_log import OfflineLog
 from .records import HISTORY, LOCAL_VERSIONS, ORDER
 from .salvage import QUARANTINE, described, unused_changes
-from .servers import DisconnectableServers, RemoteServers
+from .servers import DisconnectableServers
 from .tree import Tree
 
 JOURNAL = "journal"
@@ -57,7 +58,7 @@ class Local(NamedTuple):
         self.journal.put(HISTORY, pack(history))
 
     def servers(
-        self, ports: Ports, remote: RemoteServers, history: int | None = None
+        self, ports: Ports, remote: MetaClient, history: int | None = None
     ) -> DisconnectableServers:
         """Wrap ``remote`` so that the emulator can stand in for it. ``history``: that of the
         servers, if one has replied."""
