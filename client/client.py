@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import NamedTuple
@@ -15,11 +15,13 @@ from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.limits import CACHE_BYTES, FILE_CACHE_BYTES, MOUNT_CONNECT_TIMEOUT_MS
 from ..fs.ports import Ports
+from .coda.contents.hand_over import HandOver
 from .coda.contents.slow_uplink import watch_uplink
 from .coda.disconnected.connectivity import Order
 from .coda.disconnected.local import Local, check_cluster
 from .coda.disconnected.overview import Overview
-from .coda.disconnected.servers import DisconnectableServers
+from .coda.disconnected.servers import DisconnectableServers, MountParts
+from .coda.hoard.cached_versions import CachedVersions
 from .coda.hoard.hoard import Hoard, open_hoard
 from .coda.other_history import set_cache_aside
 from .coda.reintegration.lost_history import LostHistory
@@ -117,7 +119,7 @@ class Client:
         chunks: ChunkClient,
         vfs: Vfs,
         tasks: trio.Nursery,
-        disconnection: Disconnection | None = None,
+        disconnection: Disconnection | None,
     ) -> None:
         self.disconnection = disconnection
         self.meta = meta
@@ -260,8 +262,8 @@ def assemble(
     """Create the other components of a client. ``starter`` gets their background tasks."""
     meta, cluster, local, containers, tasks = foundation
     mode = options.mode
-    servers = None if local is None else local.servers(ports, meta, meta.history)
-    overview, feed = None, FeedLink(meta)
+    servers = None if local is None else local.servers(ports, meta, lambda: parts, meta.history)
+    overview, feed = None, FeedLink(meta, to_remote=int, is_logged=lambda inode: False)
     if local is not None and servers is not None:
         if inherited is not None:
             servers.inherit(inherited)
@@ -292,8 +294,6 @@ def assemble(
         feed=feed,
     )
     vfs = new_vfs(environment, containers)
-    if mode.leases and isinstance(vfs.contents, PagedFiles):
-        meta.drop_pages = vfs.contents.drop_pages
     starter.start_soon(vfs.run)
     if local is not None and servers is not None and containers is not None:
         assert overview is not None
@@ -317,13 +317,45 @@ def assemble(
         starter.start_soon(send)
         starter.start_soon(lost.run)
         starter.start_soon(watch_uplink, servers, vfs.core.files, chunks)
-        hoard = open_hoard(local, servers, containers, vfs, starter, is_inherited=bool(inherited))
+        hoard = open_hoard(local, servers, containers, vfs, starter)
+        cached = CachedVersions(local.tree, containers, vfs.core.metadata)
+        parts: MountParts = mount_parts(
+            vfs, sender, cached.show, hoard.changed_elsewhere, lost.is_pending
+        )
+        if servers.emulates and inherited is None:  # a predecessor has made the switch already
+            cached.show()
         guarded = Guarded(vfs, servers, local.tree, containers, ports.disk, sessions.open)
         disconnection = Disconnection(
             local, servers, containers, sender, hoard, overview, guarded, sessions
         )
         return Client(meta, cluster, connections, chunks, vfs, tasks, disconnection)
-    return Client(meta, cluster, connections, chunks, vfs, tasks)
+    return Client(meta, cluster, connections, chunks, vfs, tasks, None)
+
+
+def mount_parts(
+    vfs: Vfs,
+    sender: Reintegration,
+    cut_off: Callable[[], None],
+    changed_elsewhere: Callable[[list[int]], None],
+    must_stay_offline: Callable[[], bool],
+) -> MountParts:
+    """Close the cycle between the servers of a mode that can work offline and their users."""
+    core, files = vfs.core, vfs.contents
+    assert core.local is not None
+    assert isinstance(files, WholeFiles)
+    hand_over = HandOver(core, core.local, files.containers)
+    return MountParts(
+        locks=core.locks,
+        hand_over=hand_over.hand_over,
+        cut_off=cut_off,
+        resume=hand_over.resume,
+        interrupted=files.publisher.bases.interrupted,
+        changed_elsewhere=changed_elsewhere,
+        sync_with_log=files.containers.sync_with_log,
+        log_writes=files.publisher.log_writes,
+        must_review=lambda: bool(sender.review.pending()),
+        must_stay_offline=must_stay_offline,
+    )
 
 
 class ReintegrationSessions:
@@ -395,7 +427,7 @@ async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: 
     return meta.cluster
 
 
-def new_vfs(environment: Environment, containers: Containers | None = None) -> Vfs:
+def new_vfs(environment: Environment, containers: Containers | None) -> Vfs:
     """Create a vfs that caches whole files in ``containers``, or else blocks in memory."""
     core = Core(environment, containers)
     return Vfs(core, PagedFiles(core) if containers is None else WholeFiles(core, containers))

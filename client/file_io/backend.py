@@ -36,10 +36,10 @@ class Backend(NamedTuple):
     buffers: bool
     """Whether a write returns before its data is committed. If so, other clients may see part of
     the data before the rest."""
-    offline_timeout_ms: int | None = None
+    offline_timeout_ms: int | None
     """How long an operation waits for chunkservers if the mount can continue offline. None: use
     ``timeout_ms``."""
-    bound: Container[int] = ()
+    bound: Container[int]
     """See ``LockingProcesses.bound``."""
 
     def session_for(self, file: File) -> int | None:

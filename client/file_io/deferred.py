@@ -37,13 +37,19 @@ file was deleted or changed by another client, a lock was lost, or a budget has 
 class DeferredWrites:
     """The deferred writes to all files of a mount."""
 
-    def __init__(self, backend: Backend, writer: Writer, leases: LeaseTable) -> None:
+    def __init__(
+        self,
+        backend: Backend,
+        writer: Writer,
+        leases: LeaseTable,
+        park: Callable[[File, TideError], object],
+    ) -> None:
+        """``park`` retains data for which the chunkservers have no space."""
         self._leases = leases
         self._backend = backend
         self._reintegrator = backend.reintegrator
         self._writer = writer
-        self.park: Callable[[File, TideError], object]
-        """Retains data for which the chunkservers have no space. It must be set before use."""
+        self._park = park
 
     def write(
         self,
@@ -156,7 +162,7 @@ class DeferredWrites:
                 detail = f"no server knows that inode {file.inode} is about to be created"
                 raise TideError(Code.INVALID, detail) from error
             if error.code is Code.NO_SPACE:
-                self.park(file, error)
+                self._park(file, error)
                 return None
             if error.code not in FINAL_ERRORS:
                 raise

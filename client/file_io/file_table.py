@@ -32,6 +32,11 @@ class FileTable:
         file = self._files.get(inode)
         return file is not None and file.is_inline
 
+    def is_written(self, inode: int) -> bool:
+        """Whether a file is open for writing."""
+        file = self._files.get(inode)
+        return file is not None and file.writers > 0
+
     def get(self, attributes: Attributes) -> File:
         """Return the file, creating it if necessary. The attributes must be fresh from a server."""
         file = self._files.get(attributes.inode)

@@ -37,17 +37,20 @@ class Process:
 class LockingProcesses:
     """The table of one vfs. It is empty while no lock is held or lost."""
 
-    def __init__(self, is_open: Callable[[int], bool]) -> None:
-        """``is_open``: whether an inode is open as a file."""
+    def __init__(self, is_open: Callable[[int], bool], discard: Callable[[int], None]) -> None:
+        """``is_open``: whether an inode is open as a file. ``discard`` drops the uncommitted data
+        of an inode, and reports the loss."""
         self.by_pid: dict[int, Process] = {}
         self.bound: Counter[int] = Counter()
         """The inodes whose changes are now bound to the session."""
-        self.on_change: Callable[[], None] = lambda: None
-        """Called when the locks of a process have changed."""
-        self.discard: Callable[[int], None] = lambda inode: None
-        """Drops the uncommitted data of an inode, and reports the loss."""
+        self._listeners: list[Callable[[], None]] = []
+        self.discard = discard
         self._is_open = is_open
         self._held: dict[int, set[Acquired]] = {}
+
+    def listen(self, changed: Callable[[], None]) -> None:
+        """Call ``changed`` whenever the locks of a process have changed."""
+        self._listeners.append(changed)
 
     # --- locks
 
@@ -56,7 +59,8 @@ class LockingProcesses:
         if lock not in process.held:
             process.held.add(lock)
             self._held.setdefault(lock.holder.inode, set()).add(lock)
-            self.on_change()
+            for changed in self._listeners:
+                changed()
 
     def unlocked(self, inode: int, holds: Callable[[Holder], bool]) -> None:
         """Remove the locks on a file that have ended."""
@@ -100,7 +104,8 @@ class LockingProcesses:
                 self._unbind(process.files.pop())
             if not process.lost:
                 del self.by_pid[process.pid]
-        self.on_change()
+        for changed in self._listeners:
+            changed()
 
     # --- changes
 

@@ -13,11 +13,10 @@ from ...fs.messages.modlog import BatchedClose
 class LoggedCloses:
     """The closes of one mount that wait for earlier changes."""
 
-    def __init__(self) -> None:
-        self.is_written: Callable[[int], bool] = lambda inode: False
-        """Whether a file is open for writing again. Its next close replaces the logged one."""
-        self.returned: Callable[[list[int]], None] = lambda inodes: None
-        """Called with the files that no batch will report."""
+    def __init__(self, is_written: Callable[[int], bool]) -> None:
+        """``is_written``: whether a file is open for writing again. Its next close replaces the
+        logged one."""
+        self._is_written = is_written
         self._waiting: deque[tuple[int, int]] = deque()
         """The number of changes before each close, and its inode."""
         self._in_batch: list[BatchedClose] = []
@@ -38,18 +37,18 @@ class LoggedCloses:
 
     def for_request(self) -> list[BatchedClose]:
         """The closes to send with the batch now."""
-        return [one for one in self._in_batch if not self.is_written(one.inode)]
+        return [one for one in self._in_batch if not self._is_written(one.inode)]
 
-    def end_batch(self, refused: Collection[int], *, is_last: bool) -> None:
+    def end_batch(self, refused: Collection[int], *, is_last: bool) -> list[int]:
         """Finish an applied batch. The servers have ignored the closes of the files with a
-        ``refused`` change. ``is_last``: the log is empty."""
+        ``refused`` change. ``is_last``: the log is empty. Returns the files that no batch will
+        report."""
         inodes = [one.inode for one in self._in_batch if one.inode in refused]
         self._in_batch = []
         if is_last:
             inodes += [inode for _, inode in self._waiting]
             self._waiting.clear()
-        if inodes:
-            self.returned(inodes)
+        return inodes
 
     def take_all(self) -> list[int]:
         """Remove and return all files, because the log has lost its changes."""

@@ -209,7 +209,7 @@ class Staged(msgspec.Struct, frozen=True):
 
 
 class Stage(Protocol):
-    """Writes the data of a record's file to the chunkservers: see ``Writer.stage``."""
+    """Writes the data of a record's file to the chunkservers: see ``DeferredWrites.stage``."""
 
     def __call__(
         self, file: Any, before: Attributes, *, alone: bool, again: bool
@@ -220,7 +220,7 @@ class Stage(Protocol):
 class WriteBackLog:
     """The unsent changes of one mount."""
 
-    def __init__(self, bound: Collection[int] = ()) -> None:
+    def __init__(self, bound: Collection[int]) -> None:
         """``bound``: see ``LockingProcesses.bound``."""
         self._bound = bound
         self._records: deque[Record] = deque()

@@ -34,8 +34,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
+from typing import Any, Protocol, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -120,6 +120,19 @@ Renumbered = Callable[[Mapping[int, int]], None]
 """Called with the old and new numbers when unsent inodes are renumbered."""
 
 
+class WriteBackUsers(Protocol):
+    """The calls of write-back to the components that are built on it."""
+
+    @property
+    def stage(self) -> Stage: ...
+
+    def accepted(self, records: Iterable[Record]) -> None:
+        """Called when the servers have applied changes as predicted."""
+
+    def report_closes(self, inodes: list[int]) -> None:
+        """Called with the closed files that no batch will report."""
+
+
 class Reintegrator:
     """Applies changes locally, and sends the write-back log of one mount."""
 
@@ -130,21 +143,21 @@ class Reintegrator:
         nursery: trio.Nursery,
         view: ExclusiveView,
         changes: WriteBackLog,
+        closes: LoggedCloses,
         lost: Lost,
         renumbered: Renumbered,
+        users: WriteBackUsers,
         *,
+        watched: Container[int],
         enabled: bool,
-        only_whole_files: bool = False,
+        only_whole_files: bool,
     ) -> None:
         """Unless ``enabled``, the log stays empty. ``only_whole_files``: it takes no partial
-        changes of file data. ``stage`` must be set before use."""
+        changes of file data. ``watched``: the volumes that have a change feed."""
         self.enabled = enabled
-        self.accepted: Callable[[list[Record]], None] | None = None
-        """Called when the servers have applied changes as predicted."""
-        self.stage: Stage
-        self.watched: Container[int] = ()
-        """The volumes that have a change feed."""
-        self.closes = LoggedCloses()
+        self.closes = closes
+        self._users = users
+        self._watched = watched
         self._meta = meta
         self._clock = clock
         self._view = view
@@ -154,6 +167,7 @@ class Reintegrator:
         self.touches, self.relies_on = changes.touches, changes.relies_on
         self.park, self.parked = changes.park, changes.parked
         self.is_new, self.void_bound = changes.is_new, changes.void_bound
+        self.note_append = changes.note_append
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)
         self._sender = BatchSender(meta)
@@ -222,7 +236,7 @@ class Reintegrator:
                 self._more.set()
         self._log.add(record)
         self._wake_if_due()
-        if scope.volume in self.watched:
+        if scope.volume in self._watched:
             self._send_soon()
         return predicted.reply  # type: ignore[return-value]  # to cast is a call
 
@@ -233,10 +247,6 @@ class Reintegrator:
             return 0
         found, unleased = self._view.ancestors(directory)
         return unleased if len(found) < BUFFERED_DELETION_DEPTH_MAX else 0
-
-    def note_append(self) -> None:
-        """Record that the contents that were just logged only append to their file."""
-        self._log.note_append()
 
     def log_close(self, inode: int) -> None:
         """Report a closed file with the log, which must not be empty."""
@@ -553,7 +563,7 @@ class Reintegrator:
         if not self._log.count:
             self._is_exclusive = True
         incomplete = {batch[at].after[0].inode for at in refused} | self.parked.keys()
-        self.closes.end_batch(incomplete, is_last=not self._log.count)
+        self._users.report_closes(self.closes.end_batch(incomplete, is_last=not self._log.count))
 
     async def _reply_to(
         self, batch: Sequence[Record], staged: dict[int, Staged], overwritten: list[int]
@@ -651,7 +661,7 @@ class Reintegrator:
         def is_exclusive(inode: int) -> bool:
             return self._is_exclusive or self._log.is_new(inode)
 
-        found = await self.staging.run(self.stage, batch, is_exclusive, again=again)
+        found = await self.staging.run(self._users.stage, batch, is_exclusive, again=again)
         needs_space = any(record.request is None for record in batch)
         if needs_space and self._clock.monotonic_ns() >= self._free_until_ns:
             await self._query_free_space()
@@ -733,12 +743,11 @@ class Reintegrator:
             if not reply.refused and self._is_exclusive and set(differ) - self.parked.keys():
                 log_bug(log, f"inodes {differ} are not as predicted")
             self._lost(differ, None)
-        if self.accepted is not None:
-            unknown = {one.inode for refused in reply.refused for one in batch[refused.at].after}
-            unknown.update(differ)
-            self.accepted(
-                [one for one in batch if unknown.isdisjoint(seen.inode for seen in one.after)]
-            )
+        unknown = {one.inode for refused in reply.refused for one in batch[refused.at].after}
+        unknown.update(differ)
+        self._users.accepted(
+            one for one in batch if unknown.isdisjoint(seen.inode for seen in one.after)
+        )
 
     def _refused(self, record: Record, refused: Refused) -> None:
         if record.is_void:

@@ -17,7 +17,7 @@ R = TypeVar("R", bound=Message)
 
 
 class SessionEvents(Protocol):
-    """Callbacks for session events. None of them waits."""
+    """Callbacks for session events. Only ``resuming`` waits."""
 
     def linked(self) -> None:
         """Called for each new connection. Notifications may have been missed."""
@@ -29,6 +29,10 @@ class SessionEvents(Protocol):
 
     def granted(self, notice: LocksGranted) -> None:
         """Called when locks that were waited for are granted."""
+        ...
+
+    async def resuming(self) -> None:
+        """Called before a resumption, which ends the leases without a recall."""
         ...
 
     def leases_to_reclaim(self) -> list[int]:

@@ -15,7 +15,7 @@ whether that is harmful.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Sequence
 from typing import Any, TypeVar, cast
 
 import trio
@@ -85,12 +85,11 @@ class MetaClient:
         """The id of the latest session; 0 before the first one."""
         self.generations = Generations()
         self._opens = OpenInodes()
-        self.drop_pages: Callable[[], Awaitable[None]] | None = None
-        """Drops the kernel's pages, in a mode whose leases cover mappings."""
         self._links = LinkKeeper(ports, addresses, owner, self._opens, self, readdress, memory)
         self._slots = SlotTable(self._links)
         self._inflight = InflightRequests(self._links, self._opens, self._slots, self)
         self._events: SessionEvents | None = None
+        """None in a client without a vfs, and until a mount has found its cluster."""
         self._unsent: UnsentChanges | None = None
         self._something_closed = trio.Event()
         self._refusals: dict[Backoff, TideError] = {}
@@ -351,9 +350,10 @@ class MetaClient:
 
     async def resuming(self) -> None:
         """End the leases, and wait until no mapping shows data that they covered."""
-        if self.drop_pages is not None:
-            self.leases_to_reclaim()
-            await self.drop_pages()
+        self.feeds.linking()
+        self.generations.end_all()
+        if self._events is not None:
+            await self._events.resuming()
 
     def leases_to_reclaim(self) -> list[int]:
         """The inodes whose write leases the session reclaims on the next link."""

@@ -1,9 +1,11 @@
 """Assembles the components of a mount that are the same in every mode.
 
 Each component is given the components that it calls, so they are constructed in dependency order.
+A component that calls a later one does so through ``Core``.
 File data is cached differently in each mode, by a layer on top (`file_contents.py`).
 """
 
+from collections.abc import Iterable
 from functools import partial
 from typing import NamedTuple
 
@@ -24,7 +26,8 @@ from ..file_io.writeback_errors import WritebackErrors
 from ..leases import LeaseTable
 from ..locks.processes import LockingProcesses
 from ..modes import Mode, ValidityBasis
-from ..modlog.log import WriteBackLog
+from ..modlog.closes import LoggedCloses
+from ..modlog.log import Record, Stage, WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.reintegrate import Reintegrator
 from ..options import AccessTimes
@@ -68,6 +71,12 @@ class Environment(NamedTuple):
     mode: Mode
     nursery: trio.Nursery
     """The nursery for background tasks. It must stay open until the vfs is closed."""
+    local: DisconnectableServers | None
+    """The emulation of the servers, in a mode that can work offline."""
+    overview: Overview | None
+    """The source of status reports for users, in a mode that can work offline."""
+    feed: FeedLink | None
+    """Where closed files are reported for change feeds; None: they are not."""
     timeout_ms: int | None = None
     """The timeout of a soft mount; None: a hard mount."""
     cache_bytes: int = CACHE_BYTES
@@ -78,18 +87,12 @@ class Environment(NamedTuple):
     fsync_publishes: bool = False
     write_back: bool = True
     """Whether the write-back log is used, in modes with leases."""
-    local: DisconnectableServers | None = None
-    """The emulation of the servers, in a mode that can work offline."""
-    overview: Overview | None = None
-    """The source of status reports for users, in a mode that can work offline."""
-    feed: FeedLink | None = None
-    """Where closed files are reported for change feeds; None: they are not."""
 
 
 class Core:
     """The components of a vfs. ``file_cache`` is the file cache, in a mode that has one."""
 
-    def __init__(self, environment: Environment, file_cache: FileCache | None = None) -> None:
+    def __init__(self, environment: Environment, file_cache: FileCache | None) -> None:
         mode, meta = environment.mode, environment.meta
         clock, nursery = environment.clock, environment.nursery
         self.mode = mode
@@ -99,7 +102,7 @@ class Core:
         self.host = environment.host
         self.fsync_publishes = environment.fsync_publishes
         self.local = environment.local
-        processes = self.locking_processes = LockingProcesses(self._is_open)
+        processes = self.locking_processes = LockingProcesses(self._is_open, self._discard)
         changes = WriteBackLog(processes.bound)
         handles = HandleTables()
         lease_table = LeaseTable(self._is_in_use)
@@ -131,8 +134,11 @@ class Core:
             nursery,
             exclusive,
             changes,
+            LoggedCloses(self.files.is_written),
             self.metadata.mispredicted,
             self.open_files.renumber,
+            self,
+            watched=() if environment.feed is None else environment.feed.meta.feeds.volumes,
             enabled=mode.write_back and environment.write_back,
             only_whole_files=mode.disconnects,
         )
@@ -161,11 +167,9 @@ class Core:
         self.leases = Leases(meta, self.metadata, self.reintegrator, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend)
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
-        self.deferred_writes = DeferredWrites(self.backend, self.writer, lease_table)
-        self.deferred_writes.park = partial(
-            ParkedData, self.backend, self.metadata, self.leases, self.writer
-        )
-        self.reintegrator.stage = self.deferred_writes.stage
+        park = partial(ParkedData, self.backend, self.metadata, self.leases, self.writer)
+        self.deferred_writes = DeferredWrites(self.backend, self.writer, lease_table, park)
+        self.stage: Stage = self.deferred_writes.stage
         self.write_leases = WriteLeases(
             meta, clock, nursery, self.metadata, self.leases, self.reintegrator
         )
@@ -265,6 +269,21 @@ class Core:
         self.revalidation = None
         if mode.attributes.basis is ValidityBasis.UNTIL:
             self.revalidation = Revalidation(clock, nursery, self.metadata, self.names)
+
+    # --- calls of earlier components to later ones
+
+    def accepted(self, records: Iterable[Record]) -> None:
+        if self.local is not None:
+            for record in records:
+                self.local.learn(record.whole_file_request, record.reply)
+
+    def report_closes(self, inodes: list[int]) -> None:
+        if inodes:
+            assert self.closes is not None, "it has logged them"
+            self.closes.all_closed(inodes)
+
+    def _discard(self, inode: int) -> None:
+        self.locks.discard(inode)
 
     def _is_open(self, inode: int) -> bool:
         return self.open_files.is_open(inode)

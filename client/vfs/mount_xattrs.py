@@ -50,8 +50,8 @@ class MountXattrs:
         metadata: Metadata,
         open_files: OpenFiles,
         held: LockTable,
-        overview: Overview | None = None,
-        file_cache: FileCache | None = None,
+        overview: Overview | None,
+        file_cache: FileCache | None,
     ) -> None:
         self._meta = meta
         self._clock = clock

@@ -60,7 +60,6 @@ class SessionLocks:
         self._kernel = kernel
         self._reintegrator = backend.reintegrator
         self._processes = open_files.processes
-        self._processes.discard = self._discard
         self.manager = LockManager(
             backend.meta,
             backend.nursery,
@@ -156,7 +155,8 @@ class SessionLocks:
                 if opened.writable:
                     caches.invalidate_inode(opened.file.inode, attributes_only=False)
 
-    def _discard(self, inode: int) -> None:
+    def discard(self, inode: int) -> None:
+        """Drop the uncommitted data of a process that has lost a lock, and report the loss."""
         file, error = self._files.peek(inode), fenced(f"a write to inode {inode}")
         if file is None:
             return

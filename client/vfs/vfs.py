@@ -37,6 +37,7 @@ from .file_contents import FileContents
 from .file_locks import FileLocks
 from .files import FileOperations
 from .interface import KernelCaches, Revalidating
+from .paged_files import PagedFiles
 from .ranges import Ranges
 
 log = logging.getLogger(__name__)
@@ -90,8 +91,6 @@ class Vfs:
         self.fallocate, self.lseek = ranges.fallocate, ranges.lseek
         self.copy_file_range = ranges.copy_file_range
         core.meta.listen(self)
-        if core.local is not None:
-            core.local.locks = core.locks
 
     @property
     def kernel(self) -> KernelCaches | None:
@@ -149,6 +148,12 @@ class Vfs:
             raise failures[0]
 
     # --- the session
+
+    async def resuming(self) -> None:
+        """If leases cover mappings, end them, and wait until the kernel has dropped its pages."""
+        if self.core.mode.leases and isinstance(self.contents, PagedFiles):
+            self.leases_to_reclaim()
+            await self.contents.drop_pages()
 
     def leases_to_reclaim(self) -> list[int]:
         """Before the session is resumed on a new connection, return the write leases to reclaim:

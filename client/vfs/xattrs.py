@@ -33,7 +33,7 @@ class ExtendedAttributes:
         mount_xattrs: MountXattrs,
         directory_modes: DirectoryModes,
         snapshots: SnapshotXattrs,
-        feed: FeedLink | None = None,
+        feed: FeedLink | None,
     ) -> None:
         self._feed = feed
         self._meta = meta

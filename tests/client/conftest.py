@@ -12,7 +12,7 @@ from functools import partial
 import pytest
 import trio
 from msgspec.structs import replace
-from tidefs.client.client import new_vfs
+from tidefs.client.client import mount_parts, new_vfs
 from tidefs.client.file_io import read
 from tidefs.client.modes import MODES
 from tidefs.client.servers.counters import Counters
@@ -564,6 +564,19 @@ def show_parts(vfs):
     )
 
 
+def vfs_on(meta, chunks, clock, mode, nursery, containers=None, *, local=None, **options):
+    """A vfs without status reports or a change feed."""
+    environment = Environment(
+        meta, chunks, clock, mode, nursery, local, overview=None, feed=None, **options
+    )
+    return new_vfs(environment, containers)
+
+
+def plain_parts(vfs, sender):
+    """The ``MountParts`` of a mount without a hoard, whose cluster is never restored."""
+    return mount_parts(vfs, sender, lambda: None, lambda inodes: None, lambda: False)
+
+
 class Mount:
     """One vfs on the cluster. The test acts as the driver."""
 
@@ -573,11 +586,10 @@ class Mount:
         self.cluster = cluster
         self.meta = FakeMeta(cluster, leased=MODES[mode].leases)
         self.chunks = FakeChunks(cluster)
-        environment = Environment(
-            self.meta, self.chunks, TrioClock(), MODES[mode], nursery, **options
-        )
         self.containers = containers
-        self.vfs = new_vfs(environment, containers)
+        self.vfs = vfs_on(
+            self.meta, self.chunks, TrioClock(), MODES[mode], nursery, containers, **options
+        )
         self.vfs.kernel = self.kernel = Kernel()
         show_parts(self.vfs)
         if write_back:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -91,24 +91,35 @@ METADATA_CHANGES = (
 )
 
 
-class WriteBack(Protocol):
-    """The write-back log of the mount."""
-
-    def hand_over(self) -> None:
-        """Pass all unsent changes to ``take_over``, because emulation is about to start."""
-        ...
-
-    def resume(self, guessed: Iterable[int]) -> None:
-        """Resume after reconnecting. In the directories ``guessed``, the remote entries may differ
-        from those that the emulator reported, even at the same version."""
-        ...
-
-
 class LogWrites(Protocol):
     """Logs what was written to a file that is still open, as an offline fsync(2) does."""
 
     async def __call__(self, inode: int, *, appends: bool) -> None:
         """``appends``: log the file even if it was only appended to."""
+
+
+class MountParts(NamedTuple):
+    """What ``DisconnectableServers`` calls in the components that are built on it."""
+
+    locks: HeldLocks
+    hand_over: Callable[[], None]
+    """Passes the write-back log to ``take_over``, because emulation is about to start."""
+    cut_off: Callable[[], None]
+    """Called after that, just before emulation starts."""
+    resume: Callable[[Iterable[int]], None]
+    """Resumes write-back after reconnecting. In the given directories, the remote entries may
+    differ from those that the emulator reported, even at the same version."""
+    interrupted: Callable[[], None]
+    """Called when the mount goes offline, reconnects or loses its session."""
+    changed_elsewhere: Callable[[list[int]], None]
+    """Called with inodes that other clients are about to change."""
+    sync_with_log: Callable[[int], None]
+    """Called with the other files of a set when one of them is created or stored offline."""
+    log_writes: LogWrites
+    must_review: Callable[[], bool]
+    """Whether open files must be compared with the servers before the mount is connected."""
+    must_stay_offline: Callable[[], bool]
+    """Whether the cache may have files that the servers have lost (`lost_history.py`)."""
 
 
 class _Unsent:
@@ -140,38 +151,32 @@ class DisconnectableServers:
         numbers: InodeNumbers,
         clock: Clock,
         storage: Storage,
+        mount: Callable[[], MountParts],
     ) -> None:
+        """``mount`` is first called after the whole client is assembled."""
         self.connectivity = connectivity
         self.numbers = numbers
         self.counters: Counters = remote.counters
         self.changed = trio.Event()
         """Set, and replaced, at each change of the state."""
-        self.cut_off: Callable[[], None] = lambda: None
-        """Called just before emulation starts."""
-        self.changed_elsewhere: Callable[[list[int]], None] = lambda inodes: None
-        """Called with inodes that other clients are about to change."""
-        self.interrupted: Callable[[], None] = lambda: None
-        """Called when the mount goes offline, reconnects or loses its session."""
-        self.sync_with_log: Callable[[int], None] = lambda inode: None
-        """Called with the other files of a set when one of them is created or stored offline."""
-        self.log_writes: LogWrites | None = None
-        self.must_review: Callable[[], bool] = lambda: False
-        """Whether open files must be compared with the servers before the mount is connected."""
-        self.must_stay_offline: Callable[[], bool] = lambda: False
-        """Whether the cache may have files that the servers have lost (`lost_history.py`)."""
-        self.write_back: WriteBack | None = None
+        self.mount = mount
         self._remote = remote
         self._emulator = emulator
         self._tree_updater = Replies(emulator.tree)
         self.clock = clock
         self._storage = storage
-        self._events: SessionEvents | None = None
+        self._listener: SessionEvents | None = None
         self._session = remote.session or 1
         self._opened: dict[int, int] = {}
         """The open count of each inode."""
         self._orphans = Orphans(emulator.tree, self._opened)
         self._lock_transfer = LockTransfer(
-            remote, emulator.locks, numbers, self._orphans, is_local=self.emulates
+            remote,
+            emulator.locks,
+            numbers,
+            self._orphans,
+            lambda: mount().locks,
+            is_local=self.emulates,
         )
         self._working: set[trio.CancelScope] = set()
         """Work that needs servers."""
@@ -195,6 +200,11 @@ class DisconnectableServers:
     def emulates(self) -> bool:
         """Whether the emulator serves requests."""
         return self.connectivity.state is not State.CONNECTED
+
+    @property
+    def _events(self) -> SessionEvents:
+        assert self._listener is not None, "the vfs listens before any task runs"
+        return self._listener
 
     # --- the state
 
@@ -231,10 +241,12 @@ class DisconnectableServers:
         now_ns = self.clock.monotonic_ns()
         before = self.state
         unsent = (
-            bool(self._emulator.log) or not self._lock_transfer.is_agreed() or self.must_review()
+            bool(self._emulator.log)
+            or not self._lock_transfer.is_agreed()
+            or self.mount().must_review()
         )
         after = self.connectivity.next_state(now_ns, unsent=unsent)
-        if self.must_stay_offline():
+        if self.mount().must_stay_offline():
             after = State.DISCONNECTED
         if after is not before:
             self._enter(after)
@@ -254,29 +266,24 @@ class DisconnectableServers:
         self.changed = trio.Event()
 
     def _switch_emulation(self, after: State, now_ns: int) -> None:
-        self.interrupted()
+        self.mount().interrupted()
         if after.emulates:
             # requests in flight may still be applied in this session
             if not self._emulator.log.sender:
                 self._emulator.log.set_sender(self.remote_session)
             self.catch_up()
-            if self.write_back is not None:
-                self.write_back.hand_over()
-            self.cut_off()
+            self.mount().hand_over()
+            self.mount().cut_off()
             for inode, count in self._opened.items():
                 for _ in range(count):
                     self._remote.released(self.numbers.to_remote(inode))
-        if self._events is not None:
-            self._events.leases_to_reclaim()
+        self._events.leases_to_reclaim()
         self.connectivity.enter(after, now_ns)
-        if self._events is None:
-            return
         if after.emulates:
             self._lock_transfer.take(self._session)
             self._events.linked()
             return
-        if self.write_back is not None:
-            self.write_back.resume(self._emulator.tree.take_guessed())
+        self.mount().resume(self._emulator.tree.take_guessed())
         self._emulator.log.sets.clear()
         self._open_again()
         session, self._session = self._session, self._remote.session
@@ -308,15 +315,6 @@ class DisconnectableServers:
                 self._remote.released(remote)
 
     # --- locks
-
-    @property
-    def locks(self) -> HeldLocks | None:
-        """The locks of the mount."""
-        return self._lock_transfer.locks
-
-    @locks.setter
-    def locks(self, locks: HeldLocks | None) -> None:
-        self._lock_transfer.locks = locks
 
     async def agree_on_locks(self) -> None:
         """See ``LockTransfer.agree``."""
@@ -677,7 +675,7 @@ class DisconnectableServers:
         files = self._emulator.log.sets.of(dentry)
         for other in files.entries if files else ():
             if other != dentry and (member := self._emulator.tree.find(*other)):
-                self.sync_with_log(member)
+                self.mount().sync_with_log(member)
 
     async def sync(self) -> None:
         """Flush all local changes to stable storage."""
@@ -709,7 +707,7 @@ class DisconnectableServers:
         return not self.emulates and self._remote.is_linked
 
     def listen(self, events: SessionEvents) -> SessionEvents | None:
-        before, self._events = self._events, events
+        before, self._listener = self._listener, events
         return before
 
     def send_first(self, unsent: UnsentChanges) -> None:
@@ -751,7 +749,7 @@ class DisconnectableServers:
             self._nursery.start_soon(self._recall, inodes)
 
     async def _recall(self, inodes: list[int]) -> None:
-        recalling = None if self._events is None else self._events.recalled(inodes)
+        recalling = self._events.recalled(inodes)
         if recalling is not None:
             await recalling
 
@@ -774,41 +772,43 @@ class DisconnectableServers:
     # --- SessionEvents: notifications from the real servers
 
     def linked(self) -> None:
-        if self.must_stay_offline():
+        if self.mount().must_stay_offline():
             self.decide()
-        if not self.emulates and self._events is not None:
+        if not self.emulates:
             self._events.linked()
 
     def expired(self, session: int) -> None:
-        self.interrupted()
+        self.mount().interrupted()
         for scope in self._publishing:
             scope.cancel()
-        has_locks = self.locks is not None and self.locks.held()
+        has_locks = self.mount().locks.held()
         if not self.emulates and has_locks and not self._remote.was_evicted(session):
             self._enter(State.REINTEGRATING)  # which requests the locks again
-        if not self.emulates and self._events is not None:
+        if not self.emulates:
             self._events.expired(session)
 
+    async def resuming(self) -> None:
+        if not self.emulates:
+            await self._events.resuming()
+
     def leases_to_reclaim(self) -> list[int]:
-        if self.emulates or self._events is None:
+        if self.emulates:
             return []
         return [self.numbers.to_remote(inode) for inode in self._events.leases_to_reclaim()]
 
     def downgraded(self) -> list[int]:
-        if self.emulates or self._events is None:
+        if self.emulates:
             return []
         return [self.numbers.to_remote(inode) for inode in self._events.downgraded()]
 
     def granted(self, notice: LocksGranted) -> None:
-        if not self.emulates and self._events is not None:
+        if not self.emulates:
             self._events.granted(notice)
 
     def recalled(self, inodes: list[int], generation: int = 0) -> Awaitable[None] | None:
-        if self._events is None:
-            return None
         local = [self.numbers.to_local(inode) for inode in inodes]
         if not self.emulates:
-            self.changed_elsewhere(local)
+            self.mount().changed_elsewhere(local)
             return self._events.recalled(local, generation)
         others = [inode for inode in local if not self._emulator.log.touches(inode)]
         if others and self._nursery is not None and self.state is not State.DISCONNECTED:
@@ -834,8 +834,7 @@ class DisconnectableServers:
         await self._recall(list(inodes))
 
     def _granted_locally(self, notice: LocksGranted) -> None:
-        if self._events is not None:
-            self._events.granted(replace(notice, session=self.session))
+        self._events.granted(replace(notice, session=self.session))
 
 
 def _doubt_of(request: Request[Any], error: TideError) -> Doubt | None:

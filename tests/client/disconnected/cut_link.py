@@ -7,17 +7,24 @@ client that reintegrates the changes after reconnection.
 from contextlib import asynccontextmanager
 
 import trio
-from tidefs.client.client import REINTEGRATION_MODE, new_vfs
+from tidefs.client.client import REINTEGRATION_MODE
 from tidefs.client.coda.disconnected.connectivity import Order, State
 from tidefs.client.coda.reintegration.reintegration import Reintegration
 from tidefs.client.coda.restart import open_cache, verify
 from tidefs.client.modes import MODES
-from tidefs.client.vfs.core import Environment
 from tidefs.client.vfs.interface import Caller
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import FILE_CACHE_BYTES
 from tidefs.fs.ports import Ports
-from tidefs.tests.client.conftest import FakeMeta, Kernel, TrioClock, settled, show_parts
+from tidefs.tests.client.conftest import (
+    FakeMeta,
+    Kernel,
+    TrioClock,
+    plain_parts,
+    settled,
+    show_parts,
+    vfs_on,
+)
 from tidefs.tests.client.fake_chunks import FakeChunks
 from tidefs.tests.sim.crash_disk import CrashDisk
 from tidefs.tests.sim.ports import SimulatedRandomness
@@ -192,13 +199,12 @@ async def on_a_link(cluster, *, disk=None, linked=True, **options):
         link = Link(FakeMeta(cluster, leased=True))
         link.is_linked = linked
         local, containers = await open_cache(ports, "test", FILE_CACHE_BYTES)
-        servers = local.servers(ports, link)
+        servers = local.servers(ports, link, lambda: mount.parts)
         link.is_linked = True
         chunks = LinkedChunks(cluster, link)
-        environment = Environment(
-            servers, chunks, ports.clock, mode, nursery, local=servers, **options
+        vfs = vfs_on(
+            servers, chunks, ports.clock, mode, nursery, containers, local=servers, **options
         )
-        vfs = new_vfs(environment, containers)
         vfs.kernel = kernel = Kernel()
         show_parts(vfs)
         nursery.start_soon(vfs.run)
@@ -208,7 +214,7 @@ async def on_a_link(cluster, *, disk=None, linked=True, **options):
             meta = FakeMeta(cluster, leased=True)
             async with trio.open_nursery() as own:
                 nfs = MODES[REINTEGRATION_MODE]
-                vfs = new_vfs(Environment(meta, chunks, ports.clock, nfs, own, write_back=False))
+                vfs = vfs_on(meta, chunks, ports.clock, nfs, own, write_back=False)
                 try:
                     yield vfs.core
                 finally:
@@ -223,6 +229,7 @@ async def on_a_link(cluster, *, disk=None, linked=True, **options):
         nursery.start_soon(local.journal.run)
         nursery.start_soon(verify, containers)
         mount = CutMount(cluster, link, chunks, vfs, servers, local, containers, kernel)
+        mount.parts = plain_parts(vfs, sender)
         await mount.getattr(ROOT, None)  # as a kernel does
         yield mount
         await vfs.close()

@@ -9,12 +9,11 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
-from tidefs.client.client import REINTEGRATION_MODE, new_vfs
+from tidefs.client.client import REINTEGRATION_MODE
 from tidefs.client.coda.disconnected.connectivity import Order, State
 from tidefs.client.coda.reintegration.reintegration import Reintegration
 from tidefs.client.coda.restart import open_cache, verify
 from tidefs.client.modes import MODES
-from tidefs.client.vfs.core import Environment
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
@@ -24,7 +23,14 @@ from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.fs.ports import Ports
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.tables import volumes
-from tidefs.tests.client.conftest import FakeCluster, FakeMeta, Kernel, TrioClock
+from tidefs.tests.client.conftest import (
+    FakeCluster,
+    FakeMeta,
+    Kernel,
+    TrioClock,
+    plain_parts,
+    vfs_on,
+)
 from tidefs.tests.client.fake_chunks import FakeChunks
 from tidefs.tests.sim.crash_disk import CrashDisk
 from tidefs.tests.sim.ports import SimulatedRandomness
@@ -79,7 +85,7 @@ class Laptop:
         self.remote = Link(self.cluster, leased=True)
         ports = Ports(TrioClock(), SimulatedRandomness(self.name), self.disk, None)
         self.local, self.containers = await open_cache(ports, "test", FILE_CACHE_BYTES)
-        self.servers = self.local.servers(ports, self.remote)
+        self.servers = self.local.servers(ports, self.remote, lambda: self.parts)
         self.vfs = self._vfs("coda", self.servers, nursery, self.containers, self.servers)
         self.reintegration = Reintegration(
             self.local,
@@ -89,6 +95,7 @@ class Laptop:
             self.name,
             self._courier,
         )
+        self.parts = plain_parts(self.vfs, self.reintegration)
         for run in (
             self.vfs.run,
             self.servers.run,
@@ -100,10 +107,16 @@ class Laptop:
 
     def _vfs(self, mode, meta, nursery, containers=None, local=None):
         chunks = FakeChunks(self.cluster)
-        environment = Environment(
-            meta, chunks, TrioClock(), MODES[mode], nursery, write_back=False, local=local
+        vfs = vfs_on(
+            meta,
+            chunks,
+            TrioClock(),
+            MODES[mode],
+            nursery,
+            containers,
+            write_back=False,
+            local=local,
         )
-        vfs = new_vfs(environment, containers)
         vfs.kernel = Kernel()
         return vfs
 

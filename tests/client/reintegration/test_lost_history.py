@@ -13,6 +13,7 @@ def watch(laptop, history):
     """Let the laptop's sessions report ``history``."""
     parts = laptop.local, laptop.servers, laptop.containers, laptop._courier
     lost = LostHistory(*parts, lambda: history, laptop.disk)
+    laptop.parts = laptop.parts._replace(must_stay_offline=lost.is_pending)
     laptop._tasks.start_soon(lost.run)
     return lost
 

@@ -365,6 +365,8 @@ class Events:
     def __init__(self, order):
         self._order = order
 
+    async def resuming(self): ...
+
     def linked(self):
         self._order.append("linked")
 

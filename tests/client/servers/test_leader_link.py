@@ -392,6 +392,8 @@ class Letting:
         self.recalled_inodes.append(inodes)
         return self.may.wait()
 
+    async def resuming(self): ...
+
     def linked(self, *_: int) -> None: ...
 
     def expired(self, session: int) -> None:

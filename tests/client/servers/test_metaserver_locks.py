@@ -33,6 +33,8 @@ class Events:
         self.over = []
         self.grants = []
 
+    async def resuming(self): ...
+
     def linked(self):
         self.links += 1
 

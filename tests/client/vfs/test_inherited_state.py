@@ -4,13 +4,12 @@ import os
 
 import msgspec
 import pytest
-from tidefs.client.client import new_vfs
 from tidefs.client.takeover_record import VfsRecord
 from tidefs.client.vfs import takeover
-from tidefs.client.vfs.core import Environment
 from tidefs.client.vfs.interface import Caller
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
+from tidefs.tests.client.conftest import vfs_on
 
 ME = Caller(1000, 1000, 1, 0o022)
 
@@ -21,7 +20,7 @@ async def take_over(mount):
     await takeover.drain(old)
     assert takeover.obstacle(old) == ""
     packed = msgspec.msgpack.encode(takeover.export(old, files=True, directories=True))
-    mount.vfs = new_vfs(Environment(mount.meta, mount.chunks, old.clock, old.mode, old.nursery))
+    mount.vfs = vfs_on(mount.meta, mount.chunks, old.clock, old.mode, old.nursery)
     takeover.inherit(mount.vfs.core, msgspec.msgpack.decode(packed, type=VfsRecord))
 
 

@@ -7,6 +7,7 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.records import HoardCheck
 from tidefs.client.coda.hoard import used_inodes
+from tidefs.client.coda.hoard.cached_versions import CachedVersions
 from tidefs.client.coda.hoard.hoard import open_hoard
 from tidefs.client.wholefile import opening
 from tidefs.client.wholefile.transfer import Transfers
@@ -32,6 +33,12 @@ async def hoarding(cluster, **options):
     ):
         parts = mount.local, mount.servers, mount.containers, mount.vfs
         mount.hoard = open_hoard(*parts, nursery)
+        cached = CachedVersions(mount.local.tree, mount.containers, mount.vfs.core.metadata)
+        mount.parts = mount.parts._replace(
+            cut_off=cached.show, changed_elsewhere=mount.hoard.changed_elsewhere
+        )
+        if mount.servers.emulates:
+            cached.show()
         with trio.fail_after(5 * HOARD_WALK_MS / 1000):
             yield mount, other
         nursery.cancel_scope.cancel()
