@@ -40,9 +40,9 @@ class FeedLink(NamedTuple):
     """The real metaservers. The other fields are for a mode that can work offline."""
 
     meta: MetaClient
-    to_remote: Callable[[int], int] = int
+    to_remote: Callable[[int], int]
     """The servers' number of an inode."""
-    is_logged: Callable[[int], bool] = lambda inode: False
+    is_logged: Callable[[int], bool]
     """Whether the offline log has changes of an inode."""
 
 
@@ -73,9 +73,6 @@ class CloseReports:
         self._is_retrying = False
         self._answered = trio.lowlevel.ParkingLot()
         self._once = WarningLimiter(log)
-        reintegrator.watched = self.volumes
-        reintegrator.closes.is_written = self._is_written
-        reintegrator.closes.returned = self.all_closed
 
     def closed(self, inode: int) -> None:
         """Report a file that was open for writing, as soon as that is due."""
@@ -104,10 +101,6 @@ class CloseReports:
             while self._in_flight:
                 await self._answered.park()
 
-    def _is_written(self, inode: int) -> bool:
-        file = self._files.peek(inode)
-        return file is not None and file.writers > 0
-
     def _is_reportable(self, inode: int) -> bool:
         """A file that has lost data without the knowledge of its writer is not finished."""
         known, volume = self._attributes.peek(inode), 0
@@ -117,7 +110,7 @@ class CloseReports:
             volume = 0 if known.limited else known.scope.volume
         return (
             self._link.meta.feeds.may_be_watched(self._link.to_remote(inode), volume)
-            and not self._is_written(inode)
+            and not self._files.is_written(inode)
             and inode not in self._files.errors.inodes
         )
 
@@ -140,7 +133,7 @@ class CloseReports:
             for inode in due:
                 del self._ready[inode]
             # A file may have been written again since it became ready.
-            inodes = [one for one in due if not self._is_written(one)]
+            inodes = [one for one in due if not self._files.is_written(one)]
             for inode in filter(self._is_behind, inodes):
                 self._remember(self._waiting, inode)
             if not (inodes := [one for one in inodes if one not in self._waiting]):

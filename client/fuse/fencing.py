@@ -48,7 +48,7 @@ class Fencing:
             for opcode, one in self._plain.items()
         }
         self._inherited = lru_cache(maxsize=256)(self._inherited_by)
-        processes.on_change = self._locks_changed
+        processes.listen(self._locks_changed)
         self._locks_changed()
 
     def _locks_changed(self) -> None:

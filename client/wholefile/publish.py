@@ -54,8 +54,6 @@ class Publisher:
         self._files = core.files
         self._uploads: dict[Container, Doubt] = {}
         self.bases = BaseVersions(core)
-        if core.local is not None:
-            core.local.interrupted, core.local.log_writes = self.bases.interrupted, self._log_writes
         self.tails = Tails()
         """The unsent appends to containers."""
         self.overtaken: Callable[[File, Container], Awaitable[None]] = _nothing
@@ -230,7 +228,7 @@ class Publisher:
             return nullcontext()
         return self._local.needs_servers(f"inode {file.inode}", publishes=True)
 
-    async def _log_writes(self, inode: int, *, appends: bool) -> None:
+    async def log_writes(self, inode: int, *, appends: bool) -> None:
         """Implements ``LogWrites``."""
         file = self._files.peek(inode)
         for container in self._containers.changed(inode):

@@ -35,7 +35,6 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import APPEND_LOCK_HOLD_MS, BUFFERED_FILE_MAX_BYTES, FILE_MAX_BYTES
 from ...fs.messages.locks import LockAnswer
 from ...fs.messages.meta import GetSpace, Space
-from ..coda.contents.hand_over import HandOver
 from ..file_io.file import File
 from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -75,8 +74,6 @@ class WholeFiles:
         self.appended = trio.Event()
         """Set when there may be a new tail."""
         self.recovery = self._recovery = Recovery(core, containers, self._fetcher, self.publisher)
-        if core.local is not None:
-            core.local.write_back = HandOver(core, core.local, containers)
         self._fsync_publishes = core.fsync_publishes
         self._clock = core.clock
         self._kernel = core.kernel

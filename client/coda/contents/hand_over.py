@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 
 
 class HandOver:
-    """Implements ``WriteBack`` for one mount."""
+    """Suspends and resumes the write-back of one mount."""
 
     def __init__(self, core: Core, local: DisconnectableServers, containers: Containers) -> None:
         self._local = local
@@ -31,14 +31,9 @@ class HandOver:
         self._reintegrator = core.reintegrator
         self._deferred_writes = core.deferred_writes
         self._metadata = core.metadata
-        core.reintegrator.accepted = self._accepted
+        self._closes = core.closes
         if local.emulates:
             core.reintegrator.hand_over()
-
-    def _accepted(self, records: Sequence[Record]) -> None:
-        """Update the local tree with changes that the servers have applied as predicted."""
-        for record in records:
-            self._local.learn(record.whole_file_request, record.reply)
 
     def resume(self, guessed: Iterable[int]) -> None:
         for directory in guessed:
@@ -62,8 +57,8 @@ class HandOver:
                 self._containers.sent(container)
             elif not container.changed:  # an older version that is still open
                 self._containers.settle(container, 0, None)
-        closes = self._reintegrator.closes
-        closes.returned(closes.take_all())
+        if self._closes is not None:
+            self._closes.all_closed(self._reintegrator.closes.take_all())
 
     def _protect(self, records: Sequence[Record]) -> list[Container]:
         """Open and protect the newest containers of the written files, so that they are recovered

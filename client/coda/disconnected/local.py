@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import count
 from typing import NamedTuple
 
@@ -24,7 +24,7 @@ from .journal import Journal, Verifier, always
 from .offline_log import OfflineLog
 from .records import HISTORY, LOCAL_VERSIONS, ORDER
 from .salvage import QUARANTINE, described, unused_changes
-from .servers import DisconnectableServers
+from .servers import DisconnectableServers, MountParts
 from .tree import Tree
 
 JOURNAL = "journal"
@@ -58,7 +58,11 @@ class Local(NamedTuple):
         self.journal.put(HISTORY, pack(history))
 
     def servers(
-        self, ports: Ports, remote: MetaClient, history: int | None = None
+        self,
+        ports: Ports,
+        remote: MetaClient,
+        mount: Callable[[], MountParts],
+        history: int | None = None,
     ) -> DisconnectableServers:
         """Wrap ``remote`` so that the emulator can stand in for it. ``history``: that of the
         servers, if one has replied."""
@@ -81,6 +85,7 @@ class Local(NamedTuple):
             InodeNumbers(self.journal),
             ports.clock,
             self.journal,
+            mount,
         )
 
 

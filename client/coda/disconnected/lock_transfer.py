@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import NamedTuple
 
 from ....fs.errors import Code, TideError
@@ -26,7 +27,7 @@ class _Agreed(NamedTuple):
 
 
 class LockTransfer:
-    """Transfers the locks of one mount. The vfs sets ``locks``."""
+    """Transfers the locks of one mount."""
 
     def __init__(
         self,
@@ -34,11 +35,12 @@ class LockTransfer:
         local: LocalLocks,
         numbers: InodeNumbers,
         orphans: Orphans,
+        locks: Callable[[], HeldLocks],
         *,
         is_local: bool,
     ) -> None:
         """``is_local``: the mount starts offline."""
-        self.locks: HeldLocks | None = None
+        self._locks = locks
         self._remote = remote
         self._local = local
         self._numbers = numbers
@@ -52,12 +54,11 @@ class LockTransfer:
 
     def take(self, session: int) -> None:
         """Move the locks to the emulator."""
-        held = [] if self.locks is None else self.locks.held()
+        held = self._locks().held()
         self._agreed, self._is_local = None, True
         self._local.begin(session, held)
-        if self.locks is not None:
-            self._remote_locks = self._numbers.to_servers(held + self.locks.wanted())
-            self.locks.moved(session, [])
+        self._remote_locks = self._numbers.to_servers(held + self._locks().wanted())
+        self._locks().moved(session, [])
 
     def export(self) -> list[SetLock]:
         """The locks that the servers may count as held, although the emulator has them."""
@@ -69,16 +70,16 @@ class LockTransfer:
         self._keep_local(session)
 
     def _keep_local(self, session: int) -> None:
-        held = [] if self.locks is None else self.locks.held()
+        held = self._locks().held()
         self._local.begin(
             session, (one for one in held if self._is_local or self._orphans.concern(one))
         )
 
     def is_agreed(self) -> bool:
         """Whether exactly the locally held locks have been requested from the servers."""
-        if self.locks is None or not self._is_local:
+        if not self._is_local:
             return True
-        held, agreed = self.locks.held(), self._agreed
+        held, agreed = self._locks().held(), self._agreed
         if agreed is None:
             return not held and not self._remote_locks
         remote_requests = self._numbers.to_servers(held)
@@ -92,8 +93,7 @@ class LockTransfer:
         """Request the locally held locks from the servers, and release those left by an earlier
         connection. The caller must decide on the next state immediately afterwards."""
         while not self.is_agreed():
-            assert self.locks is not None, "it has locks"
-            session, held = self._remote.session, self.locks.held()
+            session, held = self._remote.session, self._locks().held()
             remote_requests = self._numbers.to_servers(held)
             try:
                 await self._release_old(session, remote_requests)
@@ -140,6 +140,5 @@ class LockTransfer:
         agreed, self._agreed, self._remote_locks = self._agreed, None, []
         self._is_local = False
         self._keep_local(session)
-        if self.locks is not None:
-            answers = [] if agreed is None else zip(agreed.held, agreed.answers, strict=True)
-            self.locks.moved(session, list(answers))
+        answers = [] if agreed is None else zip(agreed.held, agreed.answers, strict=True)
+        self._locks().moved(session, list(answers))

@@ -31,7 +31,6 @@ from ..disconnected.local import Local
 from ..disconnected.records import HoardCheck, HoardEntry
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import decoded
-from .cached_versions import CachedVersions
 from .members import Members
 from .refresh import Refresher
 from .used_inodes import UsedInodes
@@ -266,18 +265,10 @@ def open_hoard(
     containers: Containers,
     vfs: Vfs,
     nursery: Starter,
-    *,
-    is_inherited: bool = False,
 ) -> Hoard:
-    """Start the hoard of a mount, and the other tasks that prepare it for offline use.
-    ``is_inherited``: a predecessor has made the switch to the current state."""
+    """Start the hoard of a mount, and the other tasks that prepare it for offline use."""
     hoard = Hoard(local, servers, containers, vfs)
     used = UsedInodes(servers, local.tree, hoard.refresher, hoard.has)
-    cached = CachedVersions(local.tree, containers, vfs.core.metadata)
-    servers.changed_elsewhere = hoard.changed_elsewhere
-    servers.cut_off = cached.show
-    if servers.emulates and not is_inherited:
-        cached.show()
     nursery.start_soon(hoard.run)
     nursery.start_soon(used.run)
     return hoard

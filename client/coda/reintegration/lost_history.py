@@ -75,7 +75,6 @@ class LostHistory:
         self._history = history
         self._disk = disk
         self._failure = ""
-        servers.must_stay_offline = self.is_pending
 
     def is_pending(self) -> bool:
         """Whether the cache has not been compared with the current history."""

@@ -54,7 +54,7 @@ class OpenFileReview:
         pending, reviewed = self.pending(), self._reviewed
         for files in sorted({one for one in pending.values() if one is not None}):
             await sender.compare_open(files)
-        numbers, log_writes = self._servers.numbers, self._servers.log_writes
+        numbers, log_writes = self._servers.numbers, self._servers.mount().log_writes
         written = [one for one in pending if self._containers.changed(one)]
         now = await queries.attributes({numbers.to_remote(inode): inode for inode in written})
         for inode in written:
@@ -68,6 +68,6 @@ class OpenFileReview:
                 )
                 and not self._servers.is_locked(inode)
             )
-            if log_writes is not None and (is_gone or not is_safe):
+            if is_gone or not is_safe:
                 await log_writes(inode, appends=is_gone)
         reviewed.update(pending)

@@ -88,9 +88,7 @@ class Reintegration:
         self.is_suspended = False
         """Whether sending stops after the current change, for a takeover."""
         local.log.added = partial(note_edit, local, servers.numbers)
-        servers.sync_with_log = containers.sync_with_log
-        self._review = OpenFileReview(local, servers, containers)
-        servers.must_review = lambda: bool(self._review.pending())
+        self.review = OpenFileReview(local, servers, containers)
         self.closes: CloseReports | None = None
         self._reported_for: set[int] = set()
         self.failure = ""
@@ -169,7 +167,7 @@ class Reintegration:
             self._sent, self.failure = ledger.done, ""
             await self._uploader.partial.discard_obsolete(core.meta)
             if not local.log:
-                await self._review.run(queries, sender)
+                await self.review.run(queries, sender)
             if not (is_busy and local.log and self._may_send()):
                 await self._finish(core)
             if local.log and not is_busy:

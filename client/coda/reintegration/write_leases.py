@@ -125,6 +125,10 @@ class WriteLeases:
         self._held.intersection_update(self._in_use)
         return [*sorted(self._held), *([] if self._next is None else self._next.downgraded())]
 
+    async def resuming(self) -> None:
+        if self._next is not None:
+            await self._next.resuming()
+
     def linked(self) -> None:
         if self._next is not None:
             self._next.linked()
