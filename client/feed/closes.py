@@ -22,7 +22,7 @@ from ...fs.log import WarningLimiter
 from ...fs.messages.feed import ReportCloses
 from ..cache.attributes import AttributesCache
 from ..file_io.file_table import FileTable
-from ..modlog.reintegrate import Reintegrator
+from ..modlog.write_back import WriteBack
 from ..servers.metaserver import MetaClient
 
 REPORTS_IN_FLIGHT_MAX = 4
@@ -55,7 +55,7 @@ class CloseReports:
         nursery: trio.Nursery,
         files: FileTable,
         attributes: AttributesCache,
-        reintegrator: Reintegrator,
+        write_back: WriteBack,
         is_unpublished: Callable[[int], bool],
     ) -> None:
         """``is_unpublished``: whether the file cache has changes of a file."""
@@ -65,7 +65,7 @@ class CloseReports:
         self._nursery = nursery
         self._files = files
         self._attributes = attributes
-        self._reintegrator = reintegrator
+        self._write_back = write_back
         self._is_unpublished = is_unpublished
         self._waiting: dict[int, None] = {}
         self._ready: dict[int, None] = {}
@@ -81,17 +81,17 @@ class CloseReports:
 
     def all_closed(self, inodes: Iterable[int]) -> None:
         """Like ``closed``, for several files."""
-        reintegrator = self._reintegrator
+        write_back = self._write_back
         for inode in inodes:
             self._waiting.pop(inode, None)
             if not self._is_reportable(inode):
                 continue
             if self._has_unsent_data(inode):
                 self._remember(self._waiting, inode)
-            elif not reintegrator.is_any:
+            elif not write_back.is_any:
                 self._remember(self._ready, inode)
-            elif len(reintegrator.closes) < FEED_CLOSES_PENDING_MAX:
-                reintegrator.log_close(inode)
+            elif len(write_back.closes) < FEED_CLOSES_PENDING_MAX:
+                write_back.log_close(inode)
         self._send()
 
     async def finish(self) -> None:
@@ -156,7 +156,7 @@ class CloseReports:
         self._is_retrying = False
 
     def _is_behind(self, inode: int) -> bool:
-        return self._reintegrator.touches(inode) or self._has_unsent_data(inode)
+        return self._write_back.touches(inode) or self._has_unsent_data(inode)
 
     def _finished(self, inodes: list[int], outcome: object) -> None:
         """A report that is in doubt is repeated: a second event does less harm than none."""

@@ -9,7 +9,7 @@ from ...fs.attributes import Attributes
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.meta import Extents, GetExtents, GetLayout, Layout
 from ...fs.ports.clock import Clock
-from ..modlog.reintegrate import Reintegrator
+from ..modlog.write_back import WriteBack
 from ..servers.chunkserver import ChunkClient
 from ..servers.interface import MetaServers
 from ..servers.retry import Retry
@@ -32,7 +32,7 @@ class Backend(NamedTuple):
     absorb: Absorb
     timeout_ms: int | None
     """The timeout of a soft mount; None for a hard mount."""
-    reintegrator: Reintegrator
+    write_back: WriteBack
     buffers: bool
     """Whether a write returns before its data is committed. If so, other clients may see part of
     the data before the rest."""
@@ -64,11 +64,11 @@ async def fetch_layout(
     grows_to: int = 0,
 ) -> Layout:
     """Fetch the locations of chunks: see GetLayout."""
-    volume = backend.reintegrator.volume_of_new(inode)
+    volume = backend.write_back.volume_of_new(inode)
     request = GetLayout(inode, first, count, write, volume, grows_to)
     reply = None
-    if write and session is None and backend.reintegrator.is_new(inode):
-        reply = await backend.reintegrator.staging.layout(request)
+    if write and session is None and backend.write_back.is_new(inode):
+        reply = await backend.write_back.staging.layout(request)
     if reply is None:
         reply = await backend.meta.call(request, session=session)
     if reply.capabilities:

@@ -21,7 +21,7 @@ from ..cache.intervals import IntervalSet
 from .backend import Backend, extents, fetch_layout
 from .file import File
 from .push import release_reservation
-from .writeback import Writer
+from .writer import Writer
 
 log = logging.getLogger(__name__)
 

@@ -51,7 +51,7 @@ class Committer:
         attempt, request, payload = self._patches(file)
         try:
             is_unlocked = file.locks.session is None
-            reply = self._backend.reintegrator.do(request, payload) if is_unlocked else None
+            reply = self._backend.write_back.do(request, payload) if is_unlocked else None
             if reply is None:
                 meta = self._backend.meta
                 reply = await meta.call(request, payload, session=self._backend.session_for(file))

@@ -19,7 +19,7 @@ from ..modlog.log import Staged
 from .backend import Backend
 from .file import File
 from .write_state import Quiesced
-from .writeback import Writer
+from .writer import Writer
 
 log = logging.getLogger(__name__)
 
@@ -47,7 +47,7 @@ class DeferredWrites:
         """``park`` retains data for which the chunkservers have no space."""
         self._leases = leases
         self._backend = backend
-        self._reintegrator = backend.reintegrator
+        self._write_back = backend.write_back
         self._writer = writer
         self._park = park
 
@@ -82,7 +82,7 @@ class DeferredWrites:
             return False
         length = len(data)
         request = Commit(file.inode, offset + length, None, [Patch(offset, length)], [], 0, False)
-        reply = self._reintegrator.do(request, (data,))
+        reply = self._write_back.do(request, (data,))
         if reply is None:
             return False
         file.patched(offset, data, reply.attributes)
@@ -93,8 +93,8 @@ class DeferredWrites:
         self, file: File, offset: int, data: Buffer, mtime_ns: int | None, written_ns: int | None
     ) -> bool:
         """Defer a write to a file that is too large for its inode and so needs chunks."""
-        reintegrator, now_ns = self._reintegrator, self._backend.clock.wall_ns()
-        is_new = reintegrator.is_new(file.inode)
+        write_back, now_ns = self._write_back, self._backend.clock.wall_ns()
+        is_new = write_back.is_new(file.inode)
         was_deferred = file.has_deferred
         # Inline data that a new file moves to chunks must be cached.
         is_whole = was_deferred or file.data.valid.covers(0, file.server_size)
@@ -102,7 +102,7 @@ class DeferredWrites:
             return False
         if (not was_deferred and file.modified) or not self._writer.has_space(len(data)):
             return False
-        known = reintegrator.may_buffer(file, offset, offset + len(data))
+        known = write_back.may_buffer(file, offset, offset + len(data))
         if known is None:
             return False
         if is_new:
@@ -114,7 +114,7 @@ class DeferredWrites:
             now_ns = ctime_after_write(known.ctime_ns, written_ns, now_ns)
         file.write(offset, data, now_ns)
         cost_bytes = len(data) if is_new else 0 if is_sequential else SCATTERED_COST_BYTES
-        written = reintegrator.wrote(file, known, cost_bytes, now_ns, mtime_ns)
+        written = write_back.wrote(file, known, cost_bytes, now_ns, mtime_ns)
         self._backend.absorb(written, own=1)
         if not is_new:
             self._writer.written(file, offset)
@@ -157,7 +157,7 @@ class DeferredWrites:
                 await self._reacquire_write_lease(file, before)
             return await self._stage(file, before.data_version, again)
         except TideError as error:
-            if error.code is Code.STALE_HANDLE and self._reintegrator.is_new(file.inode):
+            if error.code is Code.STALE_HANDLE and self._write_back.is_new(file.inode):
                 # The inode number belongs to the log, and is valid as long as the log is.
                 detail = f"no server knows that inode {file.inode} is about to be created"
                 raise TideError(Code.INVALID, detail) from error

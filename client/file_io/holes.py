@@ -13,7 +13,7 @@ from ...fs.messages.meta import Punch
 from ..cache.intervals import IntervalSet, Range
 from .backend import Backend, extents
 from .file import File
-from .writeback import Writer
+from .writer import Writer
 
 _ZEROS = memoryview(bytes(WRITE_BEHIND_BYTES))
 

@@ -2,7 +2,7 @@
 
 It needs no task: the request is sent by the code that reads the kernel's request, and the kernel is
 answered by the code that reads the reply. This is only a first attempt at the common case. A flush
-(`writeback.py`) does any remaining work.
+(`writer.py`) does any remaining work.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def _is_ready(backend: Backend, file: File) -> bool:
         and not (file.writes.failure or file.lost or file.sync_all or file.writes.reserved)
         and not (file.writes.unsynced.chunks or file.writes.changes.pushing.bytes or file.is_busy)
         and file.writes.held_in == backend.meta.session
-        and backend.reintegrator.may_push(file.inode)
+        and backend.write_back.may_push(file.inode)
     )
 
 

@@ -35,7 +35,7 @@ from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
-from ..file_io.writeback import Writer
+from ..file_io.writer import Writer
 from ..locks.manager import LockManager, LockRequest
 from ..locks.table import Holder
 from ..modes import Mode

@@ -33,7 +33,7 @@ class CoherentReads:
         self._metadata = core.metadata
         self._attributes = core.metadata.attributes
         self._kernel = core.kernel
-        self._reintegrator = core.reintegrator
+        self._write_back = core.write_back
         self._leases = core.leases
         self._reader = core.reader
         self._settle = settle
@@ -68,7 +68,7 @@ class CoherentReads:
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         """Read data of one version, which was current at some time during the call."""
         file = opened.file
-        if file.has_deferred and self._reintegrator.is_new(file.inode):
+        if file.has_deferred and self._write_back.is_new(file.inode):
             self._kernel.pages_filled(file)
             return self._reader.read_new(file, offset, length)
         found = self._from_memory(file, offset, length)
@@ -156,7 +156,7 @@ class CoherentReads:
 
     def _is_small_and_missing(self, file: File) -> bool:
         return 0 < file.size <= INLINE_MAX_BYTES and not (
-            file.data.valid or file.modified or self._reintegrator.touches(file.inode)
+            file.data.valid or file.modified or self._write_back.touches(file.inode)
         )
 
     async def _read_when_leased(self, opened: OpenFile, offset: int, length: int) -> Buffer:
@@ -164,7 +164,7 @@ class CoherentReads:
         while True:
             if file.is_in_doubt(self._meta.session):
                 with suppress(TideError):
-                    await self._reintegrator.flush()
+                    await self._write_back.flush()
             if file.half_written:
                 # These changes could still be lost with this mount, and a reader would then have
                 # seen data that the file never had. (``appending``: a write(2) in progress sends

@@ -21,15 +21,15 @@ from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
 from ..file_io.file_table import FileTable
 from ..file_io.read import Reader
-from ..file_io.writeback import Writer
 from ..file_io.writeback_errors import WritebackErrors
+from ..file_io.writer import Writer
 from ..leases import LeaseTable
 from ..locks.processes import LockingProcesses
 from ..modes import Mode, ValidityBasis
 from ..modlog.closes import LoggedCloses
 from ..modlog.log import Record, Stage, WriteBackLog
 from ..modlog.predict import ExclusiveView
-from ..modlog.reintegrate import Reintegrator
+from ..modlog.write_back import WriteBack
 from ..options import AccessTimes
 from ..servers.chunkserver import ChunkClient
 from ..servers.interface import MetaServers
@@ -128,7 +128,7 @@ class Core:
         exclusive = ExclusiveView(
             self.metadata.attributes, self.metadata.names, self.files.is_inline
         )
-        self.reintegrator = Reintegrator(
+        self.write_back = WriteBack(
             meta,
             clock,
             nursery,
@@ -149,7 +149,7 @@ class Core:
                 nursery,
                 self.files,
                 self.metadata.attributes,
-                self.reintegrator,
+                self.write_back,
                 lambda inode: file_cache is not None and bool(file_cache.changed(inode)),
             )
         self.backend = Backend(
@@ -159,22 +159,22 @@ class Core:
             nursery,
             self.metadata.absorb,
             environment.timeout_ms,
-            self.reintegrator,
+            self.write_back,
             buffers=not (mode.write_through or mode.sessions),
             offline_timeout_ms=None if environment.local is None else CHUNKS_TIMEOUT_MS,
             bound=processes.bound,
         )
-        self.leases = Leases(meta, self.metadata, self.reintegrator, file_cache, exist=mode.leases)
+        self.leases = Leases(meta, self.metadata, self.write_back, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend)
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
         park = partial(ParkedData, self.backend, self.metadata, self.leases, self.writer)
         self.deferred_writes = DeferredWrites(self.backend, self.writer, lease_table, park)
         self.stage: Stage = self.deferred_writes.stage
         self.write_leases = WriteLeases(
-            meta, clock, nursery, self.metadata, self.leases, self.reintegrator
+            meta, clock, nursery, self.metadata, self.leases, self.write_back
         )
         self.local_changes = LocalChanges(
-            self.metadata, self.write_leases, self.reintegrator, self.local
+            self.metadata, self.write_leases, self.write_back, self.local
         )
         self.locks = SessionLocks(
             self.backend,
@@ -196,7 +196,7 @@ class Core:
             self.kernel,
             self.leases,
             self.write_leases,
-            self.reintegrator,
+            self.write_back,
             self.writer,
             self.locks.manager,
         )
@@ -223,7 +223,7 @@ class Core:
             meta,
             self.files,
             self.writer,
-            self.reintegrator,
+            self.write_back,
             self.local,
             publishes_on_close=mode.sessions,
         )
@@ -239,7 +239,7 @@ class Core:
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel, mode)
         self.pages = DirectoryPages(meta, mode, self.metadata)
-        walks = TreeWalks(meta, clock, nursery, self.metadata, self.pages, self.reintegrator)
+        walks = TreeWalks(meta, clock, nursery, self.metadata, self.pages, self.write_back)
         self.prefetch = Prefetch(meta, nursery, mode, self.metadata, self.pages, walks)
         self.content_prefetch = ContentPrefetch(self.backend, self.metadata, self.files, file_cache)
         self.directories = Directories(
@@ -251,7 +251,7 @@ class Core:
             self.open_files,
             self.kernel,
             self.files.errors,
-            self.reintegrator,
+            self.write_back,
             environment.local,
             self.pages,
             self.prefetch,
@@ -292,7 +292,7 @@ class Core:
         """Whether an inode has changes or lock releases that the servers have not applied."""
         file = self.files.peek(inode)
         return (
-            self.reintegrator.touches(inode)
+            self.write_back.touches(inode)
             or (file is not None and file.modified)
             or inode in self.locks.manager.released
         )

@@ -15,7 +15,7 @@ from ..cache.listings import Page
 from ..coda.disconnected.servers import DisconnectableServers
 from ..file_io.writeback_errors import WritebackErrors
 from ..modes import Mode, ValidityBasis
-from ..modlog.reintegrate import Reintegrator
+from ..modlog.write_back import WriteBack
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -41,7 +41,7 @@ class Directories:
         open_files: OpenFiles,
         kernel: Kernel,
         errors: WritebackErrors,
-        reintegrator: Reintegrator,
+        write_back: WriteBack,
         local: DisconnectableServers | None,
         pages: DirectoryPages,
         prefetch: Prefetch,
@@ -59,7 +59,7 @@ class Directories:
         self._open = open_files.directories
         self._kernel = kernel
         self._errors = errors
-        self._reintegrator = reintegrator
+        self._write_back = write_back
         self._local = local
         self._pages = pages
         self._prefetch = prefetch
@@ -301,16 +301,16 @@ class Directories:
         made offline."""
         if self._local is not None and self._local.emulates:
             return self._local.sync()
-        if not self._reintegrator.is_any:
+        if not self._write_back.is_any:
             if self._local is not None:
                 self._local.catch_up()
             return None
-        return self._reintegrator.flush() if self._local is None else self._flush_to(self._local)
+        return self._write_back.flush() if self._local is None else self._flush_to(self._local)
 
     async def _flush_to(self, local: DisconnectableServers) -> None:
         """Send the write-back log, then sync the offline log if the mount went offline
         meanwhile."""
-        await self._reintegrator.flush()
+        await self._write_back.flush()
         local.catch_up()
         if local.emulates:
             await local.sync()

@@ -20,7 +20,7 @@ from ...fs.limits import LEASE_BATCH_MAX
 from ...fs.messages.leases import Claim, Claimed, Confirm, Nodes
 from ...fs.messages.meta import Content, GetAttributes, GetContent, Node
 from ..file_io.file import File
-from ..modlog.reintegrate import Reintegrator
+from ..modlog.write_back import WriteBack
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.retry import request_until
@@ -37,7 +37,7 @@ class Leases:
         self,
         meta: MetaServers,
         metadata: Metadata,
-        reintegrator: Reintegrator,
+        write_back: WriteBack,
         file_cache: FileCache | None,
         *,
         exist: bool,
@@ -46,7 +46,7 @@ class Leases:
         self._meta = meta
         self._metadata = metadata
         self._attributes = metadata.attributes
-        self._reintegrator = reintegrator
+        self._write_back = write_back
         self._file_cache = file_cache
         self._exist = exist
         self.awaited = Counter[int]()
@@ -91,7 +91,7 @@ class Leases:
         """Send the file's deferred writes, then ``acquire_write_lease`` it. The caller holds
         ``file.writes.appending``."""
         if file.has_deferred:
-            await self._reintegrator.flush()
+            await self._write_back.flush()
         if file.parked is not None:
             await file.parked.store()
         await self.acquire_write_lease(file)
@@ -126,7 +126,7 @@ class Leases:
 
     async def request_write_lease(self, inode: int) -> None:
         """Request a write lease once. Only write-back needs its scope."""
-        reintegrator = self._reintegrator
+        write_back = self._write_back
 
         def learn(reply: Claimed) -> None:
             self._metadata.absorb(reply.attributes, leased=reply.leased)
@@ -134,9 +134,9 @@ class Leases:
                 self._attributes.grant_write_lease(
                     inode, reply.leased, reply.scope, limited=reply.limited
                 )
-                reintegrator.wanted()
+                write_back.wanted()
 
-        await self._metadata.send(inode, Claim(inode, scoped=reintegrator.enabled), learn)
+        await self._metadata.send(inode, Claim(inode, scoped=write_back.enabled), learn)
 
     def confirm_in(self, nursery: trio.Nursery) -> None:
         """In modes with a file cache, renew the leases of known inodes in batches, so that files

@@ -1,6 +1,6 @@
 """Applies changes locally first, under write leases, and leaves them to the write-back log.
 
-`write_leases.py` acquires the leases, and `client/modlog/reintegrate.py` sends the changes.
+`write_leases.py` acquires the leases, and `client/modlog/write_back.py` sends the changes.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from ...fs.messages.meta import Change, Entry, Lookup, Rename, Unlink
 from ..cache.dentries import Absence
 from ..coda.disconnected.logged import entries_of
 from ..coda.disconnected.servers import DisconnectableServers
-from ..modlog.reintegrate import Reintegrator
+from ..modlog.write_back import WriteBack
 from ..servers.future import then
 from .metadata import Metadata
 from .write_leases import WriteLeases
@@ -31,19 +31,19 @@ class LocalChanges:
         self,
         metadata: Metadata,
         write_leases: WriteLeases,
-        reintegrator: Reintegrator,
+        write_back: WriteBack,
         local: DisconnectableServers | None,
     ) -> None:
         self._local = local
         self._metadata = metadata
         self._write_leases = write_leases
-        self._reintegrator = reintegrator
-        self.is_new = reintegrator.is_new
+        self._write_back = write_back
+        self.is_new = write_back.is_new
 
     def before_deletion(self, directory: int) -> Awaitable[None] | None:
         """Acquire leases on the ancestors of a directory under a write lease, because the trash
         records them. None: no lease is missing."""
-        unleased = self._reintegrator.unleased_above(directory)
+        unleased = self._write_back.unleased_above(directory)
         return self._lease_ancestors(directory, unleased) if unleased else None
 
     async def _lease_ancestors(self, directory: int, unleased: int) -> None:
@@ -57,7 +57,7 @@ class LocalChanges:
             while unleased not in tried:
                 tried.add(unleased)
                 await self._metadata.send(unleased, Lookup(unleased, b".."), learn)
-                unleased = self._reintegrator.unleased_above(directory)
+                unleased = self._write_back.unleased_above(directory)
 
     def change(
         self,
@@ -103,7 +103,7 @@ class LocalChanges:
             removed = self._metadata.names.get(*entries_of(request)[-1])
             if isinstance(removed, int) and self._local.doubts.is_kept(removed):
                 return None
-        reply = self._reintegrator.do(request, payload)
+        reply = self._write_back.do(request, payload)
         if reply is None:
             self._write_leases.was_sent(getattr(request, "parent", 0))
         return reply

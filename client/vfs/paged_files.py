@@ -47,7 +47,7 @@ class PagedFiles:
         self._leases = core.leases
         self._locks = core.locks
         self._appender = core.locks.appender
-        self._reintegrator = core.reintegrator
+        self._write_back = core.write_back
         self._reader = core.reader
         self._writer = core.writer
         self._deferred_writes = core.deferred_writes
@@ -204,7 +204,7 @@ class PagedFiles:
     def _append(self, file: File, assumed_end: int, data: Buffer) -> MaybeAwaitable[int]:
         """Append to a file. See ``Kernel.appended`` for ``assumed_end``."""
         end = file.size
-        if self._reintegrator.is_new(file.inode) and self._deferred_writes.write(file, end, data):
+        if self._write_back.is_new(file.inode) and self._deferred_writes.write(file, end, data):
             # No other client can append.
             return self._kernel.appended(file, assumed_end, end, len(data))
         offset = self._appender.append_now(file, data)
@@ -234,8 +234,8 @@ class PagedFiles:
         if pushed:
             return pushed.add_step(partial(self._after_push, opened, data_only), None)
         if _is_synced(file):
-            return self._reintegrator.flush() if self._reintegrator.is_any else None
-        if data_only and self._reintegrator.is_prepared(file.inode):
+            return self._write_back.flush() if self._write_back.is_any else None
+        if data_only and self._write_back.is_prepared(file.inode):
             return self._sync_in_place(opened)
         return self._flush(opened, sync=True)
 
@@ -246,11 +246,11 @@ class PagedFiles:
         Commit remains."""
         if not is_synced:
             return self._flush(opened, sync=True)
-        if data_only and self._reintegrator.is_prepared(opened.file.inode):
+        if data_only and self._write_back.is_prepared(opened.file.inode):
             return None
-        if not self._reintegrator.is_any:
+        if not self._write_back.is_any:
             return self._after_batch(opened, True)
-        committed = self._reintegrator.start_flush()
+        committed = self._write_back.start_flush()
         return committed.add_step(partial(self._after_batch, opened), partial(self._failed, opened))
 
     def _after_batch(self, opened: OpenFile, is_sent: bool) -> MaybeAwaitable[None]:
@@ -266,7 +266,7 @@ class PagedFiles:
         prepared afterwards."""
         file = opened.file
         try:
-            if await self._writer.overwrite(file) and self._reintegrator.is_prepared(file.inode):
+            if await self._writer.overwrite(file) and self._write_back.is_prepared(file.inode):
                 return
         except TideError:
             file.writes.set_reported()
@@ -278,7 +278,7 @@ class PagedFiles:
         try:
             await self._writer.flush(file, sync=sync)
             if sync:
-                await self._reintegrator.flush()
+                await self._write_back.flush()
                 if not self._mode.cache_data:
                     file.drop_clean(keep_unsynced=True)
             opened.check_not_lost()  # the lock for these writes may just have been lost
@@ -461,12 +461,12 @@ class PagedFiles:
             except TideError as error:
                 failures.append(error)
 
-        await attempt(self._reintegrator.flush())
+        await attempt(self._write_back.flush())
         for file in self._files.modified():
             if file.parked is not None and self._backend.timeout_ms is None:
                 await file.parked.over.wait()
             await attempt(self._writer.flush(file))
-        await attempt(self._reintegrator.flush())
+        await attempt(self._write_back.flush())
         return failures
 
 

@@ -25,7 +25,7 @@ from ...fs.messages.meta import GetAttributes
 from ..file_io.backend import Backend
 from ..file_io.file import File
 from ..file_io.write_state import Quiesced
-from ..file_io.writeback import HANDLED_BY_FLUSH, Writer
+from ..file_io.writer import HANDLED_BY_FLUSH, Writer
 from ..servers.fenced import fenced
 from .leases import Leases
 from .metadata import Metadata
@@ -55,7 +55,7 @@ class ParkedData:
         self._leases = leases
         self._writer = writer
         self._file = file
-        records = backend.reintegrator.park(file.inode)
+        records = backend.write_back.park(file.inode)
         assert records[0].before is not None, "only existing files have such records"
         self.error, self.size = error, records[-1].after[0].size
         self.over = trio.Event()
@@ -90,7 +90,7 @@ class ParkedData:
 
     async def store(self, size: int | None = None) -> None:
         file, retry = self._file, self._backend.retry()
-        await self._backend.reintegrator.flush()
+        await self._backend.write_back.flush()
         if not file.modified or (size is not None and not file.pinned_ranges(0, size)):
             await self._drop(None)
         while not self.over.is_set():
@@ -169,5 +169,5 @@ class ParkedData:
     def _end(self) -> None:
         self._file.parked = None
         self._file.writes.clear_failure()
-        self._backend.reintegrator.unpark(self._file.inode)
+        self._backend.write_back.unpark(self._file.inode)
         self.over.set()

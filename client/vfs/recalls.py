@@ -16,9 +16,9 @@ from ...fs.limits import WRITE_BACK_MS
 from ...fs.messages.quotas import BUDGETS
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
-from ..file_io.writeback import Writer
+from ..file_io.writer import Writer
 from ..locks.manager import LockManager
-from ..modlog.reintegrate import Reintegrator
+from ..modlog.write_back import WriteBack
 from .kernel import Kernel
 from .leases import Leases
 from .metadata import Metadata
@@ -40,7 +40,7 @@ class Recalls:
         kernel: Kernel,
         leases: Leases,
         write_leases: WriteLeases,
-        reintegrator: Reintegrator,
+        write_back: WriteBack,
         writer: Writer,
         locks: LockManager,
     ) -> None:
@@ -52,7 +52,7 @@ class Recalls:
         self._kernel = kernel
         self._leases = leases
         self._write_leases = write_leases
-        self._reintegrator = reintegrator
+        self._write_back = write_back
         self._writer = writer
         self._locks = locks
 
@@ -72,7 +72,7 @@ class Recalls:
 
     def _end(self, inodes: list[int], generation: int) -> Awaitable[None] | None:
         busy = []
-        has_unsent = BUDGETS in inodes and self._reintegrator.give_up_budgets()
+        has_unsent = BUDGETS in inodes and self._write_back.give_up_budgets()
         for inode in inodes:
             self._table.recalled(inode, generation)
             self._write_leases.recalled(inode)
@@ -93,7 +93,7 @@ class Recalls:
     def _has_unsent(self, inode: int) -> bool:
         return (
             self._table.is_returning(inode)
-            or self._reintegrator.relies_on(inode)
+            or self._write_back.relies_on(inode)
             or self._locks.cached.has_unreported(inode)
         )
 
@@ -139,7 +139,7 @@ class Recalls:
         connection, logged = self._table.connection, ""
         while connection == self._table.connection:
             try:
-                await self._reintegrator.flush()
+                await self._write_back.flush()
             except TideError as error:
                 if logged != str(error):
                     logged = str(error)
@@ -167,7 +167,7 @@ class Recalls:
 
     def expired(self) -> None:
         """End all leases with their session."""
-        self._reintegrator.end_exclusivity()
+        self._write_back.end_exclusivity()
         self._table.expired()
         self._begin_again()
 

@@ -18,7 +18,7 @@ from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
-from ..file_io.writeback import Writer
+from ..file_io.writer import Writer
 from ..locks.manager import LockManager
 from ..modes import Mode
 from ..servers.fenced import fenced
@@ -58,7 +58,7 @@ class SessionLocks:
         self._writer = writer
         self._file_cache = file_cache
         self._kernel = kernel
-        self._reintegrator = backend.reintegrator
+        self._write_back = backend.write_back
         self._processes = open_files.processes
         self.manager = LockManager(
             backend.meta,
@@ -110,7 +110,7 @@ class SessionLocks:
 
     def expired(self, session: int) -> None:
         """Handle the expiry of the session, with all its locks."""
-        for record in self._reintegrator.void_bound():
+        for record in self._write_back.void_bound():
             file = self._files.peek(record.after[0].inode)
             if file is not None and record.request is None:
                 self._writer.lose(file, fenced(record), reported=True)

@@ -27,13 +27,13 @@ Reopen = Callable[[File, OpenFileRecord], OpenFile]
 
 async def drain(core: Core) -> None:
     """Send everything that only this process has. Raises TideError if the servers refuse data."""
-    await core.reintegrator.flush()
+    await core.write_back.flush()
     for file in core.files.modified():
         await core.writer.write_back(file)
     await core.locks.appender.finish_all()
     for inode in list(core.locks.manager.released):
         await core.locks.manager.report_released(inode)
-    await core.reintegrator.flush()
+    await core.write_back.flush()
     if core.closes is not None:
         await core.closes.finish()
     await core.metadata.send_atime_updates()
@@ -41,7 +41,7 @@ async def drain(core: Core) -> None:
 
 def obstacle(core: Core) -> str:
     """Why the state cannot be exported now; empty if it can."""
-    if core.reintegrator.is_any or core.files.is_writing:
+    if core.write_back.is_any or core.files.is_writing:
         return "written data has not reached the servers"
     return "" if core.locks.manager.is_at_rest else "a lock request is in progress"
 
@@ -80,7 +80,7 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
         tables.directories.next_handle,
         errors,
         core.locks.manager.export(with_waits=core.local is None or not core.local.emulates),
-        core.reintegrator.log_id,
+        core.write_back.log_id,
         core.locking_processes.export(),
     )
 
@@ -129,7 +129,7 @@ def inherit(core: Core, record: VfsRecord, reopen: Reopen = reopen_paged) -> Non
         core.files.errors.inherit(error.inodes, lost, waiting, is_reported=error.is_reported)
     core.locks.manager.inherit(record.locks)
     core.locking_processes.inherit(record.locks, record.processes)
-    core.reintegrator.inherit(record.write_back_log)
+    core.write_back.inherit(record.write_back_log)
 
 
 def _inherit_file(core: Core, record: FileRecord) -> File:

@@ -18,8 +18,8 @@ from ...fs.messages.tree_size import GetTreeSize, TreeTotals
 from ...fs.snapshot_inodes import is_in_snapshot, is_in_trash
 from ..coda.disconnected.servers import DisconnectableServers
 from ..file_io.file_table import FileTable
-from ..file_io.writeback import Writer
-from ..modlog.reintegrate import Reintegrator
+from ..file_io.writer import Writer
+from ..modlog.write_back import WriteBack
 from ..servers.interface import MetaServers
 
 _FIELDS = {
@@ -41,7 +41,7 @@ class TreeSizeXattrs:
         meta: MetaServers,
         files: FileTable,
         writer: Writer,
-        reintegrator: Reintegrator,
+        write_back: WriteBack,
         local: DisconnectableServers | None,
         *,
         publishes_on_close: bool,
@@ -50,7 +50,7 @@ class TreeSizeXattrs:
         self._meta = meta
         self._files = files
         self._writer = writer
-        self._reintegrator = reintegrator
+        self._write_back = write_back
         self._local = local
         self.values: dict[bytes, Callable[[int], Awaitable[bytes]]] = {
             **{name: partial(self._number, field) for name, field in _FIELDS.items()},
@@ -91,12 +91,12 @@ class TreeSizeXattrs:
         """Send all changes. Returns False if some cannot be stored: their writers get the error, so
         that a full volume can still be measured."""
         is_all_sent = True
-        await self._reintegrator.flush()
+        await self._write_back.flush()
         for file in [] if self._publishes_on_close else self._files.modified():
             try:
                 await self._writer.write_back(file)
             except TideError as error:
                 file.writes.fail(error)
                 is_all_sent = False
-        await self._reintegrator.flush()
+        await self._write_back.flush()
         return is_all_sent

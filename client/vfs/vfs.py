@@ -17,7 +17,7 @@ return immediately; all others return an awaitable. Each operation belongs to on
 Concurrency: all state belongs to the tasks of one trio loop. A method without ``async`` runs
 without interruption. While an ``async`` method awaits, other tasks may write, truncate or commit
 the file, or find that another client has changed it. So the method rereads what it relies on, or
-holds the file's ``lock`` (see `client/file_io/writeback.py`). All replies enter the caches through
+holds the file's ``lock`` (see `client/file_io/writer.py`). All replies enter the caches through
 `client/vfs/metadata.py`, which ignores replies older than the cached state.
 """
 
@@ -109,11 +109,11 @@ class Vfs:
     @property
     def has_unsent(self) -> bool:
         """Whether any data or change is only in this process."""
-        return bool(self.unwritten_bytes or self.core.reintegrator.unsent()[0])
+        return bool(self.unwritten_bytes or self.core.write_back.unsent()[0])
 
     def unsent(self, root: int) -> Unsent:
         """Describe the changes that no server has. ``root`` is the inode at the mount point."""
-        files, (changes, inodes) = self.core.files, self.core.reintegrator.unsent()
+        files, (changes, inodes) = self.core.files, self.core.write_back.unsent()
         copies = (one for one in files.all_open() if one.is_cached_whole and one.writers)
         inodes += (one.inode for one in (*files.modified(), *copies))
         paths = self.core.metadata.names.paths(set(inodes), root)
@@ -125,7 +125,7 @@ class Vfs:
         """Write back changes and access times, until cancelled."""
         async with trio.open_nursery() as nursery:
             self.contents.start(nursery)
-            nursery.start_soon(self.core.reintegrator.run)
+            nursery.start_soon(self.core.write_back.run)
             while True:
                 await trio.sleep(ATIME_BATCH_MS / 1000)
                 await self.core.metadata.send_atime_updates()

@@ -20,7 +20,7 @@ from ...fs.limits import LEASE_BATCH_MAX, WRITE_LEASE_BACKOFF_MS
 from ...fs.messages.leases import ClaimFree, Nodes
 from ...fs.messages.meta import Change, RemoveDirectory, Unlink
 from ...fs.ports.clock import Clock
-from ..modlog.reintegrate import Reintegrator
+from ..modlog.write_back import WriteBack
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from .leases import Leases
@@ -47,7 +47,7 @@ class WriteLeases:
         nursery: trio.Nursery,
         metadata: Metadata,
         leases: Leases,
-        reintegrator: Reintegrator,
+        write_back: WriteBack,
     ) -> None:
         self._meta = meta
         self._clock = clock
@@ -55,7 +55,7 @@ class WriteLeases:
         self._metadata = metadata
         self._attributes = metadata.attributes
         self._leases = leases
-        self._reintegrator = reintegrator
+        self._write_back = write_back
         self._wanted: dict[int, int] = {}
         """The directories that were changed, each with the earliest time to request a write
         lease."""
@@ -103,7 +103,7 @@ class WriteLeases:
     def was_sent(self, directory: int) -> None:
         """Record that a change in a directory had to be sent. The second acquires a write lease on
         the directory; later ones acquire write leases on its entries."""
-        if not (directory and self._reintegrator.enabled and self._meta.is_linked):
+        if not (directory and self._write_back.enabled and self._meta.is_linked):
             return
         now_ns = self._clock.monotonic_ns()
         if self._attributes.has_write_lease(directory):
@@ -180,4 +180,4 @@ class WriteLeases:
                 self._uncontended_until_ns = self._clock.monotonic_ns() + UNCONTENDED_NS
             return bool(claimed)
 
-        return then(self._meta.start(ClaimFree(inodes, scoped=self._reintegrator.enabled)), learn)
+        return then(self._meta.start(ClaimFree(inodes, scoped=self._write_back.enabled)), learn)

@@ -1,6 +1,6 @@
 """Publishing: atomically makes a changed container the contents of its file.
 
-Under a write lease, a file is published locally first (`client/modlog/reintegrate.py`), and is sent
+Under a write lease, a file is published locally first (`client/modlog/write_back.py`), and is sent
 soon after with the other changes.
 """
 
@@ -44,7 +44,7 @@ class Publisher:
         self._delta_bases = MountBases(core.metadata, containers)
         self._metadata = core.metadata
         self._attributes = core.metadata.attributes
-        self._reintegrator = core.reintegrator
+        self._write_back = core.write_back
         self._deferred_writes = core.deferred_writes
         self._appender = core.locks.appender
         self._local = core.local
@@ -87,13 +87,13 @@ class Publisher:
             request = Publish(
                 file.inode, 0, container.size, container.mtime_ns, 0, container.written_ns
             )
-            reply = self._reintegrator.do(request, [content])
+            reply = self._write_back.do(request, [content])
             if reply is None:
                 return False
             file.replace(reply.attributes)
             self._metadata.absorb(reply.attributes, own=True)
         if container.is_append:
-            self._reintegrator.note_append()
+            self._write_back.note_append()
         cached = self._attributes.peek(file.inode)
         assert cached is not None, "it is ours alone"
         self._containers.settle_unsent(
@@ -387,7 +387,7 @@ class Publisher:
         """Give locally published containers their final names once the servers have them, so that
         they are found after a restart."""
         for container in self._containers.unsent():
-            if not self._reintegrator.touches(container.inode):
+            if not self._write_back.touches(container.inode):
                 self._containers.sent(container)
                 await trio.lowlevel.checkpoint()  # let other tasks run
 

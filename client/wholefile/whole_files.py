@@ -85,7 +85,7 @@ class WholeFiles:
         self._leases = core.leases
         self._appender = core.locks.appender
         self._prefetch = core.content_prefetch
-        self._reintegrator = core.reintegrator
+        self._write_back = core.write_back
         self._local = core.local
 
     # --- attributes
@@ -574,8 +574,8 @@ class WholeFiles:
         async with container.write_lock:
             if container.changed and not is_unlinked:
                 await self._containers.keep(container)
-        if self._reintegrator.is_any:  # such as the creation of the file, or its removal
-            await self._reintegrator.flush()
+        if self._write_back.is_any:  # such as the creation of the file, or its removal
+            await self._write_back.flush()
         if is_unlinked:
             self._containers.files.unprotect(container)
 

@@ -554,7 +554,7 @@ def show_parts(vfs):
         readings=metadata.atime_updates,
         files=core.files,
         open_files=core.open_files,
-        beforehand=core.reintegrator,
+        beforehand=core.write_back,
         locks=core.locks.manager,
         appender=core.locks.appender,
         writer=core.writer,

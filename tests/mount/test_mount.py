@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import trio
 from tidefs.client.client import open_client
-from tidefs.client.file_io import writeback
+from tidefs.client.file_io import writer as writeback
 from tidefs.client.fuse import choice, mountinfo
 from tidefs.client.mount import point as point_module
 from tidefs.client.mount import status_file, unmount

@@ -11,7 +11,7 @@ from tidefs.client.fuse.mappings import Mappings
 from tidefs.client.leases import LeaseTable
 from tidefs.client.modes import Validity
 from tidefs.client.modlog.log import Record, WriteBackLog
-from tidefs.client.modlog.reintegrate import Reintegrator
+from tidefs.client.modlog.write_back import WriteBack
 from tidefs.client.servers.future import settled
 from tidefs.client.vfs.attributes import InodeAttributes
 from tidefs.client.vfs.directories import Directories
@@ -158,7 +158,7 @@ def _bytes_first(next_batch: Any) -> Any:
 
 
 def _takes_its_time(send: Any) -> Any:
-    async def send_slowly(self: Reintegrator) -> None:
+    async def send_slowly(self: WriteBack) -> None:
         await send(self)
         if self.is_any:
             await trio.sleep(WRITE_BACK_MS / 1000)
@@ -245,7 +245,7 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
     "tells-bytes-first": Mutation(
         patched=all_of(
             patching(WriteBackLog, "next_batch", _bytes_first),
-            patching(Reintegrator, "_send", _takes_its_time),
+            patching(WriteBack, "_send", _takes_its_time),
         ),
         options=DYING,
     ),

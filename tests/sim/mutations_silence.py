@@ -4,8 +4,8 @@ from typing import Any
 
 import trio
 from tidefs.client.file_io.file import File
-from tidefs.client.modlog import reintegrate
-from tidefs.client.modlog.reintegrate import Reintegrator
+from tidefs.client.modlog import write_back
+from tidefs.client.modlog.write_back import WriteBack
 from tidefs.client.servers.maybe_awaitable import MaybeAwaitable
 from tidefs.client.vfs.append import Appender
 from tidefs.client.vfs.directories import Directories
@@ -32,7 +32,7 @@ def _never_raises(_run: Any) -> Any:
 
 
 def _gives_up(_tell_anew: Any) -> Any:
-    async def give_up(self: Reintegrator, error: TideError) -> None:
+    async def give_up(self: WriteBack, error: TideError) -> None:
         self._lost(self._log.touched(), None)
         while batch := self._log.next_batch():
             self._log.done(batch)
@@ -100,11 +100,11 @@ IDLE = {**MAIL, "mode": "strict", "clients": 1, "mailers": 1, "passersby": 2, "t
 
 BROKEN_SILENCE: dict[str, Mutation] = {
     "forgets-who-was-idle": Mutation(
-        patched=patching(Reintegrator, "_move_to_new_log", _gives_up),
+        patched=patching(WriteBack, "_move_to_new_log", _gives_up),
         set_up=all_of(
             patching(Upgrade, "run", _never_raises),
             patching(Admin, "_empty_chunkservers", nothing_soon),  # needs a later cluster version
-            patching(reintegrate, "RENEWED_MS", lambda _: 1 << 50),
+            patching(write_back, "RENEWED_MS", lambda _: 1 << 50),
         ),
         options={**IDLE, "faults": ("pass_days",), "pause_max_s": 5.0},
     ),

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import trio
 from tidefs.client.file_io.dirty_ranges import WRITE_RANGES_MAX
-from tidefs.client.modlog import reintegrate
+from tidefs.client.modlog import write_back
 from tidefs.tests import tiers
 
 from .cluster import Server
@@ -59,7 +59,7 @@ def has_all(found: list[int], synced: list[int]) -> bool:
 @pytest.mark.parametrize("seed", tiers.seeds(8, quick=4))
 def test_synced_pages_are_visible_after_a_crash(seed: int, grows: bool, monkeypatch: Any) -> None:
     """Pages are overwritten; and, as in a new write-ahead log, some are added."""
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
     chance = random.Random(f"{seed} database")
     synced = [0] * PAGES
 
@@ -112,7 +112,7 @@ def test_synced_pages_are_visible_after_a_crash(seed: int, grows: bool, monkeypa
 @pytest.mark.parametrize("broken", [None, ANSWERING_BEFORE_THE_SYNC, ENDING_THE_ROUND_UNSYNCED])
 def test_everything_loses_power_at_once(broken: Any, is_fast: bool, monkeypatch: Any) -> None:
     """Synced data survives, and a chunkserver that replies before its sync is detected."""
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
     expected = page(29) + page(30) + page(29) * (PAGES - 2)
     kept: list[bool] = []
 
@@ -142,7 +142,7 @@ async def overwritten(user: User, mine: OpenFile) -> None:
     for number in range(1, 5):
         await mine.write(0, page(number))
         await mine.fdatasync()
-    assert user.vfs.core.reintegrator.is_any
+    assert user.vfs.core.write_back.is_any
 
 
 def test_the_database_is_removed_while_it_is_open() -> None:
@@ -181,7 +181,7 @@ def test_the_mount_is_partitioned_for_longer_than_its_session_lease() -> None:
 @pytest.mark.parametrize("mode", ["strict", "nfs"])
 def test_two_mounts_write_alternately(mode: str, monkeypatch: Any) -> None:
     """The other mount's writes may be unsynced, so an fdatasync must sync all chunks."""
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
 
     async def scene(stage: Stage) -> None:
         user = await stage.mount("c0")
@@ -204,8 +204,8 @@ def test_two_mounts_write_alternately(mode: str, monkeypatch: Any) -> None:
 
 def test_the_session_ends_while_a_sync_fails(monkeypatch: Any) -> None:
     """Rewriting the pages needs a new write lease, which is granted only after the log is sent."""
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_MS", 10**6)  # no write-back is due during the test
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
+    monkeypatch.setattr(write_back, "WRITE_BACK_MS", 10**6)  # no write-back is due during the test
     many = 2 * WRITE_RANGES_MAX + 2
 
     async def scene(stage: Stage) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 import trio
-from tidefs.client.modlog import reintegrate
+from tidefs.client.modlog import write_back
 from tidefs.tests import tiers
 
 from .stage import Stage, play
@@ -20,7 +20,7 @@ SETTLED_S = 60
 
 @pytest.fixture(autouse=True)
 def small_disks(monkeypatch: Any) -> None:
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
 
 
 async def store(file: OpenFile, at: int, number: int) -> None:

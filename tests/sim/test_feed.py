@@ -7,7 +7,7 @@ import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.feed.reader import open_feed
 from tidefs.client.modes import MODES
-from tidefs.client.modlog import reintegrate
+from tidefs.client.modlog import write_back
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import INLINE_MAX_BYTES, WRITE_BACK_MS
@@ -24,7 +24,7 @@ SETTLED_S = 3
 
 @pytest.fixture(autouse=True)
 def _small_disks(monkeypatch):
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
 
 
 async def watching(user, directory=ROOT):
@@ -102,7 +102,7 @@ def test_a_logged_close_is_dropped_when_the_file_is_written_again():
             await file.write(0, b"new")
             if not is_last:
                 await file.close()
-                assert len(here.vfs.core.reintegrator.closes) == 1
+                assert len(here.vfs.core.write_back.closes) == 1
         await reader.read()
         assert trio.current_time() - began < WRITE_BACK_MS / 2_000, "in simulated time"
         assert await lines(reader) == []

@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from tidefs.client.modlog import reintegrate
+from tidefs.client.modlog import write_back
 from tidefs.tests.sim.disconnection import conflicts_of, met_servers
 from tidefs.tests.sim.stage import play
 
@@ -139,7 +139,7 @@ def test_an_attribute_that_another_client_has_removed_stays_removed():
 def test_a_mount_that_dies_in_a_removal_has_no_conflict_with_itself(
     monkeypatch, moment, loses_power
 ):
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
 
     async def scene(stage):
         laptop, office = await laptop_and_office(stage)
@@ -170,7 +170,7 @@ def test_a_mount_that_dies_in_a_removal_has_no_conflict_with_itself(
 
 
 def test_an_expired_session_causes_no_conflict(monkeypatch):
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
     conflicts = []
 
     async def save(user, data):
@@ -200,7 +200,7 @@ def test_an_expired_session_causes_no_conflict(monkeypatch):
 
 
 def test_a_buffered_batch_applies_once_although_the_mount_closes_its_session(monkeypatch):
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
 
     async def scene(stage):
         laptop, office = await laptop_and_office(stage)

@@ -6,7 +6,7 @@ from itertools import product
 
 import pytest
 import trio
-from tidefs.client.modlog import reintegrate
+from tidefs.client.modlog import write_back
 from tidefs.client.servers.chunkserver import ChunkClient
 from tidefs.client.vfs.prefetch import contents as content_prefetch
 from tidefs.client.vfs.prefetch import removal_leases, tree_walks
@@ -274,7 +274,7 @@ def test_prefetched_listings_are_available_offline():
 
 @pytest.mark.parametrize("mode", MODES)
 def test_a_tree_is_removed_from_the_write_back_log(mode, monkeypatch):
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
 
     async def scene(stage):
         maker = await grow(stage)
@@ -295,7 +295,7 @@ def test_a_tree_is_removed_from_the_write_back_log(mode, monkeypatch):
 
 @pytest.mark.full
 def test_write_leases_stay_within_their_window(monkeypatch):
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
     monkeypatch.setattr(removal_leases, "PREFETCHED_WRITE_LEASES_MAX", 16)
     monkeypatch.setattr(removal_leases, "FIRST_COUNT", 4)
 

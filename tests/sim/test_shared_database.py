@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 import trio
-from tidefs.client.modlog import reintegrate
+from tidefs.client.modlog import write_back
 from tidefs.fs.errors import TideError
 from tidefs.tests import tiers
 
@@ -110,6 +110,6 @@ def scene_of(seed: int) -> Callable[[Stage], Awaitable[None]]:
 
 @pytest.mark.parametrize("seed", tiers.seeds(8, quick=2))
 def test_no_call_hangs_and_no_synced_page_is_lost(seed: int, monkeypatch: Any) -> None:
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
     copies = 2 + seed % 2
     play(scene_of(seed), chunkservers=copies, replicas=copies)

@@ -6,7 +6,7 @@ import random
 
 import pytest
 import trio
-from tidefs.client.modlog import reintegrate
+from tidefs.client.modlog import write_back
 from tidefs.client.vfs.interface import Caller, NewAttributes
 from tidefs.fs import acl, permissions
 from tidefs.fs.errors import Code, TideError
@@ -250,7 +250,7 @@ class Faults:
 def run(seed, monkeypatch, *, migrates=False):
     """``migrates``: the members report version 2 at first. The migration then visits one record in
     each entry, so that operations and faults come in between."""
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
     if migrates:
         monkeypatch.setattr(transport, "NEWEST", BACK_REFERENCES - 1)
         monkeypatch.setattr(migration, "MIGRATED_AT_ONCE", 1)

@@ -1,7 +1,7 @@
 """The times of a write do not depend on how its data is committed."""
 
 import trio
-from tidefs.client.file_io import writeback
+from tidefs.client.file_io import writer as writeback
 from tidefs.fs.limits import WRITE_BEHIND_BYTES
 from tidefs.tests.sim.stage import play
 

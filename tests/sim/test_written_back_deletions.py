@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from tidefs.client.modlog import reintegrate
+from tidefs.client.modlog import write_back
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.acl import ACCESS
 from tidefs.fs.ids import ROOT
@@ -50,12 +50,12 @@ async def private_project(stage: Stage):
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("deletion", DELETIONS)
 def test_a_later_change_by_another_mount_has_no_effect(deletion, change, monkeypatch):
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
 
     async def scene(stage: Stage) -> None:
         here, there = await private_project(stage)
         await DELETIONS[deletion](here)
-        assert here.vfs.core.reintegrator.is_any, "the deletion is written back"
+        assert here.vfs.core.write_back.is_any, "the deletion is written back"
         await CHANGES[change](there)
         await here.sync_directory(())
 
@@ -104,7 +104,7 @@ def test_a_buffered_change_of_an_ancestor_precedes_a_deletion(deletion, mode):
             await trio.sleep(0.1)
         await there.sync_directory(())
         await there.change(PRIVATE, NewAttributes(mode=0o500))
-        assert there.vfs.core.reintegrator.is_any, "the change is written back"
+        assert there.vfs.core.write_back.is_any, "the change is written back"
         await settled(RELATIVE_DELETIONS[deletion](here.vfs, working_directory))
         await here.sync_directory(())
         assert (await in_trash(there, PRIVATE)).mode == 0o500
@@ -134,7 +134,7 @@ async def expiry(stage: Stage):
 @pytest.mark.parametrize("fault", [reconnection, new_leader, expiry])
 @pytest.mark.parametrize("deletion", DELETIONS)
 def test_a_deletion_that_outlives_its_leases_keeps_its_permissions(deletion, fault, monkeypatch):
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_MS", 60_000)
+    monkeypatch.setattr(write_back, "WRITE_BACK_MS", 60_000)
 
     async def scene(stage: Stage) -> None:
         here, there = await private_project(stage)
@@ -185,7 +185,7 @@ def test_own_changes_and_unchanged_acls_restrict_nothing(deletion):
         await here.unlink((*PROJECT, b"first"))
         await here.change(PROJECT, NewAttributes(mode=0o777, uid=7))
         await DELETIONS[deletion](here)
-        assert here.vfs.core.reintegrator.is_any, "the deletion is written back"
+        assert here.vfs.core.write_back.is_any, "the deletion is written back"
         async with expiry(stage):
             await there.mkdir((*PRIVATE, b"other"), 0o755)
         await here.sync_directory(())

@@ -1,7 +1,7 @@
 """Moves the unsent write-back log to the offline log when the mount goes offline.
 
 A connected mount applies changes locally first, and holds them in memory until the servers have
-them (`client/modlog/reintegrate.py`). When emulation starts, the changes move to the offline log,
+them (`client/modlog/write_back.py`). When emulation starts, the changes move to the offline log,
 and file data moves to local-only containers. The transfer is atomic: no other task runs meanwhile.
 """
 
@@ -28,20 +28,20 @@ class HandOver:
     def __init__(self, core: Core, local: DisconnectableServers, containers: Containers) -> None:
         self._local = local
         self._containers = containers
-        self._reintegrator = core.reintegrator
+        self._write_back = core.write_back
         self._deferred_writes = core.deferred_writes
         self._metadata = core.metadata
         self._closes = core.closes
         if local.emulates:
-            core.reintegrator.hand_over()
+            core.write_back.hand_over()
 
     def resume(self, guessed: Iterable[int]) -> None:
         for directory in guessed:
             self._metadata.forget_names(directory)
-        self._reintegrator.resume()
+        self._write_back.resume()
 
     def hand_over(self) -> None:
-        records, sent, stopped = self._reintegrator.hand_over()
+        records, sent, stopped = self._write_back.hand_over()
         if records:
             kept = self._protect(records)
             known = self._local.take_over(records, sent)
@@ -58,7 +58,7 @@ class HandOver:
             elif not container.changed:  # an older version that is still open
                 self._containers.settle(container, 0, None)
         if self._closes is not None:
-            self._closes.all_closed(self._reintegrator.closes.take_all())
+            self._closes.all_closed(self._write_back.closes.take_all())
 
     def _protect(self, records: Sequence[Record]) -> list[Container]:
         """Open and protect the newest containers of the written files, so that they are recovered

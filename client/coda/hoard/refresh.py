@@ -46,7 +46,7 @@ class Refresher:
 
     async def catch_up(self) -> None:
         """Bring the tree up to date with this mount's own changes, and with all replies."""
-        await self._vfs.core.reintegrator.flush()
+        await self._vfs.core.write_back.flush()
         self._servers.catch_up()
 
     def is_leased(self, directory: KnownInode, inodes: Sequence[int]) -> bool:

@@ -116,7 +116,7 @@ class ContentPrefetch:
             cached is not None
             and cached.attributes.data_version == attributes.data_version
             and not (file is not None and file.modified)
-            and not self._backend.reintegrator.touches(inode)
+            and not self._backend.write_back.touches(inode)
         )
 
     # --- requests

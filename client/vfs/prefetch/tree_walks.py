@@ -26,7 +26,7 @@ from ....fs.messages.prefetch import Listings, ReadTree
 from ....fs.ports.clock import Clock
 from ....fs.snapshot_inodes import is_hidden
 from ...cache.attributes import NS_PER_MS
-from ...modlog.reintegrate import Reintegrator
+from ...modlog.write_back import WriteBack
 from ...servers.future import then
 from ...servers.interface import MetaServers
 from ...servers.pace import Pace
@@ -56,7 +56,7 @@ class TreeWalks:
         nursery: trio.Nursery,
         metadata: Metadata,
         pages: DirectoryPages,
-        reintegrator: Reintegrator,
+        write_back: WriteBack,
     ) -> None:
         self._meta = meta
         self._clock = clock
@@ -64,7 +64,7 @@ class TreeWalks:
         self._metadata = metadata
         self._attributes = metadata.attributes
         self._pages = pages
-        self._reintegrator = reintegrator
+        self._write_back = write_back
         self._window = PrefetchWindow(clock, PREFETCHED_TREE_SIZE_MAX)
         self._pace = Pace(clock)
         self.unused = self._window.unused
@@ -128,7 +128,7 @@ class TreeWalks:
             inode in self._requested
             or self._retry_ns.get(inode, 0) > self._clock.monotonic_ns()
             or is_hidden(inode)
-            or self._reintegrator.touches(inode)
+            or self._write_back.touches(inode)
             or self._pages.is_cached(inode)
         )
 
@@ -190,7 +190,7 @@ class TreeWalks:
                 return []
             for listing in reply.listings:
                 inode = listing.directory.inode
-                if not self._reintegrator.touches(inode):  # otherwise the listing is outdated
+                if not self._write_back.touches(inode):  # otherwise the listing is outdated
                     self._finish(inode, self._pages.learn_first(listing, leased=reply.leased))
             return reply.inodes
 

@@ -26,7 +26,7 @@ async def writing_back(cluster, **options):
 
 
 async def has_alone(mount):
-    log = mount.vfs.core.reintegrator
+    log = mount.vfs.core.write_back
     for number in range(20):
         with suppress(TideError):
             await mount.lookup(ROOT, b"try%d" % number)
@@ -105,16 +105,16 @@ async def test_no_change_needs_a_server(autojump_clock, cluster):
     async with writing_back(cluster) as mount:
         cluster.calls.clear()
         await change_everything(mount)
-        assert mount.vfs.core.reintegrator.is_any
+        assert mount.vfs.core.write_back.is_any
         assert [type(call).__name__ for call in cluster.calls] == []
-        await mount.vfs.core.reintegrator.flush()
+        await mount.vfs.core.write_back.flush()
         assert contents(cluster) == expected()
 
 
 async def test_the_tree_learns_what_was_sent(autojump_clock, cluster):
     async with writing_back(cluster) as mount:
         made = await change_everything(mount)
-        await mount.vfs.core.reintegrator.flush()
+        await mount.vfs.core.write_back.flush()
         await mount.leave()
         assert len(mount.local.log) == 0
         await check_here(mount, *made)
@@ -132,7 +132,7 @@ async def test_all_kinds_of_changes_are_taken_over(autojump_clock, cluster, how,
         mount.wire.go(**how)
         with trio.fail_after(PROMPT_S):
             await mount.reaches(State.DISCONNECTED)
-        assert not mount.vfs.core.reintegrator.is_any
+        assert not mount.vfs.core.write_back.is_any
         assert (mount.local.log.sending is None) == (large is LARGE)
         assert (b"folder" in contents(cluster)) == ("deaf" in how and large is not LARGE)
         await check_here(mount, *made, large)
@@ -269,7 +269,7 @@ async def test_the_take_over_handles_earlier_remote_changes(autojump_clock, clus
         await mount.write_file(ROOT, b"again", b"new")
         await mount.rename(ROOT, b"theirs", ROOT, b"moved", 0)
         await mount.rmdir(ROOT, b"folder")
-        assert mount.vfs.core.reintegrator.is_any
+        assert mount.vfs.core.write_back.is_any
         await mount.leave()
         assert (await mount.lookup(ROOT, b"moved")).attributes.inode == theirs
         with pytest.raises(TideError):
@@ -286,7 +286,7 @@ async def test_going_offline_at_each_turn_of_a_batch(autojump_clock, cluster, la
     """After a suspension, the timers of write-back and of the disconnection expire together."""
     async with writing_back(cluster) as mount:
         made = await change_everything(mount, large)
-        mount.vfs.core.reintegrator.hurry()
+        mount.vfs.core.write_back.hurry()
         for _ in range(turns):
             await trio.lowlevel.checkpoint()
         mount.servers.connectivity.order = Order.DISCONNECT

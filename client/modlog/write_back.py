@@ -133,7 +133,7 @@ class WriteBackUsers(Protocol):
         """Called with the closed files that no batch will report."""
 
 
-class Reintegrator:
+class WriteBack:
     """Applies changes locally, and sends the write-back log of one mount."""
 
     def __init__(

@@ -149,7 +149,7 @@ class Writer:
             await self._push(file, [(start, end)])
             if file.writes.changes.pushed.bytes >= COMMIT_BEHIND_BYTES and not file.is_busy:
                 if file.has_deferred:
-                    self._backend.reintegrator.hurry()
+                    self._backend.write_back.hurry()
                 else:
                     async with file.writes.lock:
                         await self._commit_behind(file)
@@ -359,7 +359,7 @@ class Writer:
                 await self._before_resize(file, request.size)
             file.check_not_lost()
             base, change = file.version, file.seen_change
-            reply = None if file.locks.session else self._backend.reintegrator.do(request)
+            reply = None if file.locks.session else self._backend.write_back.do(request)
             if reply is None:
                 reply = await self._backend.meta.call(request, session=file.locks.session)
             if request.size is not None:
@@ -383,7 +383,7 @@ class Writer:
     async def store_deferred(self, file: File, size: int | None = None) -> None:
         """Send the deferred writes of a file, even if they are parked. See ``Parked.store``."""
         if file.has_deferred:
-            await self._backend.reintegrator.flush()
+            await self._backend.write_back.flush()
         if file.parked is not None:
             await file.parked.store(size)
 
@@ -460,7 +460,7 @@ class Writer:
         """Flush the file's deferred writes, then lock it and suspend its pushes."""
         while True:
             if file.has_deferred:
-                await self._backend.reintegrator.flush()
+                await self._backend.write_back.flush()
             if file.parked is not None:
                 raise TideError(file.parked.error.code, file.parked.error.detail)
             async with file.writes.lock:
