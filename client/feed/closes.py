@@ -4,7 +4,7 @@ A file is reported when the last open file that could write it is closed, and th
 its data. No caller waits for a report. Without a feed, nothing is recorded or sent.
 
 A report keeps its place among the mount's changes: it travels with the write-back log if that has
-changes (`client/modlog/closes.py`), and is sent immediately otherwise. A file whose data is still
+changes (`client/modlog/log.py`), and is sent immediately otherwise. A file whose data is still
 elsewhere, such as in the offline log, waits here.
 """
 

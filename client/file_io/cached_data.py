@@ -8,7 +8,7 @@ from ...fs.codec import Buffer
 from ...fs.limits import CACHE_BLOCK_BYTES
 from ..cache.blocks import BlockCache, Loan
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
-from .pending import Fetch
+from .write_state import Fetch
 
 
 class CachedData:

@@ -17,8 +17,8 @@ from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
 from ..modlog.log import Staged
 from .backend import Backend
 from .file import File
-from .pending import Written
 from .push import Pusher, release_reservation, send_quietly
+from .write_state import Written
 
 
 class _Attempt(msgspec.Struct):

@@ -5,7 +5,7 @@
     data     the cached bytes (`cached_data.py`)
     writes   the write-back state (`write_state.py`), created at its first use
     layout   the chunk locations (`layout.py`), created at its first use
-    locks    the session and fencing token of its locks (`lock_state.py`)
+    locks    the session and fencing token of its locks
 
 Most files are only read, or written into their inode, and never need ``writes`` or ``layout``. The
 properties of ``File`` do not create them. No method awaits, so each finds and leaves the file
@@ -27,10 +27,33 @@ from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
 from .cached_data import CachedData
 from .dirty_ranges import Account
 from .layout import FileLayout
-from .lock_state import UNLOCKED
-from .pending import Loss, Parked
-from .write_state import WriteState
+from .write_state import Loss, Parked, WriteState
 from .writeback_errors import WritebackErrors
+
+
+class LockState(msgspec.Struct, frozen=True):
+    """A value: all files without locks share ``UNLOCKED``."""
+
+    session: int | None = None
+    """The session that holds locks on the file, if any. Changes are sent only in that session."""
+    fence: int = 0
+    """The fencing token for writes: the highest token of the locks, or its replacement."""
+
+    def held(self, session: int, token: int) -> "LockState":
+        """The state after the locks have changed. ``token``: their highest; 0: none is left."""
+        assert token >= 0
+        return LockState(session, max(self.fence, token)) if token else UNLOCKED
+
+    def raised(self, token: int) -> "LockState":
+        """The state with a token that a chunkserver has seen, if that token is higher."""
+        return LockState(self.session, max(self.fence, token))
+
+    def in_any_session(self) -> "LockState":
+        """The state in which changes may also be sent in a later session."""
+        return LockState(None, self.fence)
+
+
+UNLOCKED = LockState()
 
 
 class File:

@@ -1,27 +1,115 @@
-"""Pushes changed data to all replicas of its chunks."""
+"""Pushes changed data to all replicas of its chunks, under write grants.
+
+Until its grants are returned, a session is a recorded writer of the chunks. If it expires, the
+leader settles these chunks and invalidates the cached data of their files.
+
+A *synced push* is the fast path for a database's typical fsync: one request pushes a little data
+and syncs it. It needs no task: the request is sent by the code that reads the kernel's request, and
+the kernel is answered by the code that reads the reply. This is only a first attempt at the common
+case. A flush (`writer.py`) does any remaining work.
+"""
+
+from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import TypeVar
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
-from ...fs.limits import CALL_TIMEOUT_MS, CHUNK_BYTES, INLINE_MAX_BYTES, PUSHES_IN_FLIGHT_MAX
+from ...fs.limits import (
+    CALL_TIMEOUT_MS,
+    CHUNK_BYTES,
+    GRANTS_RETURNED_AFTER_MS,
+    GRANTS_RETURNED_MAX,
+    INLINE_MAX_BYTES,
+    PUSHES_IN_FLIGHT_MAX,
+)
 from ...fs.messages.base import Message, Request
 from ...fs.messages.locations import ChunkLocation
 from ...fs.messages.locks import GetSessionLocks
-from ...fs.messages.meta import GetContent, GetSpace, Layout, ReportFailure
+from ...fs.messages.meta import (
+    RETURN_GRANTS_VERSION,
+    GetContent,
+    GetSpace,
+    Layout,
+    ReportFailure,
+    ReturnGrants,
+)
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import Range
+from ..servers.chunkserver import Rest
+from ..servers.future import Future
 from ..servers.interface import MetaServers
 from .backend import Backend, chunk_runs, fetch_layout
-from .dirty_ranges import write_offsets
+from .dirty_ranges import only_batch, write_offsets
 from .file import File
-from .held_grants import HeldGrants
 from .layout import PLACEMENT_ERRORS, Slot
-from .pending import Reservation
+from .write_state import Reservation
+
+
+class HeldGrants:
+    """The files for which a mount has requested write grants."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._files: dict[int, File] = {}
+        self._failed: set[int] = set()
+        self._sending: dict[int, trio.Event] = {}
+
+    async def before_request(self, file: File) -> None:
+        """Order a request for a grant after all reports about the file's earlier grants."""
+        while file.inode in self._sending or file.inode in self._failed:
+            if file.inode in self._sending:
+                await self._sending[file.inode].wait()
+            else:
+                await self._send([file.inode], failed=True)
+        self._files[file.inode] = file
+
+    def abandoned(self, file: File) -> None:
+        """Have the chunks of a file settled, because some replicas may have discarded changes."""
+        if file.inode in self._files:
+            self._failed.add(file.inode)
+            self._backend.nursery.start_soon(self._report_failed)
+
+    async def run(self) -> None:
+        """Return the grants of closed files, until cancelled."""
+        while True:
+            await trio.sleep(GRANTS_RETURNED_AFTER_MS / 1000)
+            await self._report_failed()
+            with suppress(TideError):
+                while idle := list(islice(filter(self._is_idle, self._files), GRANTS_RETURNED_MAX)):
+                    for inode in idle:
+                        self._files[inode].layout.forget_granted()
+                    await self._send(idle, failed=False)
+                    for inode in idle:
+                        del self._files[inode]
+
+    def _is_idle(self, inode: int) -> bool:
+        file = self._files[inode]
+        is_used = file.writers or file.has_uncommitted or file.is_busy or file.layout.lock.locked()
+        return not (is_used or inode in self._failed)
+
+    async def _report_failed(self) -> None:
+        with suppress(TideError):  # ``run`` tries again
+            while inodes := sorted(self._failed - self._sending.keys()):
+                await self._send(inodes[:GRANTS_RETURNED_MAX], failed=True)
+
+    async def _send(self, inodes: list[int], *, failed: bool) -> None:
+        done = trio.Event()
+        self._sending.update(dict.fromkeys(inodes, done))
+        try:
+            if self._backend.meta.cluster_version >= RETURN_GRANTS_VERSION:
+                await self._backend.meta.call(ReturnGrants(inodes, failed))
+            self._failed.difference_update(inodes)
+        finally:
+            for inode in inodes:
+                del self._sending[inode]
+            done.set()
+
 
 R = TypeVar("R", bound=Message)
 
@@ -373,3 +461,95 @@ def _check_still_inline(file: File, layout: Layout) -> None:
 
 def _has_chunks(file: File) -> bool:
     return file.inline is False or file.writes.inline_base is not None
+
+
+def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[bool] | None:
+    """Push and sync the deferred data of a file, without committing it. The future tells whether
+    all data is then on stable storage. Returns None if that needs several requests or must wait.
+
+    The push continues if the caller is cancelled.
+    """
+    if not _is_ready(backend, file):
+        return None
+    ranges = only_batch(file.writes.changes.dirty)
+    slot = file.layout.writable(ranges[0][0] // CHUNK_BYTES) if ranges else None
+    if slot is None or slot.location.fresh:
+        return None
+    push = _SyncedPush(backend, pusher, file, slot, ranges)
+    return push.outcome if push.send() else None
+
+
+def _is_ready(backend: Backend, file: File) -> bool:
+    """Whether only dirty data has to be synced, and it may be written to existing chunks."""
+    return (
+        file.inline is False
+        and not (file.writes.failure or file.lost or file.sync_all or file.writes.reserved)
+        and not (file.writes.unsynced.chunks or file.writes.changes.pushing.bytes or file.is_busy)
+        and file.writes.held_in == backend.meta.session
+        and backend.write_back.may_push(file.inode)
+    )
+
+
+class _SyncedPush:
+    """One push with a sync. Like a flush, it holds the file's lock and excludes other pushes."""
+
+    __slots__ = ("_backend", "_file", "_loan", "_pusher", "_ranges", "_slot", "outcome")
+
+    def __init__(
+        self, backend: Backend, pusher: Pusher, file: File, slot: Slot, ranges: list[Range]
+    ) -> None:
+        self.outcome: Future[bool] = Future()
+        self._backend = backend
+        self._pusher = pusher
+        self._file = file
+        self._slot = slot
+        self._ranges = ranges
+        self._loan = file.data.lend(ranges)
+
+    def send(self) -> bool:
+        """Send the request. Returns False if nothing was sent."""
+        file, ranges = self._file, self._ranges
+        file.writes.lock.acquire_nowait()
+        file.writes.suspend_pushes()
+        for start, end in ranges:
+            file.writes.changes.take(start, end)
+        offset, also = write_offsets(ranges)
+        if self._backend.chunks.start_write(
+            self._slot.location, offset, self._loan.buffers, file.locks.fence, also, self._answered
+        ):
+            return True
+        self._end(arrived=False)
+        return False
+
+    def _answered(self, rest: Rest | None) -> None:
+        if rest is None:
+            self._end(arrived=True)
+        else:
+            self._backend.nursery.start_soon(self._finish, rest)
+
+    async def _finish(self, rest: Rest) -> None:
+        """Finish the write in a task. An error is left to the flush, which hits it again if it
+        persists."""
+        arrived = False
+        try:
+            await rest()
+            arrived = True
+        except TideError as error:
+            if error.code in PLACEMENT_ERRORS:
+                self._pusher.lose(self._file, self._slot)
+        finally:
+            self._end(arrived=arrived)
+
+    def _end(self, *, arrived: bool) -> None:
+        file, changes = self._file, self._file.writes.changes
+        if arrived:
+            self._loan.give_back()
+            current = file.layout.writable(self._slot.location.index)
+            arrived = current is self._slot or current is None or current.is_same(self._slot)
+        if arrived:
+            file.writes.note_written(self._slot.location)
+        for start, end in self._ranges:
+            (changes.arrived if arrived else changes.failed)(start, end)
+        file.writes.resume_pushes()
+        file.writes.lock.release()
+        self.outcome.resolve(arrived and not changes.dirty.bytes)

@@ -19,7 +19,7 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from .backend import Backend, fetch_layout
 from .file import File
 from .layout import PLACEMENT_ERRORS, chunks_to_request
-from .pending import Fetch
+from .write_state import Fetch
 
 FETCH_MAX_BYTES = READ_AHEAD_BYTES // 4
 _BEING_SENT = "another client has changed the file, and local changes are being sent first"

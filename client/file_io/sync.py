@@ -18,10 +18,10 @@ from ...fs.quick_lock import QuickLock
 from ..cache.intervals import Range
 from ..servers.retry import Retry
 from .backend import Backend, chunk_runs, fetch_layout
+from .dirty_ranges import UnsyncedChunk
 from .file import File
 from .layout import PLACEMENT_ERRORS
 from .push import Pusher
-from .unstable_writes import UnsyncedChunk
 
 log = logging.getLogger(__name__)
 

@@ -19,8 +19,8 @@ from ...fs.messages.locations import ChunkLocation
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import IntervalSet, Range
 from ..servers.chunkserver import ChunkClient
+from .dirty_ranges import Unsynced
 from .layout import Slot
-from .unstable_writes import Unsynced
 
 
 class _Request(NamedTuple):

@@ -32,11 +32,10 @@ from .commit import Committer
 from .dirty_ranges import split_range, write_batches
 from .file import File
 from .file_table import FileTable
-from .pending import Loss
 from .push import Pusher
 from .sync import Syncer
 from .write_once import WriteOnce
-from .write_state import Quiesced
+from .write_state import Loss, Quiesced
 
 COMMIT_BEHIND_BYTES = DIRTY_MAX_BYTES // 4
 ABANDON_TIMEOUT_MS = 1_000

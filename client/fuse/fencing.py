@@ -15,7 +15,7 @@ from typing import Any
 
 from ...fs.messages.locks import LockKind
 from ..locks.processes import Acquired, LockingProcesses, Process
-from ..servers.fenced import fenced
+from ..servers.session import fenced
 from .dispatch import NAMES, Dispatcher
 from .kinship import exists, has_open, is_thread_of, lineage
 from .operations import Call

@@ -1,7 +1,7 @@
 """The offsets (``d_off``) in listings that are read without a handle. Pure.
 
 A listing returns at most as many entries as its directory had at the start
-(`client/vfs/directory_streams.py`). Without a handle, only the offset connects the requests of one
+(`client/vfs/directory_pages.py`). Without a handle, only the offset connects the requests of one
 reader. So the offset of an entry holds its cookie and the number of entries that may still follow:
 
     | cookie | the number, in ``width`` bits | ``width``, in 5 bits |

@@ -84,14 +84,13 @@ from ...fs.messages.modlog import (
 )
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
-from ..servers.fenced import fenced
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
+from ..servers.session import fenced
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
-from .closes import LoggedCloses
 from .in_place_sync import InPlaceSyncs
-from .log import BufferedFile, Record, SentBatch, Stage, Staged, WriteBackLog
+from .log import BufferedFile, LoggedCloses, Record, SentBatch, Stage, Staged, WriteBackLog
 from .predict import PREDICTORS, ExclusiveView, Prediction
 from .sender import BatchSender
 from .single_flight import SingleFlight, end_if_stopped

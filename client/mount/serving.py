@@ -26,7 +26,7 @@ from ..notify.service import Inotify
 from ..options import DriverName, MountOptions
 from ..takeover_record import InotifyRecord
 from ..vfs.interface import FileSystem, KernelCaches
-from ..vfs.nested_volumes import omission
+from ..vfs.snapshot_xattrs import omission
 from . import sd_notify
 from .clients import Clients
 from .control import Control

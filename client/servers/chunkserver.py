@@ -56,12 +56,12 @@ from ...fs.ports.happy_eyeballs import AllFailedError, first_success
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.peer import Mutation, Peer
 from .connection_pool import Connections
+from .counters import LOCAL_READ, TransferMeter
 from .direct_write import Failures, Replies, Serials
 from .future import Future, resolved
 from .interface import MetaServers
 from .local_chunks import LocalChunks
 from .pace import Pace
-from .transfer_meter import LOCAL_READ, TransferMeter
 
 log = logging.getLogger(__name__)
 

@@ -34,24 +34,22 @@ from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from ..leases import Generations
 from ..takeover_record import LinkRecord
-from .counters import Counters
+from .counters import Counters, TransferMeter
 from .feed_signals import FeedSignals
 from .future import Future
-from .inflight import Failure, InflightRequests
+from .inflight import (
+    Failure,
+    InflightRequests,
+    Observer,
+    PendingChange,
+    SlotTable,
+    UnansweredError,
+    session_expired,
+)
 from .interface import SessionEvents, UnsentChanges
 from .leader_link import Link, LinkKeeper, SessionOwner
 from .retry import time_limit
-from .retryable_errors import (
-    IN_DOUBT,
-    REPEATED,
-    WITHOUT_TIMEOUT,
-    is_change,
-    opened_inode,
-    opens,
-)
-from .session import OpenInodes
-from .slot_table import Observer, PendingChange, SlotTable, UnansweredError, session_expired
-from .transfer_meter import TransferMeter
+from .session import IN_DOUBT, REPEATED, WITHOUT_TIMEOUT, OpenInodes, is_change, opened_inode, opens
 
 log = logging.getLogger(__name__)
 

@@ -26,8 +26,7 @@ from ..file_io.writer import Writer
 from ..leases import LeaseTable
 from ..locks.processes import LockingProcesses
 from ..modes import Mode, ValidityBasis
-from ..modlog.closes import LoggedCloses
-from ..modlog.log import Record, Stage, WriteBackLog
+from ..modlog.log import LoggedCloses, Record, Stage, WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.write_back import WriteBack
 from ..options import AccessTimes
@@ -35,28 +34,24 @@ from ..servers.chunkserver import ChunkClient
 from ..servers.interface import MetaServers
 from .attributes import InodeAttributes
 from .directories import Directories
-from .directory_modes import DirectoryModes
 from .directory_pages import DirectoryPages
 from .free_space import FreeSpace
 from .kernel import Kernel
 from .leases import Leases
-from .local_changes import LocalChanges
+from .local_changes import LocalChanges, WriteLeases
 from .metadata import FileCache, Metadata
-from .mount_xattrs import MountXattrs
+from .mount_xattrs import MountXattrs, TreeSizeXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
 from .parked_data import ParkedData
 from .prefetch.contents import ContentPrefetch
-from .prefetch.listings import Prefetch
-from .prefetch.tree_walks import TreeWalks
+from .prefetch.listings import Prefetch, TreeWalks
 from .privileges import Privileges
 from .recalls import Recalls
 from .revalidation import Revalidation
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
-from .tree_size_xattrs import TreeSizeXattrs
-from .write_leases import WriteLeases
-from .xattrs import ExtendedAttributes
+from .xattrs import DirectoryModes, ExtendedAttributes
 
 CHUNKS_TIMEOUT_MS = 4_000
 """A mount that can work offline waits this long for chunkservers."""

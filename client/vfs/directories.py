@@ -19,8 +19,7 @@ from ..modlog.write_back import WriteBack
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .directory_pages import DirectoryPages, fetch_ahead
-from .directory_streams import NewPage, PageAhead
+from .directory_pages import DirectoryPages, NewPage, PageAhead, fetch_ahead
 from .interface import Known, ListingState, OpenedDirectory
 from .kernel import Kernel
 from .metadata import Metadata

@@ -1,24 +1,191 @@
 """Applies changes locally first, under write leases, and leaves them to the write-back log.
 
-`write_leases.py` acquires the leases, and `client/modlog/write_back.py` sends the changes.
+A write lease on a directory is acquired at the second change in it, and then on every inode in it
+that no other client uses. After that, further unused directories are acquired before their first
+change. For the removal of a tree, `removal_leases.py` acquires the leases of many directories.
+A file that is locked repeatedly gets a write lease too, so that its locks can be cached.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Any, TypeVar
 
+import trio
+
 from ...fs.errors import TideError
+from ...fs.limits import LEASE_BATCH_MAX, WRITE_LEASE_BACKOFF_MS
 from ...fs.messages.base import Message
-from ...fs.messages.meta import Change, Entry, Lookup, Rename, Unlink
+from ...fs.messages.leases import ClaimFree, Nodes
+from ...fs.messages.meta import Change, Entry, Lookup, RemoveDirectory, Rename, Unlink
+from ...fs.ports.clock import Clock
 from ..cache.dentries import Absence
 from ..coda.disconnected.logged import entries_of
 from ..coda.disconnected.servers import DisconnectableServers
 from ..modlog.write_back import WriteBack
 from ..servers.future import then
+from ..servers.interface import MetaServers
+from .leases import Leases
 from .metadata import Metadata
-from .write_leases import WriteLeases
+from .prefetch.removal_leases import RemovalLeases
+
+REACQUIRE_NS = WRITE_LEASE_BACKOFF_MS * 10**6
+WANTED_MAX = 1_024
+UNCONTENDED_NS = 10**9
+"""If a directory was uncontended this recently, the next one probably is too."""
+LOCKS_BEFORE_LEASE = 12
+"""The number of lock grants in a row, without a wait or a recall, that suggest an unshared file."""
+ACQUIRED_FIRST_MAX = 64
+"""The most write leases that are acquired while a change waits."""
+
+
+class WriteLeases:
+    """Decides which write leases to request, and when."""
+
+    def __init__(
+        self,
+        meta: MetaServers,
+        clock: Clock,
+        nursery: trio.Nursery,
+        metadata: Metadata,
+        leases: Leases,
+        write_back: WriteBack,
+    ) -> None:
+        self._meta = meta
+        self._clock = clock
+        self._nursery = nursery
+        self._metadata = metadata
+        self._attributes = metadata.attributes
+        self._leases = leases
+        self._write_back = write_back
+        self._wanted: dict[int, int] = {}
+        """The directories that were changed, each with the earliest time to request a write
+        lease."""
+        self._contents_wanted: dict[int, int] = {}
+        """For directories under a write lease, the earliest time to request leases on their
+        contents."""
+        self._uncontended_until_ns = 0
+        """Until this time, the next inodes to be changed are assumed to be uncontended."""
+        self._locked: dict[int, int] = {}
+        """By file, the count towards LOCKS_BEFORE_LEASE."""
+        self._removals = RemovalLeases(clock, nursery, metadata, self._acquire_uncontended)
+
+    def recalled(self, inode: int) -> None:
+        """Delay the next request for a write lease on an inode that another client uses."""
+        self._removals.recalled(inode)
+        self._locked.pop(inode, None)
+        if inode in self._wanted:
+            self._wanted[inode] = self._clock.monotonic_ns() + REACQUIRE_NS
+            self._uncontended_until_ns = 0
+
+    def before_change(self, request: Change[Any]) -> Awaitable[object] | None:
+        """Acquire the write leases that a change should wait for; None if there are none."""
+        is_uncontended = (
+            self._clock.monotonic_ns() < self._uncontended_until_ns and self._meta.is_linked
+        )
+        if isinstance(request, Unlink | RemoveDirectory):
+            coming = self._removals.before_removal(request, is_uncontended=is_uncontended)
+            if coming is not None:
+                return coming
+        free = self._lacking(request) if is_uncontended else None
+        return self._acquire_uncontended(free) if free else None
+
+    def _lacking(self, request: Change[Any]) -> list[int]:
+        """The inodes whose write leases would let a namespace change be applied locally: the
+        directory and some of its entries. Empty if none is needed."""
+        directory = getattr(request, "parent", 0)
+        found = self._metadata.names.get(directory, getattr(request, "name", b""))
+        needed = [one for one in (directory, found) if isinstance(one, int)]
+        if found is None or all(map(self._attributes.owned, needed)):
+            return []
+        return list(
+            islice(dict.fromkeys([*needed, *self._shared_in(directory)]), ACQUIRED_FIRST_MAX)
+        )
+
+    def was_sent(self, directory: int) -> None:
+        """Record that a change in a directory had to be sent. The second acquires a write lease on
+        the directory; later ones acquire write leases on its entries."""
+        if not (directory and self._write_back.enabled and self._meta.is_linked):
+            return
+        now_ns = self._clock.monotonic_ns()
+        if self._attributes.has_write_lease(directory):
+            if self._contents_wanted.get(directory, 0) <= now_ns:
+                if len(self._contents_wanted) >= WANTED_MAX:
+                    self._contents_wanted.clear()
+                self._contents_wanted[directory] = now_ns + REACQUIRE_NS
+                self._nursery.start_soon(self._acquire_all_in, directory)
+            return
+        since_ns = self._wanted.get(directory)
+        if since_ns is None:
+            if len(self._wanted) >= WANTED_MAX:
+                self._wanted.clear()
+            self._wanted[directory] = now_ns
+        elif since_ns <= now_ns:
+            self._wanted[directory] = now_ns + REACQUIRE_NS
+            self._nursery.start_soon(self._acquire_directory, directory)
+
+    def was_locked(self, inode: int, *, has_waited: bool) -> None:
+        """Record that the servers have granted a lock."""
+        count = self._locked.pop(inode, 0) + 1
+        if has_waited or self._attributes.has_write_lease(inode):
+            return
+        if count == LOCKS_BEFORE_LEASE:
+            self._nursery.start_soon(self._acquire_file, inode)
+            return
+        if len(self._locked) >= WANTED_MAX:
+            self._locked.clear()
+        self._locked[inode] = count
+
+    async def _acquire_file(self, inode: int) -> None:
+        with suppress(TideError):
+            await self._acquire_uncontended([inode])
+
+    async def _acquire_directory(self, inode: int) -> None:
+        with suppress(TideError):
+            await self._leases.request_write_lease(inode)
+        if self._attributes.has_write_lease(inode):
+            self._uncontended_until_ns = self._clock.monotonic_ns() + UNCONTENDED_NS
+        else:  # another client is changing it
+            self._wanted[inode] = self._clock.monotonic_ns()
+
+    async def _acquire_all_in(self, directory: int) -> None:
+        """Acquire write leases on the known inodes in a directory that no other client uses."""
+        wanted = list(islice(self._shared_in(directory), LEASE_BATCH_MAX))
+        if wanted:
+            with suppress(TideError):
+                if await self._acquire_uncontended(wanted):
+                    self._contents_wanted.pop(directory, None)  # there may be more
+
+    def _shared_in(self, directory: int) -> Iterator[int]:
+        """The known inodes in a directory that have a lease but no write lease."""
+        own = {directory, self._metadata.names.get(directory, b".."), None}
+        return (
+            inode
+            for inode in self._metadata.names.inodes(directory)
+            if inode not in own
+            and self._attributes.is_leased(inode)
+            and not self._attributes.owned(inode)
+        )
+
+    def _acquire_uncontended(self, inodes: list[int]) -> Awaitable[bool]:
+        """Acquire write leases on the inodes that no other client uses. Returns whether there are
+        any."""
+
+        def learn(reply: Nodes) -> bool:
+            claimed = reply.attributes if reply.leased else []
+            for at, attributes in enumerate(claimed):
+                self._metadata.absorb(attributes, leased=reply.leased)
+                self._attributes.grant_write_lease(
+                    attributes.inode, reply.leased, reply.scopes[at] if reply.scopes else None
+                )
+            if claimed:
+                self._uncontended_until_ns = self._clock.monotonic_ns() + UNCONTENDED_NS
+            return bool(claimed)
+
+        return then(self._meta.start(ClaimFree(inodes, scoped=self._write_back.enabled)), learn)
+
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Message)

@@ -19,7 +19,7 @@ from ...fs.messages.meta import GetSpace, SetAttributes, Space
 from ..file_io.clone import Cloner
 from ..file_io.file import File
 from ..file_io.holes import Holes
-from ..file_io.synced_push import start_synced_push
+from ..file_io.push import start_synced_push
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .attributes import CAPABILITY

@@ -26,7 +26,7 @@ from ..file_io.backend import Backend
 from ..file_io.file import File
 from ..file_io.write_state import Quiesced
 from ..file_io.writer import HANDLED_BY_FLUSH, Writer
-from ..servers.fenced import fenced
+from ..servers.session import fenced
 from .leases import Leases
 from .metadata import Metadata
 

@@ -21,9 +21,9 @@ from ..locks.manager import LockManager
 from ..modlog.write_back import WriteBack
 from .kernel import Kernel
 from .leases import Leases
+from .local_changes import WriteLeases
 from .metadata import Metadata
 from .open_files import OpenFiles
-from .write_leases import WriteLeases
 
 log = logging.getLogger(__name__)
 

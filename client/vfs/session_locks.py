@@ -21,7 +21,7 @@ from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
 from ..locks.manager import LockManager
 from ..modes import Mode
-from ..servers.fenced import fenced
+from ..servers.session import fenced
 from .append import Appender
 from .kernel import Kernel
 from .leases import Leases

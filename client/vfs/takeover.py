@@ -8,9 +8,8 @@ from collections.abc import Callable
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
-from ..file_io.file import File
-from ..file_io.lock_state import LockState
-from ..file_io.unstable_writes import UnsyncedChunk
+from ..file_io.dirty_ranges import UnsyncedChunk
+from ..file_io.file import File, LockState
 from ..takeover_record import (
     ErrorRecord,
     FileRecord,

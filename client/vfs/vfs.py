@@ -8,8 +8,7 @@ return immediately; all others return an awaitable. Each operation belongs to on
     attributes    getattr, setattr
     xattrs        extended attributes, ACLs, the mode of a directory
     free_space    statfs
-    files         open, create, read, write, flush, fsync, release
-    ranges        fallocate, lseek, copy_file_range
+    files         open, create, read, write, flush, fsync, release, fallocate, lseek, copy_file_range
     file_locks    flock, fcntl
 
 `core.py` assembles what these components use. `file_contents.py` defines what a mode adds.
@@ -35,10 +34,9 @@ from ..locks.processes import LockingProcesses
 from .core import Core
 from .file_contents import FileContents
 from .file_locks import FileLocks
-from .files import FileOperations
+from .files import FileOperations, Ranges
 from .interface import KernelCaches, Revalidating
 from .paged_files import PagedFiles
-from .ranges import Ranges
 
 log = logging.getLogger(__name__)
 

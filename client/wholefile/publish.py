@@ -19,7 +19,7 @@ from ..coda.contents.base_versions import BaseVersions
 from ..coda.contents.tails import Tail, Tails
 from ..coda.disconnected.records import Doubt, Origin
 from ..file_io.file import File
-from ..servers.fenced import fenced
+from ..servers.session import fenced
 from ..vfs.core import Core
 from .container import Container, checksum_of_all, checksum_read, copy_into, exactly
 from .delta.bases import MountBases

@@ -36,7 +36,7 @@ from ...fs.messages.meta import (
 from ..cache.intervals import IntervalSet, Range
 from ..file_io.backend import chunk_runs
 from ..file_io.file import File
-from ..servers.slot_table import UnansweredError
+from ..servers.inflight import UnansweredError
 from ..vfs.core import Core
 from .container import CHECKSUM_END, Container, checksum_of, checksum_read, exactly, pieces
 from .delta.bases import Bases

@@ -39,9 +39,8 @@ from ..file_io.file import File
 from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.core import Core
-from ..vfs.in_progress import InProgress
 from ..vfs.interface import Known, NewAttributes, Opened, PagedRead
-from ..vfs.open_files import OpenFile
+from ..vfs.open_files import InProgress, OpenFile
 from ..vfs.paged_files import PagedFiles
 from .container import Container, copy_into
 from .delta.bases import MountBases

@@ -11,8 +11,7 @@ import time
 
 import click
 import trio
-from tidefs.client.servers.counters import Counters, Timings
-from tidefs.client.servers.transfer_meter import TransferMeter
+from tidefs.client.servers.counters import Counters, Timings, TransferMeter
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.chunk import ChunkData, ReadChunk
 from tidefs.fs.messages.monitoring import GetActivity, GetSamples

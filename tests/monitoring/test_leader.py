@@ -6,7 +6,7 @@ import os
 import trio
 from tidefs.client.client import Identity, open_client
 from tidefs.client.options import parse_options
-from tidefs.client.servers import transfer_meter
+from tidefs.client.servers import counters as transfer_meter
 from tidefs.client.servers.future import settled
 from tidefs.client.vfs.interface import Caller
 from tidefs.fs.codec import decode

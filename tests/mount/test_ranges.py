@@ -12,7 +12,7 @@ import random
 import subprocess
 
 import pytest
-from tidefs.client.vfs.ranges import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
+from tidefs.client.vfs.files import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
 from tidefs.fs import linux
 from tidefs.fs.limits import CHUNK_BYTES, MIB
 from tidefs.tests.depth import deep

@@ -9,7 +9,8 @@ import trio
 from tidefs.client.modlog import write_back
 from tidefs.client.servers.chunkserver import ChunkClient
 from tidefs.client.vfs.prefetch import contents as content_prefetch
-from tidefs.client.vfs.prefetch import removal_leases, tree_walks
+from tidefs.client.vfs.prefetch import listings as tree_walks
+from tidefs.client.vfs.prefetch import removal_leases
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import INLINE_MAX_BYTES, PREFETCH_PAUSE_MS

@@ -11,8 +11,8 @@ from weakref import WeakKeyDictionary
 
 import trio
 from tidefs.client.servers.maybe_awaitable import MaybeAwaitable
+from tidefs.client.vfs.files import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
 from tidefs.client.vfs.interface import Caller, FileSystem, Known, LockRange, NewAttributes
-from tidefs.client.vfs.ranges import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT

@@ -56,10 +56,10 @@ from ....fs.ports.clock import Clock
 from ...modlog.log import Record, SentBatch
 from ...servers.counters import Counters
 from ...servers.future import resolved, then
+from ...servers.inflight import UnansweredError
 from ...servers.interface import HeldLocks, SessionEvents, UnsentChanges
 from ...servers.metaserver import MetaClient
-from ...servers.retryable_errors import opened_inode, opens
-from ...servers.slot_table import UnansweredError
+from ...servers.session import opened_inode, opens
 from ...takeover_record import OfflineRecord
 from .connectivity import NS_PER_MS, Connectivity, State
 from .doubts import Doubts

@@ -1,25 +1,216 @@
 """Decides when to fetch listings that no program has requested, in modes with leases.
 
 A listing replaces the lookups in a small directory, and many lookups in a large one. For a program
-that walks a tree, `tree_walks.py` fetches many listings at once.
+that walks a tree, one request fetches many listings.
+
+A program is taken to walk a tree if it needs an uncached directory just after it has listed the
+parent, or needed a sibling. One ls(1), or the lookups along one path, do neither. The subtrees of
+that directory and of its siblings are then fetched depth first, as far as the window allows.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections import OrderedDict
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 
 import trio
 
+from ....fs.attributes import Kind
 from ....fs.errors import TideError
-from ....fs.limits import READDIR_ENTRIES_MAX
+from ....fs.limits import (
+    PREFETCH_PAUSE_MS,
+    PREFETCHED_TREE_SIZE_MAX,
+    READDIR_ENTRIES_MAX,
+    TREE_DIRECTORY_SIZE,
+    TREE_ROOTS_MAX,
+    TREE_SIZE_MAX,
+)
+from ....fs.messages.prefetch import Listings, ReadTree
+from ....fs.ports.clock import Clock
+from ....fs.snapshot_inodes import is_hidden
+from ...cache.attributes import NS_PER_MS
 from ...cache.listings import SMALL_DIRECTORY_ENTRIES, Lookups
 from ...modes import Mode
+from ...modlog.write_back import WriteBack
+from ...servers.future import then
 from ...servers.interface import MetaServers
-from ..directory_pages import DirectoryPages
-from ..directory_streams import PageAhead
+from ...servers.pace import Pace
+from ..directory_pages import DirectoryPages, NewPage, PageAhead
 from ..metadata import Metadata
-from .tree_walks import TreeWalks
+from .tree_order import PrefetchWindow, entries_of
+
+FIRST_SIZE = 64
+"""The least size of a request for a directory that a program waits for."""
+ENTRY_BYTES = 128
+"""The approximate length of a directory entry in a reply."""
+TRACKED_MAX = 16_384
+"""The most directories in each table."""
+WALKED, EXPANDED = -1, -2
+"""States of a directory: the walk visits its subdirectories; they are among the next, too."""
+
+
+class TreeWalks:
+    """The tree walks of one mount, which share one window."""
+
+    def __init__(
+        self,
+        meta: MetaServers,
+        clock: Clock,
+        nursery: trio.Nursery,
+        metadata: Metadata,
+        pages: DirectoryPages,
+        write_back: WriteBack,
+    ) -> None:
+        self._meta = meta
+        self._clock = clock
+        self._nursery = nursery
+        self._metadata = metadata
+        self._attributes = metadata.attributes
+        self._pages = pages
+        self._write_back = write_back
+        self._window = PrefetchWindow(clock, PREFETCHED_TREE_SIZE_MAX)
+        self._pace = Pace(clock)
+        self.unused = self._window.unused
+        """The prefetched directories that no program has entered yet."""
+        self._entered: dict[int, int] = {}
+        """By directory: WALKED, EXPANDED, or the only subdirectory that was needed."""
+        self._next: OrderedDict[int, None] = OrderedDict()
+        """The directories to fetch, in the predicted order."""
+        self._requested: set[int] = set()
+        """The directories that requests in flight name."""
+        self._awaited: dict[int, PageAhead] = {}
+        self._retry_ns: dict[int, int] = {}
+        """The earliest time at which to request a directory again. If it is still not cached, other
+        clients are changing it."""
+
+    def entered(self, inode: int) -> None:
+        """Record that a program lists a directory, or uses a prefetched one."""
+        self._note_activity()
+        self._entered.setdefault(inode, WALKED)
+        if inode in self.unused:
+            self._window.hit(inode)
+            self._refill()
+
+    def missed(self, inode: int) -> PageAhead | None:
+        """Record that a program needs an uncached directory. Returns its first page, if that is
+        being prefetched now."""
+        self._note_activity()
+        directory = self._attributes.peek(inode)
+        if directory is None:
+            return None
+        size = directory.attributes.size + TREE_DIRECTORY_SIZE
+        if inode in self._requested:
+            self._window.predicted(size)
+        elif self._is_walk(inode, directory.parent) and self._window.missed(size):
+            self._request([inode])
+        else:
+            return None
+        return self._awaited.setdefault(inode, PageAhead(0))
+
+    def _note_activity(self) -> None:
+        if self._window.is_new_walk() or len(self._entered) + len(self._retry_ns) > TRACKED_MAX:
+            self._entered.clear()
+            self._next.clear()
+            self._retry_ns.clear()
+
+    def _is_walk(self, inode: int, parent: int) -> bool:
+        """Whether a needed directory is part of a walk. If so, its siblings become the next."""
+        if not (parent and self._meta.is_linked) or is_hidden(parent) or not self._is_wanted(inode):
+            return False
+        state = self._entered.setdefault(parent, inode)
+        if state not in (inode, EXPANDED) and inode not in self._next:
+            self._entered[parent] = EXPANDED
+            entries = entries_of(self._metadata, parent)
+            siblings = [one.inode for one in entries if one.kind is Kind.DIRECTORY]
+            at = siblings.index(inode) if inode in siblings else 0
+            self._put_first(siblings[at:] + siblings[:at])
+        return state != inode or inode in self._next
+
+    def _is_wanted(self, inode: int) -> bool:
+        return not (
+            inode in self._requested
+            or self._retry_ns.get(inode, 0) > self._clock.monotonic_ns()
+            or is_hidden(inode)
+            or self._write_back.touches(inode)
+            or self._pages.is_cached(inode)
+        )
+
+    def _put_first(self, inodes: Sequence[int]) -> None:
+        for inode in reversed(inodes[:TRACKED_MAX]):
+            self._next[inode] = None
+            self._next.move_to_end(inode, last=False)
+        while len(self._next) > TRACKED_MAX:
+            self._next.popitem()
+
+    # --- requests
+
+    def _refill(self) -> None:
+        """Continue the walk. One request at a time keeps the order, and outruns any program."""
+        if self._next and not self._requested and self._window.space > 0 and self._meta.is_linked:
+            self._request([])
+
+    def _request(self, needed: list[int]) -> None:
+        """Request the ``needed`` directories, and the next ones."""
+        size = max(self._window.space, FIRST_SIZE if needed else 0)
+        size = min(size, TREE_SIZE_MAX, self._pace.window_bytes // ENTRY_BYTES)
+        roots = dict.fromkeys(needed)
+        while self._next and len(roots) < min(size / TREE_DIRECTORY_SIZE, TREE_ROOTS_MAX):
+            inode, _ = self._next.popitem(last=False)
+            if self._is_wanted(inode):
+                roots[inode] = None
+        if roots:
+            self._requested.update(roots)
+            self._nursery.start_soon(self._fetch, ReadTree([*roots], size))
+
+    async def _fetch(self, request: ReadTree) -> None:
+        rest: list[int] = []
+
+        async def read(*_: int) -> None:
+            rest.extend(await self._read_tree(request))
+
+        with suppress(
+            TideError
+        ):  # a program that needs a directory requests it, and gets the error
+            await self._pace.transfer(request.size_max * ENTRY_BYTES, read, splits=False)
+        self._requested.difference_update(request.inodes)
+        unreached = set(rest)
+        for inode in request.inodes:
+            if inode not in unreached:
+                self._finish(inode, None)
+        self._put_first(rest)
+        needed = [inode for inode in request.inodes if inode in self._awaited]
+        if needed:
+            self._request(needed)
+        else:
+            self._refill()
+
+    async def _read_tree(self, request: ReadTree) -> list[int]:
+        """Fetch and cache listings. Returns the directories with which the walk continues."""
+        connection = self._attributes.leases.connection
+
+        def learn(reply: Listings) -> list[int]:
+            if not reply.leased or connection != self._attributes.leases.connection:
+                return []
+            for listing in reply.listings:
+                inode = listing.directory.inode
+                if not self._write_back.touches(inode):  # otherwise the listing is outdated
+                    self._finish(inode, self._pages.learn_first(listing, leased=reply.leased))
+            return reply.inodes
+
+        return await then(self._meta.start(request), learn)
+
+    def _finish(self, inode: int, new: NewPage | None) -> None:
+        """Record the outcome for a directory, and wake the programs that wait for it."""
+        self._retry_ns[inode] = self._clock.monotonic_ns() + PREFETCH_PAUSE_MS * NS_PER_MS
+        self._next.pop(inode, None)
+        awaited = self._awaited.pop(inode, None)
+        if awaited is not None:
+            self._entered.setdefault(inode, WALKED)
+            awaited.page = new
+            awaited.arrived.set()
+        elif new is not None:
+            self._window.fetched(inode, len(new.page.entries) + TREE_DIRECTORY_SIZE)
 
 
 class Prefetch:

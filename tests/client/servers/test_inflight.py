@@ -9,7 +9,7 @@ import trio.testing
 from tidefs.client.servers.future import Future, then
 from tidefs.client.servers.leader_link import SessionOwner
 from tidefs.client.servers.metaserver import MetaClient
-from tidefs.client.servers.retryable_errors import IN_DOUBT, REPEATED
+from tidefs.client.servers.session import IN_DOUBT, REPEATED
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CALL_TIMEOUT_MS
 from tidefs.fs.messages.locks import LocksGranted

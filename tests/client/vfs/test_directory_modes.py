@@ -38,7 +38,7 @@ async def test_only_the_owner_and_root_may_set_the_mode(autojump_clock, cluster,
 async def test_setting_the_mode_expires_the_kernels_dentry(
     autojump_clock, cluster, on, monkeypatch
 ):
-    monkeypatch.setattr("tidefs.client.vfs.directory_modes.NAMES_SCANNED_MAX", 2)
+    monkeypatch.setattr("tidefs.client.vfs.xattrs.NAMES_SCANNED_MAX", 2)
     async with on("nfs") as mount:
         parent = await make(mount, 1, b"parent")
         directories = [await make(mount, parent, b"%d" % number) for number in range(6)]

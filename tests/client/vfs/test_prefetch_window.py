@@ -3,7 +3,7 @@
 from itertools import count
 
 import trio
-from tidefs.client.vfs.prefetch.window import PrefetchWindow
+from tidefs.client.vfs.prefetch.tree_order import PrefetchWindow
 from tidefs.fs.limits import PREFETCH_PAUSE_MS
 from tidefs.tests.client.conftest import TrioClock
 

@@ -3,8 +3,8 @@
 import os
 
 import pytest
+from tidefs.client.vfs.files import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
 from tidefs.client.vfs.interface import Caller, NewAttributes
-from tidefs.client.vfs.ranges import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, FILE_MAX_BYTES, INLINE_MAX_BYTES, KIB, MIB
 from tidefs.fs.messages import meta

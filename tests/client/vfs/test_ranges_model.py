@@ -7,7 +7,7 @@ import trio
 import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
-from tidefs.client.vfs.ranges import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
+from tidefs.client.vfs.files import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.tests.client.vfs import test_model as plain
