@@ -8,7 +8,7 @@ return immediately; all others return an awaitable. Each operation belongs to on
     attributes    getattr, setattr
     xattrs        extended attributes, ACLs, the mode of a directory
     free_space    statfs
-    files         open, create, read, write, flush, fsync, release, fallocate, lseek, copy_file_range
+    files         open, create, read, write, flush, fsync, release, fallocate, lseek, copy
     file_locks    flock, fcntl
 
 `core.py` assembles what these components use. `file_contents.py` defines what a mode adds.
