@@ -23,7 +23,7 @@ from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import FILE_CACHE_BYTES, KIB, READDIR_ENTRIES_MAX
 from tidefs.fs.messages import locks, meta, names, prefetch
-from tidefs.fs.messages.base import Done
+from tidefs.fs.messages.base import METHODS, Done, from_wire
 from tidefs.fs.messages.leases import (
     Claim,
     Claimed,
@@ -400,6 +400,7 @@ class FakeMeta:
             names.GetNames: lambda *_: get_names(state, request),
             meta.GetSpace: lambda inode, was_refused, _: self._space(inode, was_refused),
             meta.GetLayout: lambda *_: self.layout(request),
+            meta.Compound: lambda _: self.compound(request),
             meta.GetExtents: state.extents,
             locks.TestLock: lambda *_: blocking_lock(state.tables, request),
             locks.GetSessionLocks: lambda session: session_locks(state.tables, session),
@@ -413,6 +414,16 @@ class FakeMeta:
             prefetch.GetLayouts: lambda inodes: prefetch.Layouts([]),  # a leader may omit any
         }
         return simple[type(request)](*unpack(pack(request))), b""
+
+    def compound(self, request):
+        outcomes = []
+        for step in request.steps:
+            try:
+                reply, _ = self.answer(from_wire(METHODS[step.method], step.fields), b"")
+            except TideError as error:
+                return meta.CompoundReply(outcomes, error.code, error.detail)
+            outcomes.append(meta.Outcome(list(unpack(pack(reply)))))
+        return meta.CompoundReply(outcomes, 0, "")
 
     def confirmed(self, inodes):
         found = [self.cluster.state.tables.inodes.get(inode) for inode in inodes]

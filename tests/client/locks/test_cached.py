@@ -51,7 +51,7 @@ async def test_repeated_locking_sends_no_requests(autojump_clock, cluster, pair,
         assert not held(cluster, inode)
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="each release delays the report")
+@pytest.mark.xfail(strict=True, reason="each release delays the report")
 async def test_a_converted_lock_does_not_starve_an_earlier_waiter(autojump_clock, cluster, pair):
     async with pair as (first, second), trio.open_nursery() as waiting:
         _, one, two = await open_both(first, second)

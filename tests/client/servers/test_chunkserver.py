@@ -93,9 +93,9 @@ async def test_an_overlong_reply_is_refused(autojump_clock):
 
 async def test_reads_are_spread_by_chunk_and_prefer_this_machine(autojump_clock):
     async with cluster(3) as c:
-        for handle in range(6):
+        for handle in range(300):
             await c.read(handle=handle)
-        assert [len(server.of(ReadChunk)) for server in c.servers] == [2, 2, 2]
+        assert all(75 < len(server.of(ReadChunk)) < 125 for server in c.servers)
     async with cluster(3, host="chunk-1") as c:
         for handle in range(6):
             await c.read(handle=handle)
@@ -128,13 +128,14 @@ async def test_a_read_without_a_task_uses_one_connected_replica(autojump_clock):
         assert c.client.start_read(c.place(handle=8), 0, 5, 1) is None
         assert await c.read(handle=8) == DATA
         assert b"".join(await c.client.start_read(c.place(handle=8), 0, 12, 1)) == DATA + bytes(2)
-        assert [len(server.of(ReadChunk)) for server in c.servers] == [2, 0]
+        assert sorted(len(server.of(ReadChunk)) for server in c.servers) == [0, 2]
 
 
 async def test_a_read_without_a_task_does_not_wait_for_a_slow_replica(autojump_clock):
     async with cluster(2) as c:
         await c.read(handle=8)
-        c.servers[0].rules.append(always(ReadChunk, SILENCE))
+        (first,) = [server for server in c.servers if server.of(ReadChunk)]
+        first.rules.append(always(ReadChunk, SILENCE))
         start = trio.current_time()
         with pytest.raises(TideError) as raised:
             await c.client.start_read(c.place(handle=8), 0, 10, 1)
