@@ -4,7 +4,7 @@ A file is reported when the last open file that could write it is closed, and th
 its data. No caller waits for a report. Without a feed, nothing is recorded or sent.
 
 A report keeps its place among the mount's changes: it travels with the write-back log if that has
-changes (`client/modlog/closes.py`), and is sent immediately otherwise. A file whose data is still
+changes (`client/modlog/log.py`), and is sent immediately otherwise. A file whose data is still
 elsewhere, such as in the offline log, waits here.
 """
 
@@ -22,7 +22,7 @@ from ...fs.log import WarningLimiter
 from ...fs.messages.feed import ReportCloses
 from ..cache.attributes import AttributesCache
 from ..file_io.file_table import FileTable
-from ..modlog.reintegrate import Reintegrator
+from ..modlog.write_back import WriteBack
 from ..servers.metaserver import MetaClient
 
 REPORTS_IN_FLIGHT_MAX = 4
@@ -40,9 +40,9 @@ class FeedLink(NamedTuple):
     """The real metaservers. The other fields are for a mode that can work offline."""
 
     meta: MetaClient
-    to_remote: Callable[[int], int] = int
+    to_remote: Callable[[int], int]
     """The servers' number of an inode."""
-    is_logged: Callable[[int], bool] = lambda inode: False
+    is_logged: Callable[[int], bool]
     """Whether the offline log has changes of an inode."""
 
 
@@ -55,7 +55,7 @@ class CloseReports:
         nursery: trio.Nursery,
         files: FileTable,
         attributes: AttributesCache,
-        reintegrator: Reintegrator,
+        write_back: WriteBack,
         is_unpublished: Callable[[int], bool],
     ) -> None:
         """``is_unpublished``: whether the file cache has changes of a file."""
@@ -65,7 +65,7 @@ class CloseReports:
         self._nursery = nursery
         self._files = files
         self._attributes = attributes
-        self._reintegrator = reintegrator
+        self._write_back = write_back
         self._is_unpublished = is_unpublished
         self._waiting: dict[int, None] = {}
         self._ready: dict[int, None] = {}
@@ -73,9 +73,6 @@ class CloseReports:
         self._is_retrying = False
         self._answered = trio.lowlevel.ParkingLot()
         self._once = WarningLimiter(log)
-        reintegrator.watched = self.volumes
-        reintegrator.closes.is_written = self._is_written
-        reintegrator.closes.returned = self.all_closed
 
     def closed(self, inode: int) -> None:
         """Report a file that was open for writing, as soon as that is due."""
@@ -84,17 +81,17 @@ class CloseReports:
 
     def all_closed(self, inodes: Iterable[int]) -> None:
         """Like ``closed``, for several files."""
-        reintegrator = self._reintegrator
+        write_back = self._write_back
         for inode in inodes:
             self._waiting.pop(inode, None)
             if not self._is_reportable(inode):
                 continue
             if self._has_unsent_data(inode):
                 self._remember(self._waiting, inode)
-            elif not reintegrator.is_any:
+            elif not write_back.is_any:
                 self._remember(self._ready, inode)
-            elif len(reintegrator.closes) < FEED_CLOSES_PENDING_MAX:
-                reintegrator.log_close(inode)
+            elif len(write_back.closes) < FEED_CLOSES_PENDING_MAX:
+                write_back.log_close(inode)
         self._send()
 
     async def finish(self) -> None:
@@ -103,10 +100,6 @@ class CloseReports:
         with trio.move_on_after(FEED_UNMOUNT_TIMEOUT_MS / 1000):
             while self._in_flight:
                 await self._answered.park()
-
-    def _is_written(self, inode: int) -> bool:
-        file = self._files.peek(inode)
-        return file is not None and file.writers > 0
 
     def _is_reportable(self, inode: int) -> bool:
         """A file that has lost data without the knowledge of its writer is not finished."""
@@ -117,7 +110,7 @@ class CloseReports:
             volume = 0 if known.limited else known.scope.volume
         return (
             self._link.meta.feeds.may_be_watched(self._link.to_remote(inode), volume)
-            and not self._is_written(inode)
+            and not self._files.is_written(inode)
             and inode not in self._files.errors.inodes
         )
 
@@ -140,7 +133,7 @@ class CloseReports:
             for inode in due:
                 del self._ready[inode]
             # A file may have been written again since it became ready.
-            inodes = [one for one in due if not self._is_written(one)]
+            inodes = [one for one in due if not self._files.is_written(one)]
             for inode in filter(self._is_behind, inodes):
                 self._remember(self._waiting, inode)
             if not (inodes := [one for one in inodes if one not in self._waiting]):
@@ -163,7 +156,7 @@ class CloseReports:
         self._is_retrying = False
 
     def _is_behind(self, inode: int) -> bool:
-        return self._reintegrator.touches(inode) or self._has_unsent_data(inode)
+        return self._write_back.touches(inode) or self._has_unsent_data(inode)
 
     def _finished(self, inodes: list[int], outcome: object) -> None:
         """A report that is in doubt is repeated: a second event does less harm than none."""

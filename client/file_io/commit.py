@@ -17,8 +17,8 @@ from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
 from ..modlog.log import Staged
 from .backend import Backend
 from .file import File
-from .pending import Written
 from .push import Pusher, release_reservation, send_quietly
+from .write_state import Written
 
 
 class _Attempt(msgspec.Struct):
@@ -51,7 +51,7 @@ class Committer:
         attempt, request, payload = self._patches(file)
         try:
             is_unlocked = file.locks.session is None
-            reply = self._backend.reintegrator.do(request, payload) if is_unlocked else None
+            reply = self._backend.write_back.do(request, payload) if is_unlocked else None
             if reply is None:
                 meta = self._backend.meta
                 reply = await meta.call(request, payload, session=self._backend.session_for(file))
@@ -149,9 +149,7 @@ class Committer:
         }:
             file.layout.forget_truncated(end // CHUNK_BYTES)
         for index in attempt.fresh:
-            held = file.writes.unreserve(index)
-            if held is not None:
-                self._backend.meta.committed(file.inode, index, held.handle)
+            self._pusher.unreserve(file, index)
         self._done(file, attempt, reply)
         file.writes.end_promotion()
         if file.version == reply.attributes.data_version:

@@ -15,7 +15,7 @@ from typing import Any
 
 from ...fs.messages.locks import LockKind
 from ..locks.processes import Acquired, LockingProcesses, Process
-from ..servers.fenced import fenced
+from ..servers.session import fenced
 from .dispatch import NAMES, Dispatcher
 from .kinship import exists, has_open, is_thread_of, lineage
 from .operations import Call
@@ -48,7 +48,7 @@ class Fencing:
             for opcode, one in self._plain.items()
         }
         self._inherited = lru_cache(maxsize=256)(self._inherited_by)
-        processes.on_change = self._locks_changed
+        processes.listen(self._locks_changed)
         self._locks_changed()
 
     def _locks_changed(self) -> None:

@@ -15,7 +15,7 @@ whether that is harmful.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Sequence
 from typing import Any, TypeVar, cast
 
 import trio
@@ -34,24 +34,22 @@ from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from ..leases import Generations
 from ..takeover_record import LinkRecord
-from .counters import Counters
+from .counters import Counters, TransferMeter
 from .feed_signals import FeedSignals
 from .future import Future
-from .inflight import Failure, InflightRequests
+from .inflight import (
+    Failure,
+    InflightRequests,
+    Observer,
+    PendingChange,
+    SlotTable,
+    UnansweredError,
+    session_expired,
+)
 from .interface import SessionEvents, UnsentChanges
 from .leader_link import Link, LinkKeeper, SessionOwner
 from .retry import time_limit
-from .retryable_errors import (
-    IN_DOUBT,
-    REPEATED,
-    WITHOUT_TIMEOUT,
-    is_change,
-    opened_inode,
-    opens,
-)
-from .session import OpenInodes
-from .slot_table import Observer, PendingChange, SlotTable, UnansweredError, session_expired
-from .transfer_meter import TransferMeter
+from .session import IN_DOUBT, REPEATED, WITHOUT_TIMEOUT, OpenInodes, is_change, opened_inode, opens
 
 log = logging.getLogger(__name__)
 
@@ -85,12 +83,11 @@ class MetaClient:
         """The id of the latest session; 0 before the first one."""
         self.generations = Generations()
         self._opens = OpenInodes()
-        self.drop_pages: Callable[[], Awaitable[None]] | None = None
-        """Drops the kernel's pages, in a mode whose leases cover mappings."""
         self._links = LinkKeeper(ports, addresses, owner, self._opens, self, readdress, memory)
         self._slots = SlotTable(self._links)
         self._inflight = InflightRequests(self._links, self._opens, self._slots, self)
         self._events: SessionEvents | None = None
+        """None in a client without a vfs, and until a mount has found its cluster."""
         self._unsent: UnsentChanges | None = None
         self._something_closed = trio.Event()
         self._refusals: dict[Backoff, TideError] = {}
@@ -351,9 +348,10 @@ class MetaClient:
 
     async def resuming(self) -> None:
         """End the leases, and wait until no mapping shows data that they covered."""
-        if self.drop_pages is not None:
-            self.leases_to_reclaim()
-            await self.drop_pages()
+        self.feeds.linking()
+        self.generations.end_all()
+        if self._events is not None:
+            await self._events.resuming()
 
     def leases_to_reclaim(self) -> list[int]:
         """The inodes whose write leases the session reclaims on the next link."""

@@ -1,9 +1,11 @@
 """Assembles the components of a mount that are the same in every mode.
 
 Each component is given the components that it calls, so they are constructed in dependency order.
+A component that calls a later one does so through ``Core``.
 File data is cached differently in each mode, by a layer on top (`file_contents.py`).
 """
 
+from collections.abc import Iterable
 from functools import partial
 from typing import NamedTuple
 
@@ -13,46 +15,43 @@ from ...fs.limits import CACHE_BYTES
 from ...fs.ports.clock import Clock
 from ..cache.atimes import AtimeUpdates
 from ..coda.disconnected.overview import Overview
+from ..coda.disconnected.servers import DisconnectableServers
 from ..feed.closes import CloseReports, FeedLink
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
 from ..file_io.file_table import FileTable
 from ..file_io.read import Reader
-from ..file_io.writeback import Writer
 from ..file_io.writeback_errors import WritebackErrors
+from ..file_io.writer import Writer
 from ..leases import LeaseTable
 from ..locks.processes import LockingProcesses
 from ..modes import Mode, ValidityBasis
-from ..modlog.log import WriteBackLog
+from ..modlog.log import LoggedCloses, Record, Stage, WriteBackLog
 from ..modlog.predict import ExclusiveView
-from ..modlog.reintegrate import Reintegrator
+from ..modlog.write_back import WriteBack
 from ..options import AccessTimes
-from ..servers.interface import ChunkServers, MetaServers
+from ..servers.chunkserver import ChunkClient
+from ..servers.interface import MetaServers
 from .attributes import InodeAttributes
 from .directories import Directories
-from .directory_modes import DirectoryModes
 from .directory_pages import DirectoryPages
 from .free_space import FreeSpace
-from .kernel import Kernel, KernelPages
+from .kernel import Kernel
 from .leases import Leases
-from .local_changes import LocalChanges
-from .local_servers import LocalServers
+from .local_changes import LocalChanges, WriteLeases
 from .metadata import FileCache, Metadata
-from .mount_xattrs import MountXattrs
+from .mount_xattrs import MountXattrs, TreeSizeXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
 from .parked_data import ParkedData
 from .prefetch.contents import ContentPrefetch
-from .prefetch.listings import Prefetch
-from .prefetch.tree_walks import TreeWalks
+from .prefetch.listings import Prefetch, TreeWalks
 from .privileges import Privileges
 from .recalls import Recalls
 from .revalidation import Revalidation
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
-from .tree_size_xattrs import TreeSizeXattrs
-from .write_leases import WriteLeases
-from .xattrs import ExtendedAttributes
+from .xattrs import DirectoryModes, ExtendedAttributes
 
 CHUNKS_TIMEOUT_MS = 4_000
 """A mount that can work offline waits this long for chunkservers."""
@@ -62,11 +61,17 @@ class Environment(NamedTuple):
     """The services and options that a vfs is given."""
 
     meta: MetaServers
-    chunks: ChunkServers
+    chunks: ChunkClient
     clock: Clock
     mode: Mode
     nursery: trio.Nursery
     """The nursery for background tasks. It must stay open until the vfs is closed."""
+    local: DisconnectableServers | None
+    """The emulation of the servers, in a mode that can work offline."""
+    overview: Overview | None
+    """The source of status reports for users, in a mode that can work offline."""
+    feed: FeedLink | None
+    """Where closed files are reported for change feeds; None: they are not."""
     timeout_ms: int | None = None
     """The timeout of a soft mount; None: a hard mount."""
     cache_bytes: int = CACHE_BYTES
@@ -77,18 +82,12 @@ class Environment(NamedTuple):
     fsync_publishes: bool = False
     write_back: bool = True
     """Whether the write-back log is used, in modes with leases."""
-    local: LocalServers | None = None
-    """The emulation of the servers, in a mode that can work offline."""
-    overview: Overview | None = None
-    """The source of status reports for users, in a mode that can work offline."""
-    feed: FeedLink | None = None
-    """Where closed files are reported for change feeds; None: they are not."""
 
 
 class Core:
     """The components of a vfs. ``file_cache`` is the file cache, in a mode that has one."""
 
-    def __init__(self, environment: Environment, file_cache: FileCache | None = None) -> None:
+    def __init__(self, environment: Environment, file_cache: FileCache | None) -> None:
         mode, meta = environment.mode, environment.meta
         clock, nursery = environment.clock, environment.nursery
         self.mode = mode
@@ -98,12 +97,11 @@ class Core:
         self.host = environment.host
         self.fsync_publishes = environment.fsync_publishes
         self.local = environment.local
-        processes = self.locking_processes = LockingProcesses(self._is_open)
+        processes = self.locking_processes = LockingProcesses(self._is_open, self._discard)
         changes = WriteBackLog(processes.bound)
         handles = HandleTables()
         lease_table = LeaseTable(self._is_in_use)
         self.kernel = Kernel(leases=mode.leases)
-        self.kernel_pages = KernelPages(self.kernel)
         self.free_space = FreeSpace(meta, clock, leases=mode.leases)
         self.files = FileTable(
             environment.cache_bytes, deferred=changes.kept, errors=WritebackErrors(handles.on)
@@ -125,14 +123,17 @@ class Core:
         exclusive = ExclusiveView(
             self.metadata.attributes, self.metadata.names, self.files.is_inline
         )
-        self.reintegrator = Reintegrator(
+        self.write_back = WriteBack(
             meta,
             clock,
             nursery,
             exclusive,
             changes,
+            LoggedCloses(self.files.is_written),
             self.metadata.mispredicted,
             self.open_files.renumber,
+            self,
+            watched=() if environment.feed is None else environment.feed.meta.feeds.volumes,
             enabled=mode.write_back and environment.write_back,
             only_whole_files=mode.disconnects,
         )
@@ -143,7 +144,7 @@ class Core:
                 nursery,
                 self.files,
                 self.metadata.attributes,
-                self.reintegrator,
+                self.write_back,
                 lambda inode: file_cache is not None and bool(file_cache.changed(inode)),
             )
         self.backend = Backend(
@@ -153,24 +154,22 @@ class Core:
             nursery,
             self.metadata.absorb,
             environment.timeout_ms,
-            self.reintegrator,
+            self.write_back,
             buffers=not (mode.write_through or mode.sessions),
             offline_timeout_ms=None if environment.local is None else CHUNKS_TIMEOUT_MS,
             bound=processes.bound,
         )
-        self.leases = Leases(meta, self.metadata, self.reintegrator, file_cache, exist=mode.leases)
+        self.leases = Leases(meta, self.metadata, self.write_back, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend)
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
-        self.deferred_writes = DeferredWrites(self.backend, self.writer, lease_table)
-        self.deferred_writes.park = partial(
-            ParkedData, self.backend, self.metadata, self.leases, self.writer
-        )
-        self.reintegrator.stage = self.deferred_writes.stage
+        park = partial(ParkedData, self.backend, self.metadata, self.leases, self.writer)
+        self.deferred_writes = DeferredWrites(self.backend, self.writer, lease_table, park)
+        self.stage: Stage = self.deferred_writes.stage
         self.write_leases = WriteLeases(
-            meta, clock, nursery, self.metadata, self.leases, self.reintegrator
+            meta, clock, nursery, self.metadata, self.leases, self.write_back
         )
         self.local_changes = LocalChanges(
-            self.metadata, self.write_leases, self.reintegrator, self.local
+            self.metadata, self.write_leases, self.write_back, self.local
         )
         self.locks = SessionLocks(
             self.backend,
@@ -192,7 +191,7 @@ class Core:
             self.kernel,
             self.leases,
             self.write_leases,
-            self.reintegrator,
+            self.write_back,
             self.writer,
             self.locks.manager,
         )
@@ -219,7 +218,7 @@ class Core:
             meta,
             self.files,
             self.writer,
-            self.reintegrator,
+            self.write_back,
             self.local,
             publishes_on_close=mode.sessions,
         )
@@ -235,7 +234,7 @@ class Core:
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel, mode)
         self.pages = DirectoryPages(meta, mode, self.metadata)
-        walks = TreeWalks(meta, clock, nursery, self.metadata, self.pages, self.reintegrator)
+        walks = TreeWalks(meta, clock, nursery, self.metadata, self.pages, self.write_back)
         self.prefetch = Prefetch(meta, nursery, mode, self.metadata, self.pages, walks)
         self.content_prefetch = ContentPrefetch(self.backend, self.metadata, self.files, file_cache)
         self.directories = Directories(
@@ -247,7 +246,7 @@ class Core:
             self.open_files,
             self.kernel,
             self.files.errors,
-            self.reintegrator,
+            self.write_back,
             environment.local,
             self.pages,
             self.prefetch,
@@ -266,6 +265,21 @@ class Core:
         if mode.attributes.basis is ValidityBasis.UNTIL:
             self.revalidation = Revalidation(clock, nursery, self.metadata, self.names)
 
+    # --- calls of earlier components to later ones
+
+    def accepted(self, records: Iterable[Record]) -> None:
+        if self.local is not None:
+            for record in records:
+                self.local.learn(record.whole_file_request, record.reply)
+
+    def report_closes(self, inodes: list[int]) -> None:
+        if inodes:
+            assert self.closes is not None, "it has logged them"
+            self.closes.all_closed(inodes)
+
+    def _discard(self, inode: int) -> None:
+        self.locks.discard(inode)
+
     def _is_open(self, inode: int) -> bool:
         return self.open_files.is_open(inode)
 
@@ -273,7 +287,7 @@ class Core:
         """Whether an inode has changes or lock releases that the servers have not applied."""
         file = self.files.peek(inode)
         return (
-            self.reintegrator.touches(inode)
+            self.write_back.touches(inode)
             or (file is not None and file.modified)
             or inode in self.locks.manager.released
         )

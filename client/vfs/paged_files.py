@@ -19,7 +19,7 @@ from ...fs.messages.meta import GetSpace, SetAttributes, Space
 from ..file_io.clone import Cloner
 from ..file_io.file import File
 from ..file_io.holes import Holes
-from ..file_io.synced_push import start_synced_push
+from ..file_io.push import start_synced_push
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .attributes import CAPABILITY
@@ -38,7 +38,6 @@ class PagedFiles:
         self._meta = core.meta
         self._clock = core.clock
         self._kernel = core.kernel
-        self._kernel_pages = core.kernel_pages
         self._files = core.files
         self._cache_bytes = core.files.blocks.capacity_bytes
         self._metadata = core.metadata
@@ -48,7 +47,7 @@ class PagedFiles:
         self._leases = core.leases
         self._locks = core.locks
         self._appender = core.locks.appender
-        self._reintegrator = core.reintegrator
+        self._write_back = core.write_back
         self._reader = core.reader
         self._writer = core.writer
         self._deferred_writes = core.deferred_writes
@@ -74,7 +73,7 @@ class PagedFiles:
             self._metadata.was_read(file.inode)
         if file.inode in self._kernel.grown:
             return self._extended(file, opened)
-        return self._kernel_pages.without_old(file, opened)
+        return self._kernel.without_old_pages(file, opened)
 
     async def _extended(self, file: File, opened: Opened) -> Opened:
         await self._kernel.extend(file)
@@ -102,7 +101,7 @@ class PagedFiles:
         shows_zeros = _pages_show_zeros(file) and not flags & os.O_ACCMODE
         paged = self._kernel.leased is not None and not (flags & past_pages or shows_zeros)
         if paged:
-            keep_cache = self._kernel_pages.are_current(file)
+            keep_cache = self._kernel.has_current_pages(file)
         # Other clients may append as well, so the kernel does not know the size.
         direct = (mode.direct_io and not paged) or append or shows_zeros
         mappable = flags & os.O_ACCMODE == os.O_RDWR and not direct
@@ -162,7 +161,7 @@ class PagedFiles:
         if self._mode.write_through:
             if self._deferred_writes.write(file, offset, data):
                 if file.paged:
-                    self._kernel_pages.invalidate(file)
+                    self._kernel.invalidate_pages(file)
                 return len(data)
             return self._write_through(opened, offset, data)
         if file.writes.failure is not None or file.lost or not self._writer.has_space(len(data)):
@@ -194,18 +193,18 @@ class PagedFiles:
             opened.check_not_lost()  # the lease may be of a later session than the lock
             if self._deferred_writes.write(file, offset, data, holds_append_lock=True):
                 if file.paged:
-                    self._kernel_pages.invalidate(file)
+                    self._kernel.invalidate_pages(file)
                 return len(data)
             file.write(offset, data, self._clock.wall_ns())
             await self._write_out(file, offset, offset + len(data))
         if file.paged:
-            self._kernel_pages.invalidate_old(file)
+            self._kernel.invalidate_old_pages(file)
         return len(data)
 
     def _append(self, file: File, assumed_end: int, data: Buffer) -> MaybeAwaitable[int]:
         """Append to a file. See ``Kernel.appended`` for ``assumed_end``."""
         end = file.size
-        if self._reintegrator.is_new(file.inode) and self._deferred_writes.write(file, end, data):
+        if self._write_back.is_new(file.inode) and self._deferred_writes.write(file, end, data):
             # No other client can append.
             return self._kernel.appended(file, assumed_end, end, len(data))
         offset = self._appender.append_now(file, data)
@@ -235,8 +234,8 @@ class PagedFiles:
         if pushed:
             return pushed.add_step(partial(self._after_push, opened, data_only), None)
         if _is_synced(file):
-            return self._reintegrator.flush() if self._reintegrator.is_any else None
-        if data_only and self._reintegrator.is_prepared(file.inode):
+            return self._write_back.flush() if self._write_back.is_any else None
+        if data_only and self._write_back.is_prepared(file.inode):
             return self._sync_in_place(opened)
         return self._flush(opened, sync=True)
 
@@ -247,11 +246,11 @@ class PagedFiles:
         Commit remains."""
         if not is_synced:
             return self._flush(opened, sync=True)
-        if data_only and self._reintegrator.is_prepared(opened.file.inode):
+        if data_only and self._write_back.is_prepared(opened.file.inode):
             return None
-        if not self._reintegrator.is_any:
+        if not self._write_back.is_any:
             return self._after_batch(opened, True)
-        committed = self._reintegrator.start_flush()
+        committed = self._write_back.start_flush()
         return committed.add_step(partial(self._after_batch, opened), partial(self._failed, opened))
 
     def _after_batch(self, opened: OpenFile, is_sent: bool) -> MaybeAwaitable[None]:
@@ -267,7 +266,7 @@ class PagedFiles:
         prepared afterwards."""
         file = opened.file
         try:
-            if await self._writer.overwrite(file) and self._reintegrator.is_prepared(file.inode):
+            if await self._writer.overwrite(file) and self._write_back.is_prepared(file.inode):
                 return
         except TideError:
             file.writes.set_reported()
@@ -279,7 +278,7 @@ class PagedFiles:
         try:
             await self._writer.flush(file, sync=sync)
             if sync:
-                await self._reintegrator.flush()
+                await self._write_back.flush()
                 if not self._mode.cache_data:
                     file.drop_clean(keep_unsynced=True)
             opened.check_not_lost()  # the lock for these writes may just have been lost
@@ -462,12 +461,12 @@ class PagedFiles:
             except TideError as error:
                 failures.append(error)
 
-        await attempt(self._reintegrator.flush())
+        await attempt(self._write_back.flush())
         for file in self._files.modified():
             if file.parked is not None and self._backend.timeout_ms is None:
                 await file.parked.over.wait()
             await attempt(self._writer.flush(file))
-        await attempt(self._reintegrator.flush())
+        await attempt(self._write_back.flush())
         return failures
 
 

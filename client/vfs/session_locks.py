@@ -18,10 +18,10 @@ from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
-from ..file_io.writeback import Writer
+from ..file_io.writer import Writer
 from ..locks.manager import LockManager
 from ..modes import Mode
-from ..servers.fenced import fenced
+from ..servers.session import fenced
 from .append import Appender
 from .kernel import Kernel
 from .leases import Leases
@@ -58,9 +58,8 @@ class SessionLocks:
         self._writer = writer
         self._file_cache = file_cache
         self._kernel = kernel
-        self._reintegrator = backend.reintegrator
+        self._write_back = backend.write_back
         self._processes = open_files.processes
-        self._processes.discard = self._discard
         self.manager = LockManager(
             backend.meta,
             backend.nursery,
@@ -111,7 +110,7 @@ class SessionLocks:
 
     def expired(self, session: int) -> None:
         """Handle the expiry of the session, with all its locks."""
-        for record in self._reintegrator.void_bound():
+        for record in self._write_back.void_bound():
             file = self._files.peek(record.after[0].inode)
             if file is not None and record.request is None:
                 self._writer.lose(file, fenced(record), reported=True)
@@ -156,7 +155,8 @@ class SessionLocks:
                 if opened.writable:
                     caches.invalidate_inode(opened.file.inode, attributes_only=False)
 
-    def _discard(self, inode: int) -> None:
+    def discard(self, inode: int) -> None:
+        """Drop the uncommitted data of a process that has lost a lock, and report the loss."""
         file, error = self._files.peek(inode), fenced(f"a write to inode {inode}")
         if file is None:
             return

@@ -8,8 +8,7 @@ return immediately; all others return an awaitable. Each operation belongs to on
     attributes    getattr, setattr
     xattrs        extended attributes, ACLs, the mode of a directory
     free_space    statfs
-    files         open, create, read, write, flush, fsync, release
-    ranges        fallocate, lseek, copy_file_range
+    files         open, create, read, write, flush, fsync, release, fallocate, lseek, copy
     file_locks    flock, fcntl
 
 `core.py` assembles what these components use. `file_contents.py` defines what a mode adds.
@@ -17,7 +16,7 @@ return immediately; all others return an awaitable. Each operation belongs to on
 Concurrency: all state belongs to the tasks of one trio loop. A method without ``async`` runs
 without interruption. While an ``async`` method awaits, other tasks may write, truncate or commit
 the file, or find that another client has changed it. So the method rereads what it relies on, or
-holds the file's ``lock`` (see `client/file_io/writeback.py`). All replies enter the caches through
+holds the file's ``lock`` (see `client/file_io/writer.py`). All replies enter the caches through
 `client/vfs/metadata.py`, which ignores replies older than the cached state.
 """
 
@@ -35,9 +34,9 @@ from ..locks.processes import LockingProcesses
 from .core import Core
 from .file_contents import FileContents
 from .file_locks import FileLocks
-from .files import FileOperations
+from .files import FileOperations, Ranges
 from .interface import KernelCaches, Revalidating
-from .ranges import Ranges
+from .paged_files import PagedFiles
 
 log = logging.getLogger(__name__)
 
@@ -90,8 +89,6 @@ class Vfs:
         self.fallocate, self.lseek = ranges.fallocate, ranges.lseek
         self.copy_file_range = ranges.copy_file_range
         core.meta.listen(self)
-        if core.local is not None:
-            core.local.locks = core.locks
 
     @property
     def kernel(self) -> KernelCaches | None:
@@ -110,11 +107,11 @@ class Vfs:
     @property
     def has_unsent(self) -> bool:
         """Whether any data or change is only in this process."""
-        return bool(self.unwritten_bytes or self.core.reintegrator.unsent()[0])
+        return bool(self.unwritten_bytes or self.core.write_back.unsent()[0])
 
     def unsent(self, root: int) -> Unsent:
         """Describe the changes that no server has. ``root`` is the inode at the mount point."""
-        files, (changes, inodes) = self.core.files, self.core.reintegrator.unsent()
+        files, (changes, inodes) = self.core.files, self.core.write_back.unsent()
         copies = (one for one in files.all_open() if one.is_cached_whole and one.writers)
         inodes += (one.inode for one in (*files.modified(), *copies))
         paths = self.core.metadata.names.paths(set(inodes), root)
@@ -126,7 +123,7 @@ class Vfs:
         """Write back changes and access times, until cancelled."""
         async with trio.open_nursery() as nursery:
             self.contents.start(nursery)
-            nursery.start_soon(self.core.reintegrator.run)
+            nursery.start_soon(self.core.write_back.run)
             while True:
                 await trio.sleep(ATIME_BATCH_MS / 1000)
                 await self.core.metadata.send_atime_updates()
@@ -149,6 +146,12 @@ class Vfs:
             raise failures[0]
 
     # --- the session
+
+    async def resuming(self) -> None:
+        """If leases cover mappings, end them, and wait until the kernel has dropped its pages."""
+        if self.core.mode.leases and isinstance(self.contents, PagedFiles):
+            self.leases_to_reclaim()
+            await self.contents.drop_pages()
 
     def leases_to_reclaim(self) -> list[int]:
         """Before the session is resumed on a new connection, return the write leases to reclaim:

@@ -35,14 +35,12 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import APPEND_LOCK_HOLD_MS, BUFFERED_FILE_MAX_BYTES, FILE_MAX_BYTES
 from ...fs.messages.locks import LockAnswer
 from ...fs.messages.meta import GetSpace, Space
-from ..coda.contents.hand_over import HandOver
 from ..file_io.file import File
 from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.core import Core
-from ..vfs.in_progress import InProgress
 from ..vfs.interface import Known, NewAttributes, Opened, PagedRead
-from ..vfs.open_files import OpenFile
+from ..vfs.open_files import InProgress, OpenFile
 from ..vfs.paged_files import PagedFiles
 from .container import Container, copy_into
 from .delta.bases import MountBases
@@ -75,8 +73,6 @@ class WholeFiles:
         self.appended = trio.Event()
         """Set when there may be a new tail."""
         self.recovery = self._recovery = Recovery(core, containers, self._fetcher, self.publisher)
-        if core.local is not None:
-            core.local.write_back = HandOver(core, core.local, containers)
         self._fsync_publishes = core.fsync_publishes
         self._clock = core.clock
         self._kernel = core.kernel
@@ -88,7 +84,7 @@ class WholeFiles:
         self._leases = core.leases
         self._appender = core.locks.appender
         self._prefetch = core.content_prefetch
-        self._reintegrator = core.reintegrator
+        self._write_back = core.write_back
         self._local = core.local
 
     # --- attributes
@@ -577,8 +573,8 @@ class WholeFiles:
         async with container.write_lock:
             if container.changed and not is_unlinked:
                 await self._containers.keep(container)
-        if self._reintegrator.is_any:  # such as the creation of the file, or its removal
-            await self._reintegrator.flush()
+        if self._write_back.is_any:  # such as the creation of the file, or its removal
+            await self._write_back.flush()
         if is_unlinked:
             self._containers.files.unprotect(container)
 

@@ -12,17 +12,18 @@ from functools import partial
 import pytest
 import trio
 from msgspec.structs import replace
-from tidefs.client.client import new_vfs
+from tidefs.client.client import mount_parts, new_vfs
 from tidefs.client.file_io import read
 from tidefs.client.modes import MODES
 from tidefs.client.servers.counters import Counters
 from tidefs.client.vfs.core import Environment
 from tidefs.client.wholefile.opening import open_containers
+from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import FILE_CACHE_BYTES, KIB
+from tidefs.fs.limits import FILE_CACHE_BYTES, KIB, READDIR_ENTRIES_MAX
 from tidefs.fs.messages import locks, meta, names, prefetch
-from tidefs.fs.messages.base import Done
+from tidefs.fs.messages.base import METHODS, Done, from_wire
 from tidefs.fs.messages.leases import (
     Claim,
     Claimed,
@@ -58,7 +59,7 @@ from tidefs.tests.client.fake_chunks import FakeChunks, Weather
 from tidefs.tests.sim.crash_disk import CrashDisk
 from tidefs.tests.sim.ports import SimulatedRandomness
 
-NEWER_THAN_0_2 = (meta.KeepUpload, meta.DiscardUpload, prefetch.ReadTree, prefetch.GetLayouts)
+NEWER_THAN_0_2 = (meta.KeepUpload, meta.DiscardUpload)
 START_NS = 1_700_000_000_000_000_000
 
 
@@ -399,6 +400,7 @@ class FakeMeta:
             names.GetNames: lambda *_: get_names(state, request),
             meta.GetSpace: lambda inode, was_refused, _: self._space(inode, was_refused),
             meta.GetLayout: lambda *_: self.layout(request),
+            meta.Compound: lambda _: self.compound(request),
             meta.GetExtents: state.extents,
             locks.TestLock: lambda *_: blocking_lock(state.tables, request),
             locks.GetSessionLocks: lambda session: session_locks(state.tables, session),
@@ -408,8 +410,20 @@ class FakeMeta:
             ListVolumes: lambda: Volumes(state.volumes()),
             Confirm: self.confirmed,
             ClaimFree: self.free,
+            prefetch.ReadTree: self.tree,
+            prefetch.GetLayouts: lambda inodes: prefetch.Layouts([]),  # a leader may omit any
         }
         return simple[type(request)](*unpack(pack(request))), b""
+
+    def compound(self, request):
+        outcomes = []
+        for step in request.steps:
+            try:
+                reply, _ = self.answer(from_wire(METHODS[step.method], step.fields), b"")
+            except TideError as error:
+                return meta.CompoundReply(outcomes, error.code, error.detail)
+            outcomes.append(meta.Outcome(list(unpack(pack(reply)))))
+        return meta.CompoundReply(outcomes, 0, "")
 
     def confirmed(self, inodes):
         found = [self.cluster.state.tables.inodes.get(inode) for inode in inodes]
@@ -420,6 +434,19 @@ class FakeMeta:
         leases, state = self.cluster.leases, self.cluster.state
         found = [one for one in inodes if not leases.get(one, {}).keys() - {self}]
         return self.confirmed([one for one in found if not state.is_limited(one)])
+
+    def tree(self, inodes, _size_max):
+        """List the directories that need no recall. The walk continues below them."""
+        found = prefetch.Listings([], [])
+        for inode in inodes:
+            request = meta.ReadDirectory(inode, 0, READDIR_ENTRIES_MAX, unhindered=True)
+            with suppress(TideError):
+                listing, _ = self.answer(request, b"")
+                self.check_unhindered(request, listing)
+                found.listings.append(listing)
+                below = (one.attributes for one in listing.entries)
+                found.inodes.extend(one.inode for one in below if one.kind is Kind.DIRECTORY)
+        return found
 
     def content(self, request):
         attributes, inline = self.cluster.state.content(request.inode)
@@ -538,7 +565,7 @@ def show_parts(vfs):
         readings=metadata.atime_updates,
         files=core.files,
         open_files=core.open_files,
-        beforehand=core.reintegrator,
+        beforehand=core.write_back,
         locks=core.locks.manager,
         appender=core.locks.appender,
         writer=core.writer,
@@ -546,6 +573,19 @@ def show_parts(vfs):
         meta=core.meta,
         clock=core.clock,
     )
+
+
+def vfs_on(meta, chunks, clock, mode, nursery, containers=None, *, local=None, **options):
+    """A vfs without status reports or a change feed."""
+    environment = Environment(
+        meta, chunks, clock, mode, nursery, local, overview=None, feed=None, **options
+    )
+    return new_vfs(environment, containers)
+
+
+def plain_parts(vfs, sender):
+    """The ``MountParts`` of a mount without a hoard, whose cluster is never restored."""
+    return mount_parts(vfs, sender, lambda: None, lambda inodes: None, lambda: False)
 
 
 class Mount:
@@ -557,11 +597,10 @@ class Mount:
         self.cluster = cluster
         self.meta = FakeMeta(cluster, leased=MODES[mode].leases)
         self.chunks = FakeChunks(cluster)
-        environment = Environment(
-            self.meta, self.chunks, TrioClock(), MODES[mode], nursery, **options
-        )
         self.containers = containers
-        self.vfs = new_vfs(environment, containers)
+        self.vfs = vfs_on(
+            self.meta, self.chunks, TrioClock(), MODES[mode], nursery, containers, **options
+        )
         self.vfs.kernel = self.kernel = Kernel()
         show_parts(self.vfs)
         if write_back:

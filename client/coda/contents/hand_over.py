@@ -1,7 +1,7 @@
 """Moves the unsent write-back log to the offline log when the mount goes offline.
 
 A connected mount applies changes locally first, and holds them in memory until the servers have
-them (`client/modlog/reintegrate.py`). When emulation starts, the changes move to the offline log,
+them (`client/modlog/write_back.py`). When emulation starts, the changes move to the offline log,
 and file data moves to local-only containers. The transfer is atomic: no other task runs meanwhile.
 """
 
@@ -15,38 +15,33 @@ from ....fs.errors import TideError
 from ....fs.messages.meta import Publish
 from ...modlog.log import Record
 from ...vfs.core import Core
-from ...vfs.local_servers import LocalServers
 from ...wholefile.container import Container, checksum_of_all
 from ...wholefile.store import Containers
+from ..disconnected.servers import DisconnectableServers
 
 log = logging.getLogger(__name__)
 
 
 class HandOver:
-    """Implements ``WriteBack`` for one mount."""
+    """Suspends and resumes the write-back of one mount."""
 
-    def __init__(self, core: Core, local: LocalServers, containers: Containers) -> None:
+    def __init__(self, core: Core, local: DisconnectableServers, containers: Containers) -> None:
         self._local = local
         self._containers = containers
-        self._reintegrator = core.reintegrator
+        self._write_back = core.write_back
         self._deferred_writes = core.deferred_writes
         self._metadata = core.metadata
-        core.reintegrator.accepted = self._accepted
+        self._closes = core.closes
         if local.emulates:
-            core.reintegrator.hand_over()
-
-    def _accepted(self, records: Sequence[Record]) -> None:
-        """Update the local tree with changes that the servers have applied as predicted."""
-        for record in records:
-            self._local.learn(record.whole_file_request, record.reply)
+            core.write_back.hand_over()
 
     def resume(self, guessed: Iterable[int]) -> None:
         for directory in guessed:
             self._metadata.forget_names(directory)
-        self._reintegrator.resume()
+        self._write_back.resume()
 
     def hand_over(self) -> None:
-        records, sent, stopped = self._reintegrator.hand_over()
+        records, sent, stopped = self._write_back.hand_over()
         if records:
             kept = self._protect(records)
             known = self._local.take_over(records, sent)
@@ -62,8 +57,8 @@ class HandOver:
                 self._containers.sent(container)
             elif not container.changed:  # an older version that is still open
                 self._containers.settle(container, 0, None)
-        closes = self._reintegrator.closes
-        closes.returned(closes.take_all())
+        if self._closes is not None:
+            self._closes.all_closed(self._write_back.closes.take_all())
 
     def _protect(self, records: Sequence[Record]) -> list[Container]:
         """Open and protect the newest containers of the written files, so that they are recovered

@@ -9,7 +9,7 @@ import trio.testing
 from tidefs.client.servers.future import Future, then
 from tidefs.client.servers.leader_link import SessionOwner
 from tidefs.client.servers.metaserver import MetaClient
-from tidefs.client.servers.retryable_errors import IN_DOUBT, REPEATED
+from tidefs.client.servers.session import IN_DOUBT, REPEATED
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CALL_TIMEOUT_MS
 from tidefs.fs.messages.locks import LocksGranted
@@ -364,6 +364,8 @@ async def test_settled_waits_for_a_request_that_was_just_abandoned(autojump_cloc
 class Events:
     def __init__(self, order):
         self._order = order
+
+    async def resuming(self): ...
 
     def linked(self):
         self._order.append("linked")

@@ -7,6 +7,7 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.records import HoardCheck
 from tidefs.client.coda.hoard import used_inodes
+from tidefs.client.coda.hoard.cached_versions import CachedVersions
 from tidefs.client.coda.hoard.hoard import open_hoard
 from tidefs.client.wholefile import opening
 from tidefs.client.wholefile.transfer import Transfers
@@ -32,6 +33,12 @@ async def hoarding(cluster, **options):
     ):
         parts = mount.local, mount.servers, mount.containers, mount.vfs
         mount.hoard = open_hoard(*parts, nursery)
+        cached = CachedVersions(mount.local.tree, mount.containers, mount.vfs.core.metadata)
+        mount.parts = mount.parts._replace(
+            cut_off=cached.show, changed_elsewhere=mount.hoard.changed_elsewhere
+        )
+        if mount.servers.emulates:
+            cached.show()
         with trio.fail_after(5 * HOARD_WALK_MS / 1000):
             yield mount, other
         nursery.cancel_scope.cancel()
@@ -321,7 +328,7 @@ async def test_an_older_version_stays_until_the_newer_one_is_cached(
         mount.containers.capacity_bytes = 10 * len(LARGE)
         kept = await hoard_files(mount, other)
         await other.write_file(kept, b"0", b"new" * len(LARGE) * (4 if why == "too large" else 1))
-        await other.vfs.core.reintegrator.flush()
+        await other.vfs.core.write_back.flush()
         mount.containers.capacity_bytes = 12 * len(LARGE)
         mount.chunks.are_down = why == "no chunkserver"
         if why == "always changing":

@@ -34,8 +34,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
+from typing import Any, Protocol, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -84,14 +84,13 @@ from ...fs.messages.modlog import (
 )
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
-from ..servers.fenced import fenced
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
+from ..servers.session import fenced
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
-from .closes import LoggedCloses
 from .in_place_sync import InPlaceSyncs
-from .log import BufferedFile, Record, SentBatch, Stage, Staged, WriteBackLog
+from .log import BufferedFile, LoggedCloses, Record, SentBatch, Stage, Staged, WriteBackLog
 from .predict import PREDICTORS, ExclusiveView, Prediction
 from .sender import BatchSender
 from .single_flight import SingleFlight, end_if_stopped
@@ -103,9 +102,8 @@ R = TypeVar("R", bound=Message)
 _INODE_FIELDS = ("inode", "parent")
 """The fields of queries that name inodes. (Changes wait for all of the log.)"""
 _NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure, ReturnGrants)
-_SPACE = GetSpace()
 _SPACE_OF_CLUSTER = GetSpace(without_quotas=True)
-_ABOUT_SPACE = (_SPACE, _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
+_ABOUT_SPACE = (GetSpace(), _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
 """Sent while the log is being sent."""
 _SENT_AGAIN = frozenset({Code.SESSION_EXPIRED, Code.LAYOUT_CHANGED})
 """After these errors a batch is resent: in another session, or with other chunks."""
@@ -121,7 +119,20 @@ Renumbered = Callable[[Mapping[int, int]], None]
 """Called with the old and new numbers when unsent inodes are renumbered."""
 
 
-class Reintegrator:
+class WriteBackUsers(Protocol):
+    """The calls of write-back to the components that are built on it."""
+
+    @property
+    def stage(self) -> Stage: ...
+
+    def accepted(self, records: Iterable[Record]) -> None:
+        """Called when the servers have applied changes as predicted."""
+
+    def report_closes(self, inodes: list[int]) -> None:
+        """Called with the closed files that no batch will report."""
+
+
+class WriteBack:
     """Applies changes locally, and sends the write-back log of one mount."""
 
     def __init__(
@@ -131,23 +142,21 @@ class Reintegrator:
         nursery: trio.Nursery,
         view: ExclusiveView,
         changes: WriteBackLog,
+        closes: LoggedCloses,
         lost: Lost,
         renumbered: Renumbered,
+        users: WriteBackUsers,
         *,
+        watched: Container[int],
         enabled: bool,
-        only_whole_files: bool = False,
+        only_whole_files: bool,
     ) -> None:
         """Unless ``enabled``, the log stays empty. ``only_whole_files``: it takes no partial
-        changes of file data. ``stage`` must be set before use."""
+        changes of file data. ``watched``: the volumes that have a change feed."""
         self.enabled = enabled
-        self.accepted: Callable[[list[Record]], None] | None = None
-        """Called when the servers have applied changes as predicted."""
-        self.stage: Stage
-        self.is_scoped = False
-        """Whether the servers are known to report the scopes of write leases."""
-        self.watched: Container[int] = ()
-        """The volumes that have a change feed."""
-        self.closes = LoggedCloses()
+        self.closes = closes
+        self._users = users
+        self._watched = watched
         self._meta = meta
         self._clock = clock
         self._view = view
@@ -157,6 +166,7 @@ class Reintegrator:
         self.touches, self.relies_on = changes.touches, changes.relies_on
         self.park, self.parked = changes.park, changes.parked
         self.is_new, self.void_bound = changes.is_new, changes.void_bound
+        self.note_append = changes.note_append
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)
         self._sender = BatchSender(meta)
@@ -186,7 +196,7 @@ class Reintegrator:
         self._free_bytes = 0
         self._free_until_ns = 0
         self._is_free_space_wrong = False
-        """Whether the disks were full, or the root volume's quota was taken for the free space."""
+        """Whether the disks have been full since the free space was queried."""
         if enabled:
             meta.send_first(self)
 
@@ -225,7 +235,7 @@ class Reintegrator:
                 self._more.set()
         self._log.add(record)
         self._wake_if_due()
-        if scope.volume in self.watched:
+        if scope.volume in self._watched:
             self._send_soon()
         return predicted.reply  # type: ignore[return-value]  # to cast is a call
 
@@ -236,10 +246,6 @@ class Reintegrator:
             return 0
         found, unleased = self._view.ancestors(directory)
         return unleased if len(found) < BUFFERED_DELETION_DEPTH_MAX else 0
-
-    def note_append(self) -> None:
-        """Record that the contents that were just logged only append to their file."""
-        self._log.note_append()
 
     def log_close(self, inode: int) -> None:
         """Report a closed file with the log, which must not be empty."""
@@ -468,12 +474,6 @@ class Reintegrator:
         self._budgets.void()
         return self.is_any
 
-    def scopes_named(self) -> None:
-        """Record that the servers have reported the scope of a write lease."""
-        if not self.is_scoped:
-            self.is_scoped = True
-            self._is_free_space_wrong = self._free_bytes < WRITE_BACK_FREE_MIN_BYTES
-
     def unpark(self, inode: int) -> None:
         """Record that the parked data of a file is stored or dropped."""
         self._log.unpark(inode)
@@ -562,7 +562,7 @@ class Reintegrator:
         if not self._log.count:
             self._is_exclusive = True
         incomplete = {batch[at].after[0].inode for at in refused} | self.parked.keys()
-        self.closes.end_batch(incomplete, is_last=not self._log.count)
+        self._users.report_closes(self.closes.end_batch(incomplete, is_last=not self._log.count))
 
     async def _reply_to(
         self, batch: Sequence[Record], staged: dict[int, Staged], overwritten: list[int]
@@ -660,7 +660,7 @@ class Reintegrator:
         def is_exclusive(inode: int) -> bool:
             return self._is_exclusive or self._log.is_new(inode)
 
-        found = await self.staging.run(self.stage, batch, is_exclusive, again=again)
+        found = await self.staging.run(self._users.stage, batch, is_exclusive, again=again)
         needs_space = any(record.request is None for record in batch)
         if needs_space and self._clock.monotonic_ns() >= self._free_until_ns:
             await self._query_free_space()
@@ -668,8 +668,7 @@ class Reintegrator:
 
     async def _query_free_space(self) -> None:
         self._is_free_space_wrong = False
-        request = _SPACE_OF_CLUSTER if self.is_scoped else _SPACE
-        self._free_bytes = (await self._meta.call(request)).free_bytes
+        self._free_bytes = (await self._meta.call(_SPACE_OF_CLUSTER)).free_bytes
         self._free_until_ns = self._clock.monotonic_ns() + WRITE_BACK_SPACE_TTL_MS * NS_PER_MS
 
     def end_exclusivity(self) -> None:
@@ -743,12 +742,11 @@ class Reintegrator:
             if not reply.refused and self._is_exclusive and set(differ) - self.parked.keys():
                 log_bug(log, f"inodes {differ} are not as predicted")
             self._lost(differ, None)
-        if self.accepted is not None:
-            unknown = {one.inode for refused in reply.refused for one in batch[refused.at].after}
-            unknown.update(differ)
-            self.accepted(
-                [one for one in batch if unknown.isdisjoint(seen.inode for seen in one.after)]
-            )
+        unknown = {one.inode for refused in reply.refused for one in batch[refused.at].after}
+        unknown.update(differ)
+        self._users.accepted(
+            one for one in batch if unknown.isdisjoint(seen.inode for seen in one.after)
+        )
 
     def _refused(self, record: Record, refused: Refused) -> None:
         if record.is_void:

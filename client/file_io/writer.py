@@ -32,11 +32,10 @@ from .commit import Committer
 from .dirty_ranges import split_range, write_batches
 from .file import File
 from .file_table import FileTable
-from .pending import Loss
 from .push import Pusher
 from .sync import Syncer
 from .write_once import WriteOnce
-from .write_state import Quiesced
+from .write_state import Loss, Quiesced
 
 COMMIT_BEHIND_BYTES = DIRTY_MAX_BYTES // 4
 ABANDON_TIMEOUT_MS = 1_000
@@ -149,7 +148,7 @@ class Writer:
             await self._push(file, [(start, end)])
             if file.writes.changes.pushed.bytes >= COMMIT_BEHIND_BYTES and not file.is_busy:
                 if file.has_deferred:
-                    self._backend.reintegrator.hurry()
+                    self._backend.write_back.hurry()
                 else:
                     async with file.writes.lock:
                         await self._commit_behind(file)
@@ -160,15 +159,11 @@ class Writer:
     async def _commit_behind(self, file: File) -> None:
         """Commit the pushed data while the application continues to write."""
         before = file.writes.changes.redone
-        try:
-            if await self.pusher.push_head(file):
-                if file.moves_to_chunks:
-                    await self._syncer.sync(file)
-                if file.writes.changes.redone == before:
-                    await self.committer.commit(file)
-        except TideError as error:
-            if error.code not in HANDLED_BY_FLUSH:
-                raise
+        if await self.pusher.push_head(file):
+            if file.moves_to_chunks:
+                await self._syncer.sync(file)
+            if file.writes.changes.redone == before:
+                await self.committer.commit(file)
 
     async def flush_forever(self) -> None:
         """Flush files that have been dirty for a while, so that a crash of this machine loses
@@ -363,7 +358,7 @@ class Writer:
                 await self._before_resize(file, request.size)
             file.check_not_lost()
             base, change = file.version, file.seen_change
-            reply = None if file.locks.session else self._backend.reintegrator.do(request)
+            reply = None if file.locks.session else self._backend.write_back.do(request)
             if reply is None:
                 reply = await self._backend.meta.call(request, session=file.locks.session)
             if request.size is not None:
@@ -387,7 +382,7 @@ class Writer:
     async def store_deferred(self, file: File, size: int | None = None) -> None:
         """Send the deferred writes of a file, even if they are parked. See ``Parked.store``."""
         if file.has_deferred:
-            await self._backend.reintegrator.flush()
+            await self._backend.write_back.flush()
         if file.parked is not None:
             await file.parked.store(size)
 
@@ -410,7 +405,10 @@ class Writer:
         because they could not be written and the error was reported. Parked data remains."""
         if file.parked is not None:
             start = max(start, file.parked.size)
-        if await self._drop(file, start):
+        async with file.writes.lock, Quiesced(file.writes):
+            replaced = await self.committer.discard(file, start)
+        self._space.unpark_all()
+        if replaced:
             await self.committer.invalidate_others(file)
 
     async def abandon(self, file: File) -> None:
@@ -420,14 +418,6 @@ class Writer:
         async with file.writes.lock, Quiesced(file.writes):
             await self.committer.discard(file, timeout_ms=ABANDON_TIMEOUT_MS)
         self._space.unpark_all()
-
-    async def _drop(self, file: File, start: int) -> bool:
-        """Discard changes from ``start`` on. Returns whether other clients must drop cached
-        data."""
-        async with file.writes.lock, Quiesced(file.writes):
-            replaced = await self.committer.discard(file, start)
-        self._space.unpark_all()
-        return replaced
 
     async def discard_at_last_close(self, file: File) -> None:
         """Discard uncommitted changes at the last close, unless the file was reopened meanwhile."""
@@ -469,7 +459,7 @@ class Writer:
         """Flush the file's deferred writes, then lock it and suspend its pushes."""
         while True:
             if file.has_deferred:
-                await self._backend.reintegrator.flush()
+                await self._backend.write_back.flush()
             if file.parked is not None:
                 raise TideError(file.parked.error.code, file.parked.error.detail)
             async with file.writes.lock:
