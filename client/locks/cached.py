@@ -7,7 +7,7 @@ process that locks and unlocks a file repeatedly, as SQLite does in each transac
 requests.
 
 This applies to ranges that were granted under a write lease which has lasted since. A client that
-began to wait before the write lease is served when the release is reported.
+began to wait before the write lease waits for an older lock, which is never cached.
 """
 
 from collections.abc import Callable, Iterable
@@ -43,8 +43,18 @@ class CachedLocks:
         grant, or 0."""
         if holder not in self._under or self._under[holder][0] != write_lease:
             self._under[holder] = write_lease, IntervalSet()
-        self._under[holder][1].add(piece.start, piece.end)
+        earlier = [*self._locked(holder, piece.start, piece.end), *self.unreported(holder)]
+        if self._is_cached(holder, earlier):
+            self._under[holder][1].add(piece.start, piece.end)
+        else:
+            self.expect_waiters(holder.inode)
         self.known.granted(holder, piece, token, handle)
+
+    def expect_waiters(self, inode: int) -> None:
+        """Stop caching the present locks of a file, because an older lock has changed: a client
+        that has waited for the older lock may now wait for them."""
+        for holder in self.known.holders(inode):
+            self._under.pop(holder, None)
 
     def unlocked(self, holder: Holder, start: int, end: int) -> None:
         """Record that the servers have released a holder's locks in a range."""
@@ -72,11 +82,13 @@ class CachedLocks:
 
     def unlock(self, holder: Holder, start: int, end: int) -> bool:
         """Release locks without reporting it. Return whether that was possible."""
-        locked = (one for one in self.known.pieces(holder, start, end) if one.exclusive is not None)
-        if not self._is_cached(holder, locked):
+        if not self._is_cached(holder, self._locked(holder, start, end)):
             return False
         self._held.unlocked(holder, start, end)
         return True
+
+    def _locked(self, holder: Holder, start: int, end: int) -> list[Piece]:
+        return [one for one in self.known.pieces(holder, start, end) if one.exclusive is not None]
 
     def _is_cached(self, holder: Holder, pieces: Iterable[Piece]) -> bool:
         if holder not in self._under:
@@ -95,8 +107,7 @@ class CachedLocks:
         """The ranges whose local mode differs from the mode on the servers, with the local mode."""
         return [
             part
-            for known in self.known.pieces(holder, 0, LOCK_END)
-            if known.exclusive is not None
+            for known in self._locked(holder, 0, LOCK_END)
             for part in self._held.pieces(holder, known.start, known.end)
             if part.exclusive is not known.exclusive
         ]

@@ -591,6 +591,7 @@ class LockManager:
     async def _unlock(self, holder: Holder, start: int, end: int) -> None:
         await self._unlock_remotely(holder, start, end)
         self.held.unlocked(holder, start, end)
+        self.cached.expect_waiters(holder.inode)
         self._on_change(holder.inode)
 
     async def _unlock_remotely(self, holder: Holder, start: int, end: int) -> None:

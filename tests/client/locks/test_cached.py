@@ -51,8 +51,8 @@ async def test_repeated_locking_sends_no_requests(autojump_clock, cluster, pair,
         assert not held(cluster, inode)
 
 
-@pytest.mark.xfail(strict=True, reason="each release delays the report")
-async def test_a_converted_lock_does_not_starve_an_earlier_waiter(autojump_clock, cluster, pair):
+@pytest.mark.parametrize("start", [0, 5], ids=["converted", "beside"])
+async def test_a_busy_lock_does_not_starve_an_earlier_waiter(autojump_clock, cluster, pair, start):
     async with pair as (first, second), trio.open_nursery() as waiting:
         _, one, two = await open_both(first, second)
 
@@ -60,13 +60,15 @@ async def test_a_converted_lock_does_not_starve_an_earlier_waiter(autojump_clock
             await fcntl(second, two, B, wait=True)
             await fcntl(second, two, B, "u")
 
-        await fcntl(first, one, A)
+        await fcntl(first, one, A, "w", 0, 1)
         waiting.start_soon(wait_and_release)
         await trio.testing.wait_all_tasks_blocked()
         await have_it_alone(first, one)
-        for _ in range(100):
-            await fcntl(first, one, A, "r", wait=True)
-            await fcntl(first, one, A, "u")
+        for turn in range(100):
+            await fcntl(first, one, A, "r", start, start + 1, wait=True)
+            await fcntl(first, one, A, "u", start, start + 1)
+            if turn == 3:
+                await fcntl(first, one, A, "u", 0, 1)
             await trio.sleep(RELEASE_DELAY_S / 2)
         is_served = not waiting.child_tasks
     assert is_served
