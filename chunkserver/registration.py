@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 import trio
-from msgspec.structs import replace
 
 from ..fs.discovery.leader_search import LeaderSearch
 from ..fs.discovery.leader_watch import Leader
@@ -61,7 +60,6 @@ class Reporter:
         self._floor = floor
         self._capabilities = capabilities
         self._labels = labels
-        self._sends_time = True
         self._reported_to: Peer | None = None
         """The connection on which the last report of all replicas was completed."""
         self._changed_chunks: dict[int, None] = {}
@@ -126,13 +124,7 @@ class Reporter:
         total_bytes, free_bytes = store.space()
         with fence.registering(peer):
             request = Register(location, self._pid, total_bytes, free_bytes, self._labels)
-            try:
-                answer = await peer.call(request)
-            except TideError as error:
-                if error.code is not Code.MALFORMED or not self._labels:
-                    raise
-                # Release 0.1 has no labels, and rejects unknown fields.
-                answer = await peer.call(replace(request, labels=()))
+            answer = await peer.call(request)
             await fence.accept(peer, answer.term)
             await self._floor.set(answer.floor)
             self._floor.confirm_leader()
@@ -147,7 +139,6 @@ class Reporter:
         registration."""
         peer, pause_s = registration.peer, registration.heartbeat_ms / 1000
         self._changed_chunks.clear()
-        self._sends_time = True
         self._damage.begin()
         listed: set[int] | None = set()
         changes = store.changes
@@ -193,22 +184,16 @@ class Reporter:
         except TideError as error:
             if error.code in (Code.BUSY, Code.UNAVAILABLE):
                 return  # repeated with the next heartbeat
-            if error.code is not Code.UNKNOWN_METHOD:
-                raise
-            version = 0  # a leader of release 0.2
+            raise
         if after_loss and store.changes == changes:
             store.creation_floor = version
 
     async def _send_heartbeat(self, peer: Peer, store: Stores) -> None:
         total_bytes, free_bytes = store.space()
-        wall_ns = self._ports.clock.wall_ns() if self._sends_time else 0
+        wall_ns = self._ports.clock.wall_ns()
         try:
             await peer.call(Heartbeat(total_bytes, free_bytes, wall_ns, internal_errors()))
         except TideError as error:
-            if error.code is Code.MALFORMED and self._sends_time:
-                self._sends_time = False  # release 0.1 rejects unknown fields
-                await self._send_heartbeat(peer, store)
-                return
             if error.code not in (Code.BUSY, Code.UNAVAILABLE):
                 raise
             # The leader replied, so it is alive. It may be confirming its leadership.

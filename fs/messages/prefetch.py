@@ -1,7 +1,7 @@
 """Requests that fetch parts of a tree before a program needs them.
 
 The leader answers each immediately and with bounded work. It omits what the client may not read,
-and what it could answer only after a recall. Release 0.2 answers UNKNOWN_METHOD.
+and what it could answer only after a recall.
 """
 
 from .base import Message, Request, method

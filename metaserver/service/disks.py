@@ -31,7 +31,6 @@ from .leader import Leader
 LIST_TIMEOUT_MS = 3_000
 CHANGE_TIMEOUT_MS = 55_000
 NO_SERVER = 0
-OLD_RELEASE = "runs a release without disk commands: upgrade it"
 
 
 class DiskRequests:
@@ -66,7 +65,7 @@ class DiskRequests:
             if isinstance(outcome, Disks):
                 disks = outcome.disks
             elif isinstance(outcome, TideError) and is_up:
-                error = OLD_RELEASE if outcome.code is Code.UNKNOWN_METHOD else str(outcome)
+                error = str(outcome)
             found.append(ServerDisks(server, hosts[server], is_up, error, disks))
         return Answer(ClusterDisks(found))
 
@@ -80,16 +79,11 @@ class DiskRequests:
         name = f"chunkserver {server_name(ServerId(request.server))}"
         if server is None or not server.connected:
             raise TideError(Code.UNAVAILABLE, f"{name} is down: start it first")
-        try:
-            if request.action == REMOVE and not request.accept_loss:
-                await self._check_no_loss(server, request.path)
-            in_service = await self._in_service() if request.action == ADOPT else ()
-            order = ApplyToDisk(request.action, request.path, in_service)
-            return Answer(await self._connections.call(server.server, order, CHANGE_TIMEOUT_MS))
-        except TideError as error:
-            if error.code is Code.UNKNOWN_METHOD:
-                raise TideError(Code.NOT_SUPPORTED, f"{name} {OLD_RELEASE}") from None
-            raise
+        if request.action == REMOVE and not request.accept_loss:
+            await self._check_no_loss(server, request.path)
+        in_service = await self._in_service() if request.action == ADOPT else ()
+        order = ApplyToDisk(request.action, request.path, in_service)
+        return Answer(await self._connections.call(server.server, order, CHANGE_TIMEOUT_MS))
 
     async def _in_service(self) -> tuple[tuple[int, str], ...]:
         await self._leader.chunks.wait_settled()

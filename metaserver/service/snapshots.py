@@ -118,11 +118,6 @@ class SnapshotCreator:
         )
         for server, outcome in outcomes.items():
             if isinstance(outcome, TideError):
-                if outcome.code is Code.UNKNOWN_METHOD:
-                    raise TideError(
-                        Code.NOT_SUPPORTED,
-                        f"chunkserver {server:016x} runs an earlier release: upgrade it first",
-                    )
                 raise TideError(
                     Code.UNAVAILABLE, f"chunkserver {server:016x} does not answer: {outcome}"
                 )

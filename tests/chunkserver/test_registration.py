@@ -99,24 +99,19 @@ async def test_the_server_serves_requests_before_its_inventory_is_complete(open_
         assert reports[server.server][8].version == 2
 
 
-async def test_heartbeats_have_the_time_of_day_unless_the_leader_refuses_it(
-    open_house, monkeypatch
-):
-    times, call, plain = [], Peer.call, trio.Event()
+async def test_heartbeats_have_the_time_of_day(open_house, monkeypatch):
+    times, call, sent = [], Peer.call, trio.Event()
 
-    async def as_release_01(peer, request, **options):
+    async def noting(peer, request, **options):
         if isinstance(request, Heartbeat):
             times.append(request.wall_ns)
-            if request.wall_ns:
-                raise TideError(Code.MALFORMED, "too many fields")
-            plain.set()
+            sent.set()
         return await call(peer, request, **options)
 
-    monkeypatch.setattr(Peer, "call", as_release_01)
+    monkeypatch.setattr(Peer, "call", noting)
     async with open_house(1):
-        await plain.wait()
+        await sent.wait()
     assert times[0] > 0
-    assert not any(times[1:])
 
 
 async def test_a_probe_gets_its_payload_back(open_house):
