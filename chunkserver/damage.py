@@ -1,11 +1,10 @@
-"""Collects the damaged blocks that this chunkserver must report to the leader.
+"""Collects the damaged blocks and changed replicas that must be reported to the leader.
 
 The leader replaces a replica at the first report, after which its other damaged blocks could not be
 found. A chunk with a damaged block is therefore read completely before it is reported.
 """
 
 import logging
-from collections.abc import Callable
 from typing import NamedTuple
 
 import trio
@@ -31,12 +30,13 @@ class DamagedBlock(NamedTuple):
     offset: int
 
 
-class DamageReports:
-    """The damaged blocks that were found and not reported yet."""
+class PendingReports:
+    """The damaged blocks and the changed replicas that were not reported yet."""
 
-    def __init__(self, changed: Callable[[], None]) -> None:
-        """``changed`` is called when there is something to report."""
-        self._changed = changed
+    def __init__(self) -> None:
+        self.due = trio.Event()
+        """Set when the reporter must not wait for the next heartbeat."""
+        self.changed_chunks: dict[int, None] = {}
         self._found: dict[DamagedBlock, None] = {}
         self._reported_s: dict[int, dict[int, float]] = {}
         """The time of the last report, by chunk handle and offset."""
@@ -44,6 +44,9 @@ class DamageReports:
         """The chunks that must still be read completely."""
         self._reading = 0
         self._suspected = trio.Event()
+
+    def wake(self) -> None:
+        self.due.set()
 
     def found(self, error: DamagedError) -> None:
         """Record a block that does not match its checksum."""
@@ -71,7 +74,7 @@ class DamageReports:
                     log.info("chunk %016x could not be read completely: %s", self._reading, error)
                 del self._suspects[self._reading]
                 self._reading = 0
-                self._changed()
+                self.wake()
 
     def take(self) -> ReportBad | None:
         """Remove and return the next report, which covers one chunk. None if no report is ready."""
@@ -93,12 +96,15 @@ class DamageReports:
         for offset in (report.offset, *report.others):
             self._found[DamagedBlock(report.handle, report.version, offset)] = None
 
-    def replaced(self, handle: int) -> None:
-        """Forget the damage of a chunk whose content was replaced. New damage is detected anew."""
+    def chunk_changed(self, handle: int) -> None:
+        """Report a new or changed replica immediately, and forget its earlier damage."""
+        self.changed_chunks[handle] = None
+        self.wake()
         self._reported_s.pop(handle, None)
         for block in [block for block in self._found if block.handle == handle]:
             del self._found[block]
 
     def begin(self) -> None:
         """Forget which blocks were reported: the leader has changed, or has dropped the reports."""
+        self.changed_chunks.clear()  # a registration reports all chunks
         self._reported_s.clear()

@@ -13,14 +13,12 @@ from ..fs.metrics.request_meter import RequestMeter
 from ..fs.ports import Ports
 from ..fs.ports.disk import DiskSpace
 from .config import ChunkserverConfig
-from .requests import Service
 
 
 async def export_metrics(
-    config: ChunkserverConfig, ports: Ports, service: Service, space: Callable[[], DiskSpace]
+    config: ChunkserverConfig, ports: Ports, meter: RequestMeter, space: Callable[[], DiskSpace]
 ) -> None:
-    """Measure the requests of the service, and serve the metrics until cancelled."""
-    meter = service.meter = RequestMeter(ports.clock)
+    """Serve the metrics until cancelled."""
 
     async def collect() -> list[Sample]:
         total_bytes, free_bytes = space()

@@ -12,6 +12,7 @@ from ..fs.errors import TideError, first_error
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.messages.locations import ServerAddress
 from ..fs.metrics.endpoint import serve_readiness
+from ..fs.metrics.request_meter import RequestMeter
 from ..fs.ports import Ports
 from ..fs.ports.directories import Directories
 from ..fs.ports.network import Listener
@@ -19,8 +20,9 @@ from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer, serve
 from .capabilities import CapabilityCheck
 from .config import ChunkserverConfig
+from .damage import PendingReports
 from .disks.administration import DiskAdministration
-from .disks.disk_set import DiskSet, DiskSetup
+from .disks.disk_set import DiskSet, DiskSetup, Observer
 from .leader_fence import load_term_fence
 from .monitor import export_metrics
 from .registration import Reporter
@@ -57,12 +59,13 @@ async def run_node(
         *(identity, settings, config.data, config.disks, config.disk_table, config.scrub),
         *(directories, run_blocking),
     )
-    disks = DiskSet(setup, ports)
+    pending = PendingReports()
+    disks = DiskSet(setup, ports, Observer(pending.found, pending.chunk_changed, pending.wake))
     until = trio.Event() if stopping is None else stopping
     try:
         async with trio.open_nursery() as keeper:
             await keeper.start(disks.run)
-            await _serve(config, ports, identity, pid, disks, until, task_status)
+            await _serve(config, ports, pid, disks, pending, until, task_status)
             await disks.stop()
             keeper.cancel_scope.cancel()
     except* TideError as group:
@@ -73,12 +76,13 @@ async def run_node(
 async def _serve(
     config: ChunkserverConfig,
     ports: Ports,
-    identity: Identity,
     pid: int,
     disks: DiskSet,
+    pending: PendingReports,
     stopping: trio.Event,
     task_status: trio.TaskStatus[list[str]],
 ) -> None:
+    identity = disks.setup.identity
     fence = await load_term_fence(disks.files)
     floor = await load_write_floor(disks.files)
     administration, store = DiskAdministration(disks, lambda: fence.term, floor.set), disks.stores
@@ -87,8 +91,18 @@ async def _serve(
         await disks.files.rewrite_all()
     capabilities = CapabilityCheck() if config.identity else None
     reporter = Reporter(
-        ports, identity, config.metaservers, pid, disks, floor, capabilities, labels=config.labels
+        ports,
+        identity,
+        config.metaservers,
+        pid,
+        disks,
+        pending,
+        fence,
+        floor,
+        capabilities,
+        config.labels,
     )
+    meter = RequestMeter(ports.clock) if config.metrics else None
     listeners: list[Listener] = []
     try:
         for address in config.listen:
@@ -105,8 +119,9 @@ async def _serve(
                 floor,
                 peers,
                 tasks,
-                reporter.chunk_changed,
+                pending.chunk_changed,
                 capabilities,
+                meter,
             )
             handler: Handler = service.handle
             opened: Callable[[Peer], None] | None = None
@@ -119,9 +134,9 @@ async def _serve(
                 tasks.start_soon(Renewer(ports.network).run, ports, config.metaservers)
             for listener in listeners:
                 tasks.start_soon(serve, ports, listener, identity, handler, tasks, opened)
-            tasks.start_soon(reporter.run, location, store, fence, service.handle)
-            if config.metrics:
-                tasks.start_soon(export_metrics, config, ports, service, store.space)
+            tasks.start_soon(reporter.run, location, service.handle)
+            if meter is not None:
+                tasks.start_soon(export_metrics, config, ports, meter, store.space)
             if config.readiness:
                 tasks.start_soon(
                     serve_readiness, ports.network, config.readiness, reporter.obstacle

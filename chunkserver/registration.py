@@ -24,9 +24,8 @@ from ..fs.ports import Ports
 from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer
 from .capabilities import CapabilityCheck
-from .damage import DamageReports
-from .disks.disk_set import DiskSet, Observer
-from .disks.stores import Stores
+from .damage import PendingReports
+from .disks.disk_set import DiskSet
 from .leader_fence import TermFence
 from .write_floor import WriteFloor
 
@@ -48,10 +47,11 @@ class Reporter:
         metaservers: Sequence[str],
         pid: int,
         disks: DiskSet,
+        pending: PendingReports,
+        fence: TermFence,
         floor: WriteFloor,
-        capabilities: CapabilityCheck | None = None,
-        *,
-        labels: tuple[str, ...] = (),
+        capabilities: CapabilityCheck | None,
+        labels: tuple[str, ...],
     ) -> None:
         self._ports = ports
         self._identity = identity
@@ -62,22 +62,11 @@ class Reporter:
         self._labels = labels
         self._reported_to: Peer | None = None
         """The connection on which the last report of all replicas was completed."""
-        self._changed_chunks: dict[int, None] = {}
-        self._wake = trio.Event()
-        self._damage = DamageReports(self._wake_up)
         self._disks = disks
-        disks.observe(Observer(self._damage.found, self.chunk_changed, self._wake_up))
-
-    # --- what to report ------------------------------------------------------------------------
-
-    def chunk_changed(self, handle: int) -> None:
-        """Report a new or changed replica immediately."""
-        self._damage.replaced(handle)
-        self._changed_chunks[handle] = None
-        self._wake_up()
-
-    def _wake_up(self) -> None:
-        self._wake.set()
+        self._store = disks.stores
+        self._fence = fence
+        self._pending = pending
+        pending.due = trio.Event()  # the first registration reports what the startup has found
 
     async def obstacle(self) -> str:
         """Why the leader cannot use all replicas of this server; empty if it can."""
@@ -87,45 +76,39 @@ class Reporter:
 
     # --- the connection to the leader ----------------------------------------------------------
 
-    async def run(
-        self, location: ServerAddress, store: Stores, fence: TermFence, handler: Handler
-    ) -> None:
+    async def run(self, location: ServerAddress, handler: Handler) -> None:
         """Run until cancelled. ``handler`` answers the requests of the metaserver."""
         members = Members(self._metaservers, location.host)
-        members.leader_term = fence.term
+        members.leader_term = self._fence.term
         async with trio.open_nursery() as tasks:
-            tasks.start_soon(self._damage.complete, store)
+            tasks.start_soon(self._pending.complete, self._store)
             search = LeaderSearch(self._ports, self._identity, members, handler, tasks)
             await search.use(MembersFile(self._ports.disk, location.server, self._metaservers))
 
             async def register(leader: Leader) -> _Registration:
-                return await self._register(leader.peer, location, store, fence)
+                return await self._register(leader.peer, location)
 
             while True:
                 registration = await search.find(register)
                 tasks.start_soon(self._wake_when_closed, registration.peer)
                 try:
                     while True:
-                        await self._report_until_disks_change(registration, store)
-                        registration = await self._register(
-                            registration.peer, location, store, fence
-                        )
+                        await self._report_until_disks_change(registration)
+                        registration = await self._register(registration.peer, location)
                 except TideError as error:
                     registration.peer.close(str(error))
                     log.warning("the connection ended: %s", error)
 
     async def _wake_when_closed(self, peer: Peer) -> None:
         await peer.wait_closed()
-        self._wake.set()
+        self._pending.wake()
 
-    async def _register(
-        self, peer: Peer, location: ServerAddress, store: Stores, fence: TermFence
-    ) -> _Registration:
-        total_bytes, free_bytes = store.space()
-        with fence.registering(peer):
+    async def _register(self, peer: Peer, location: ServerAddress) -> _Registration:
+        total_bytes, free_bytes = self._store.space()
+        with self._fence.registering(peer):
             request = Register(location, self._pid, total_bytes, free_bytes, self._labels)
             answer = await peer.call(request)
-            await fence.accept(peer, answer.term)
+            await self._fence.accept(peer, answer.term)
             await self._floor.set(answer.floor)
             self._floor.confirm_leader()
         if self._capabilities is not None:
@@ -133,63 +116,60 @@ class Reporter:
         log.info("registered with %s, which leads in term %d", peer.name, answer.term)
         return _Registration(peer, answer.heartbeat_ms)
 
-    async def _report_until_disks_change(self, registration: _Registration, store: Stores) -> None:
+    async def _report_until_disks_change(self, registration: _Registration) -> None:
         """Send reports and heartbeats. Raises TideError when the leader is unreachable. Returns
         when replicas have appeared or disappeared with a disk, which requires a new
         registration."""
         peer, pause_s = registration.peer, registration.heartbeat_ms / 1000
-        self._changed_chunks.clear()
-        self._damage.begin()
+        self._pending.begin()
         listed: set[int] | None = set()
-        changes = store.changes
-        while store.changes == changes:
-            await self._report_disks(peer, store)
+        changes = self._store.changes
+        while self._store.changes == changes:
+            await self._report_disks(peer)
             if listed is not None:
-                listed = await self._report_all(peer, store, listed, pause_s)
+                listed = await self._report_all(peer, listed, pause_s)
                 self._reported_to = peer if listed is None else None
-            await self._report_changes(peer, store)
+            await self._report_changes(peer)
             with trio.move_on_after(pause_s):
-                await self._wake.wait()
-            self._wake = trio.Event()
-            await self._send_heartbeat(peer, store)
+                await self._pending.due.wait()
+            self._pending.due = trio.Event()
+            await self._send_heartbeat(peer)
 
-    async def _report_all(
-        self, peer: Peer, store: Stores, listed: set[int], pause_s: float
-    ) -> set[int] | None:
+    async def _report_all(self, peer: Peer, listed: set[int], pause_s: float) -> set[int] | None:
         """Report all indexed chunks except those in ``listed``, which were reported before.
 
         A server with many chunks serves while it still reads their headers. Returns the chunks that
         were reported so far, or None when the report is complete.
         """
-        complete = store.is_indexed
-        handles = sorted(store.handles() - listed)
+        complete = self._store.is_indexed
+        handles = sorted(self._store.handles() - listed)
         next_beat = trio.current_time() + pause_s
         for start in range(0, max(len(handles), complete), REPORT_CHUNKS_PER_MESSAGE):
             some = handles[start : start + REPORT_CHUNKS_PER_MESSAGE]
             last = complete and start + len(some) == len(handles)
-            if store.creation_floor is None:  # the failed disk must be reported first
+            if self._store.creation_floor is None:  # the failed disk must be reported first
                 return listed
-            await peer.call(ReportChunks(store.reports(some), last))
+            await peer.call(ReportChunks(self._store.reports(some), last))
             if trio.current_time() >= next_beat:
-                await self._send_heartbeat(peer, store)
+                await self._send_heartbeat(peer)
                 next_beat = trio.current_time() + pause_s
         return None if complete else listed.union(handles)
 
-    async def _report_disks(self, peer: Peer, store: Stores) -> None:
+    async def _report_disks(self, peer: Peer) -> None:
         if not self._disks.has_table:
             return
-        changes, after_loss = store.changes, store.creation_floor is None
+        changes, after_loss = self._store.changes, self._store.creation_floor is None
         try:
             version = (await peer.call(ReportDisks(self._disks.status(), after_loss))).version
         except TideError as error:
             if error.code in (Code.BUSY, Code.UNAVAILABLE):
                 return  # repeated with the next heartbeat
             raise
-        if after_loss and store.changes == changes:
-            store.creation_floor = version
+        if after_loss and self._store.changes == changes:
+            self._store.creation_floor = version
 
-    async def _send_heartbeat(self, peer: Peer, store: Stores) -> None:
-        total_bytes, free_bytes = store.space()
+    async def _send_heartbeat(self, peer: Peer) -> None:
+        total_bytes, free_bytes = self._store.space()
         wall_ns = self._ports.clock.wall_ns()
         try:
             await peer.call(Heartbeat(total_bytes, free_bytes, wall_ns, internal_errors()))
@@ -203,15 +183,15 @@ class Reporter:
             if self._capabilities is not None:
                 self._capabilities.still_valid()
 
-    async def _report_changes(self, peer: Peer, store: Stores) -> None:
-        while (report := self._damage.take()) is not None:
+    async def _report_changes(self, peer: Peer) -> None:
+        while (report := self._pending.take()) is not None:
             try:
                 await peer.call(report)
             except TideError:
-                self._damage.requeue(report)
+                self._pending.requeue(report)
                 raise
         # When a report fails, the next registration reports all chunks.
-        changed, self._changed_chunks = self._changed_chunks, {}
-        reports = store.reports(changed)
+        changed, self._pending.changed_chunks = self._pending.changed_chunks, {}
+        reports = self._store.reports(changed)
         if reports:
             await peer.call(ReportChunks(reports, last=False))

@@ -16,7 +16,7 @@ from ..fs.errors import Code, TideError
 from ..fs.fingerprints import pack_segments
 from ..fs.ids import ChunkHandle, ChunkVersion
 from ..fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
-from ..fs.messages.base import Done, Request
+from ..fs.messages.base import Done, Message, Request
 from ..fs.messages.chunk import (
     AssembleChunk,
     BlockSums,
@@ -46,7 +46,7 @@ from ..fs.messages.chunk import (
     SyncChunk,
     WriteChunk,
 )
-from ..fs.messages.disks import ApplyToDisk, GetDisks
+from ..fs.messages.disks import ApplyToDisk, Disks, GetDisks
 from ..fs.messages.hello import METASERVER
 from ..fs.messages.locations import ServerAddress
 from ..fs.metrics.request_meter import RequestMeter
@@ -70,7 +70,9 @@ from .write_floor import WriteFloor
 
 log = logging.getLogger(__name__)
 
-Handler = Callable[[Incoming], Awaitable[None] | None]
+_Handler = Callable[[Incoming, Any], Awaitable[None] | None]
+_LeaderHandler = Callable[[Any], Awaitable[Message | None]]
+"""Returns the reply to a request; None stands for ``Done``."""
 
 _Source = tuple[ServerAddress, set[Receipt]]
 
@@ -92,9 +94,10 @@ class Service:
         peers: PeerPool,
         tasks: trio.Nursery,
         on_chunk_changed: Callable[[int], None],
-        capabilities: CapabilityCheck | None = None,
+        capabilities: CapabilityCheck | None,
+        meter: RequestMeter | None,
     ) -> None:
-        self.meter: RequestMeter | None = None
+        self._meter = meter
         self._server = server
         self._disks = disks
         self._store = store
@@ -112,8 +115,8 @@ class Service:
         sources."""
         self._fingerprintings = trio.CapacityLimiter(FINGERPRINTINGS_MAX)
         write_chain = WriteChain(server, store, self._write_order, peers, tasks, floor.check)
-        self._handlers: dict[type[Request[Any]], Handler] = {
-            Echo: lambda incoming: incoming.reply(Done(), [bytes(incoming.payload)]),
+        self._handlers: dict[type[Request[Any]], _Handler] = {
+            Echo: lambda incoming, _: incoming.reply(Done(), [bytes(incoming.payload)]),
             ReadChunk: self._read,
             WriteChunk: write_chain.handle,
             SyncChunk: self._sync,
@@ -125,74 +128,63 @@ class Service:
             GetChunkRanges: self._get_chunk_ranges,
             AssembleChunk: self._assemble,
         }
-        self._leader_handlers: dict[type[Request[Any]], Callable[[Incoming], Awaitable[None]]] = {
+        self._leader_handlers: dict[type[Request[Any]], _LeaderHandler] = {
             SetVersion: self._set_version,
             DeleteChunks: self._delete,
             CopyChunk: self._copy,
             CloneChunk: self._copy_on_write,
             FetchAhead: self._fetch_ahead,
             DigestChunk: self._digest,
-            ReadAll: self._read_all,
+            ReadAll: partial(read_all, store),
             SetKeys: self._set_keys,
             SetWriteFloor: self._set_write_floor,
             GetDisks: self._get_disks,
-            ApplyToDisk: self._apply_to_disk,
+            ApplyToDisk: disks.apply,
         }
 
     def handle(self, incoming: Incoming) -> Awaitable[None] | None:
         """The request handler of all connections."""
-        if self.meter is not None:
-            self.meter.begin(incoming)
-        store = self._store
-        if store.has_unindexed and any(map(store.is_unindexed, _handles_of(incoming.request))):
-            return self._dispatch_when_indexed(incoming)
-        return self._handlers.get(type(incoming.request), self._from_leader)(incoming)
+        if self._meter is not None:
+            self._meter.begin(incoming)
+        store, request = self._store, incoming.request
+        if store.has_unindexed and any(map(store.is_unindexed, _handles_of(request))):
+            return self._dispatch_when_indexed(incoming, request)
+        return self._handlers.get(type(request), self._from_leader)(incoming, request)
 
-    async def _dispatch_when_indexed(self, incoming: Incoming) -> None:
+    async def _dispatch_when_indexed(self, incoming: Incoming, request: Request[Any]) -> None:
         """Read the headers of the chunks that the request names, then dispatch it."""
-        for handle in _handles_of(incoming.request):
+        for handle in _handles_of(request):
             await self._store.index(handle)
-        answer = self._handlers.get(type(incoming.request), self._from_leader)(incoming)
+        answer = self._handlers.get(type(request), self._from_leader)(incoming, request)
         if answer is not None:
             await answer
 
-    def _from_leader(self, incoming: Incoming) -> Awaitable[None] | None:
-        kind = type(incoming.request)
+    def _from_leader(self, incoming: Incoming, request: Request[Any]) -> Awaitable[None] | None:
+        kind = type(request)
         if kind not in self._leader_handlers:
             raise TideError(Code.UNKNOWN_METHOD, kind.__name__)
         if incoming.peer.remote.role != METASERVER:
             raise TideError(Code.WRONG_ROLE, f"only a metaserver may send {kind.__name__}")
-        return self._handle_leader_request(incoming)
+        return self._handle_leader_request(incoming, request)
 
-    async def _handle_leader_request(self, incoming: Incoming) -> None:
+    async def _handle_leader_request(self, incoming: Incoming, request: Request[Any]) -> None:
         await self._fence.check(incoming.peer)
-        await self._leader_handlers[type(incoming.request)](incoming)
+        reply = await self._leader_handlers[type(request)](request)
+        incoming.reply(Done() if reply is None else reply)
 
-    async def _set_keys(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, SetKeys)
+    async def _set_keys(self, request: SetKeys) -> None:
         if self._capabilities is not None:
             self._capabilities.set_keys(request.keys, request.retired)
-        incoming.reply(Done())
 
-    async def _set_write_floor(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, SetWriteFloor)
+    async def _set_write_floor(self, request: SetWriteFloor) -> None:
         await self._floor.set(request.version)
-        incoming.reply(Done())
 
-    async def _get_disks(self, incoming: Incoming) -> None:
-        incoming.reply(self._disks.listing())
-
-    async def _apply_to_disk(self, incoming: Incoming) -> None:
-        assert isinstance(incoming.request, ApplyToDisk)
-        incoming.reply(await self._disks.apply(incoming.request))
+    async def _get_disks(self, request: GetDisks) -> Disks:
+        return self._disks.listing()
 
     # --- data ----------------------------------------------------------------------------------
 
-    def _read(self, incoming: Incoming) -> Awaitable[None] | None:
-        request = incoming.request
-        assert isinstance(request, ReadChunk)
+    def _read(self, incoming: Incoming, request: ReadChunk) -> Awaitable[None] | None:
         if (
             not 0 <= request.length <= FRAME_PAYLOAD_MAX_BYTES
             or not 0 <= request.offset <= CHUNK_BYTES - request.length
@@ -201,7 +193,7 @@ class Service:
                 Code.INVALID,
                 f"{request.length} bytes at {request.offset} are not within a chunk",
             )
-        version = self._recent_version(request.handle, request.version)
+        version = self._store.recent_version(request.handle, request.version)
         self._write_order.check_readable(request.handle, request.offset, request.length)
         data = self._store.read_nowait(request.handle, request.offset, request.length)
         if data is None:
@@ -212,28 +204,22 @@ class Service:
     async def _read_slowly(self, incoming: Incoming, request: ReadChunk) -> None:
         data = await self._store.read(request.handle, request.offset, request.length)
         self._write_order.check_readable(request.handle, request.offset, request.length)
-        version = self._recent_version(request.handle, request.version)
+        version = self._store.recent_version(request.handle, request.version)
         incoming.reply(ChunkData(version, self._store.lost(request.handle)), [data])
 
-    async def _locate(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, LocateChunk)
-        self._recent_version(request.handle, request.version)
+    async def _locate(self, incoming: Incoming, request: LocateChunk) -> None:
+        self._store.recent_version(request.handle, request.version)
         async with self._store.loaded(request.handle) as chunk:
             path = f"{self._store.of(request.handle).path}/{chunk.path}"
             found = ChunkFile(path, DATA_START, chunk.length)
             incoming.reply(found, [chunk.sums.tobytes()])
 
-    async def _sync(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, SyncChunk)
-        self._recent_version(request.handle, request.version)
+    async def _sync(self, incoming: Incoming, request: SyncChunk) -> None:
+        self._store.recent_version(request.handle, request.version)
         await self._store.sync(request.handle, request.since)
         incoming.reply(Done())
 
-    def _get_receipts(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, GetReceipts)
+    def _get_receipts(self, incoming: Incoming, request: GetReceipts) -> None:
         found = self._store.receipts(request.handle)
         incoming.reply(ChunkReceipts([one for one in found if request.session in (0, one.session)]))
 
@@ -241,70 +227,54 @@ class Service:
         for receipt in sorted(receipts):
             self._store.of(handle).store.receipts.add(handle, receipt)
 
-    def _clone(self, incoming: Incoming) -> Awaitable[None]:
+    def _clone(self, incoming: Incoming, request: CloneChunk) -> Awaitable[None]:
         """Handle CloneChunk. A client's clone counts as a write; the leader's is a
         copy-on-write."""
-        request, floor = incoming.request, self._floor
-        assert isinstance(request, CloneChunk)
         if incoming.peer.remote.role == METASERVER:
-            return self._handle_leader_request(incoming)
-        floor.check(request.handle, request.version)
-        held = partial(floor.held, request.handle, request.version, floor.version)
-        return self._make_clone(incoming, self._clones, held)
+            return self._handle_leader_request(incoming, request)
+        return self._clone_for_client(incoming, request, self._admit(request))
 
-    async def _copy_on_write(self, incoming: Incoming) -> None:
-        await self._make_clone(incoming, self._leader_clones, nullcontext)
+    def _admit(self, request: CloneChunk | AssembleChunk) -> Committing:
+        """Check the write floor for a new chunk now, and again at its commit."""
+        self._floor.check(request.handle, request.version)
+        return partial(self._floor.held, request.handle, request.version, self._floor.version)
 
-    async def _make_clone(
-        self, incoming: Incoming, limiter: trio.CapacityLimiter, committing: Committing
+    async def _clone_for_client(
+        self, incoming: Incoming, request: CloneChunk, held: Committing
     ) -> None:
-        request = incoming.request
-        assert isinstance(request, CloneChunk)
-        async with limiter:
-            digest = await clone_chunk(self._store, self._peers, self._server, request, committing)
-        if incoming.peer.remote.role == METASERVER:
-            self._add_receipts(request.handle, self._store.receipts(request.source_handle))
+        async with self._clones:
+            digest = await clone_chunk(self._store, self._peers, self._server, request, held)
         # The new chunk has received no write yet.
         self._write_order.begin(request.handle, request.version)
         incoming.reply(Cloned(digest))
 
-    async def _assemble(self, incoming: Incoming) -> None:
-        request, floor = incoming.request, self._floor
-        assert isinstance(request, AssembleChunk)
-        floor.check(request.handle, request.version)
-        held = partial(floor.held, request.handle, request.version, floor.version)
+    async def _copy_on_write(self, request: CloneChunk) -> Cloned:
+        async with self._leader_clones:
+            digest = await clone_chunk(self._store, self._peers, self._server, request, nullcontext)
+        self._add_receipts(request.handle, self._store.receipts(request.source_handle))
+        self._write_order.begin(request.handle, request.version)
+        return Cloned(digest)
+
+    async def _assemble(self, incoming: Incoming, request: AssembleChunk) -> None:
+        held = self._admit(request)
         async with self._clones:
             await assemble_chunk(self._store, self._peers, self._server, request, held)
         self._write_order.begin(request.handle, request.version)
         incoming.reply(Done())
 
-    async def _get_fingerprints(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, GetFingerprints)
-        self._recent_version(request.handle, request.version)
+    async def _get_fingerprints(self, incoming: Incoming, request: GetFingerprints) -> None:
+        self._store.recent_version(request.handle, request.version)
         async with self._fingerprintings:
             segments = await fingerprints(self._store, request)
         incoming.reply(Done(), [pack_segments(segments)])
 
-    async def _get_chunk_ranges(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, GetChunkRanges)
-        self._recent_version(request.handle, request.version)
+    async def _get_chunk_ranges(self, incoming: Incoming, request: GetChunkRanges) -> None:
+        self._store.recent_version(request.handle, request.version)
         incoming.reply(ChunkRanges(await stored_ranges(self._store, request.handle)))
-
-    def _recent_version(self, handle: int, version_min: int) -> ChunkVersion:
-        version = self._store.version(handle)
-        if version is None:
-            raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
-        if version < version_min:
-            raise stale_version(handle, version, f"at least {version_min:x}")
-        return version
 
     # --- chunks --------------------------------------------------------------------------------
 
-    async def _set_version(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, SetVersion)
+    async def _set_version(self, request: SetVersion) -> None:
         if request.cut > CHUNK_BYTES:
             raise TideError(Code.INVALID, f"truncation at {request.cut} exceeds the chunk size")
         entry = self._store.entry(request.handle)
@@ -314,12 +284,9 @@ class Service:
         self._write_order.begin_unless_known(request.handle, request.version)
         if entry is not None and entry.suspect:
             self._on_chunk_changed(request.handle)
-        incoming.reply(Done())
 
-    async def _get_block_sums(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, GetBlockSums)
-        version = self._recent_version(request.handle, request.version)
+    async def _get_block_sums(self, incoming: Incoming, request: GetBlockSums) -> None:
+        version = self._store.recent_version(request.handle, request.version)
         if version != request.version:
             raise stale_version(request.handle, version, f"{request.version:x}")
         # Once the lock is held, all writes at older versions are complete.
@@ -327,35 +294,22 @@ class Service:
             lost = self._store.lost(request.handle)
             incoming.reply(BlockSums(chunk.length, lost), [chunk.sums.tobytes()])
 
-    async def _fetch_ahead(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, FetchAhead)
+    async def _fetch_ahead(self, request: FetchAhead) -> None:
         if not request.sources or request.bytes_per_s < 1:
             raise TideError(Code.INVALID, "FetchAhead needs a source and a rate")
         handle = ChunkHandle(request.handle)
         await self._ahead.fetch(handle, request.sources, request.bytes_per_s)
-        incoming.reply(Done())
 
-    async def _digest(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, DigestChunk)
-        self._recent_version(request.handle, request.version)
+    async def _digest(self, request: DigestChunk) -> ChunkDigest:
+        self._store.recent_version(request.handle, request.version)
         # Once the lock is held, all writes at older versions are complete.
         async with self._store.loaded(request.handle) as chunk, chunk.lock:
             newest = _newest_write(self._store.receipts(request.handle))
-            incoming.reply(ChunkDigest(digest_of(chunk.sums), newest))
+            return ChunkDigest(digest_of(chunk.sums), newest)
 
-    async def _read_all(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, ReadAll)
-        incoming.reply(await read_all(self._store, request))
-
-    async def _delete(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, DeleteChunks)
+    async def _delete(self, request: DeleteChunks) -> None:
         for handle in await self._store.delete(request.chunks):
             self._write_order.end(handle)
-        incoming.reply(Done())
 
     async def _receipts_at(self, request: CopyChunk) -> list[_Source]:
         """The sources that answer, those with the newest write first."""
@@ -389,9 +343,7 @@ class Service:
             await copy_chunk(self._store, self._peers, handle, version, addresses)
         self._add_receipts(handle, receipts)
 
-    async def _copy(self, incoming: Incoming) -> None:
-        request = incoming.request
-        assert isinstance(request, CopyChunk)
+    async def _copy(self, request: CopyChunk) -> None:
         handle, version = ChunkHandle(request.handle), ChunkVersion(request.version)
         async with self._copies:
             sources = await self._receipts_at(request)
@@ -405,7 +357,6 @@ class Service:
         # The leader grants no writes while a chunk is copied, so the next write is the first.
         self._write_order.begin(handle, version)
         self._on_chunk_changed(handle)
-        incoming.reply(Done())
 
 
 def _newest_write(receipts: Iterable[Receipt]) -> tuple[int, int]:

@@ -80,10 +80,19 @@ async def _run_server(config_path: str) -> None:
         trusted = config.access or config.identity
         ports, _ = secured(ports, config.identity, trusted, RealDisk(trusted))
     stopping = trio.Event()
+    node = partial(
+        run_node,
+        pid=os.getpid(),
+        # Half of the file descriptors are left for connections.
+        files_max=resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2,
+        run_blocking=trio.to_thread.run_sync,
+        directories=RealDirectories(partial(locked, role=CHUNKSERVER)),
+        stopping=stopping,
+    )
     try:
         async with trio.open_nursery() as nursery:
             await nursery.start(stop_at_signal, config.cluster, stopping.set)
-            addresses = await nursery.start(_run_node, config, ports, stopping)
+            addresses = await nursery.start(node, config, ports)
             write_ready_file(config.ready_file, addresses)
             await refill_ballast(stopping)
     except* TideError as group:
@@ -93,24 +102,3 @@ async def _run_server(config_path: str) -> None:
 def _with_table_file(config: ChunkserverConfig, config_path: str) -> ChunkserverConfig:
     table_file = config.disk_table or f"{config_path.removesuffix('.toml')}.disks"
     return replace(config, disk_table=os.path.abspath(table_file))
-
-
-async def _run_node(
-    config: ChunkserverConfig,
-    ports: Ports,
-    stopping: trio.Event,
-    *,
-    task_status: trio.TaskStatus[list[str]],
-) -> None:
-    # Half of the file descriptors are left for connections.
-    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2
-    await run_node(
-        config,
-        ports,
-        pid=os.getpid(),
-        files_max=files_max,
-        run_blocking=trio.to_thread.run_sync,
-        directories=RealDirectories(partial(locked, role=CHUNKSERVER)),
-        stopping=stopping,
-        task_status=task_status,
-    )

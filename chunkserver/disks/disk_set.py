@@ -23,7 +23,6 @@ from ..storage.recovery import BOOT
 from ..storage.store import RunBlocking, Settings, Store
 from .duplicates import remove_duplicates
 from .label import Label, read_label
-from .monitored import MonitoredDisk
 from .mover import Mover
 from .open_disk import OpenDisk
 from .server_files import ServerFiles
@@ -61,14 +60,14 @@ class Observer(NamedTuple):
 class DiskSet:
     """All disks of a chunkserver. ``run`` must be started before other methods are used."""
 
-    def __init__(self, setup: DiskSetup, ports: Ports) -> None:
+    def __init__(self, setup: DiskSetup, ports: Ports, observer: Observer) -> None:
         self.setup = setup
         self.ports = ports
-        self.stores = Stores(ports.randomness.below)
+        self.stores = Stores(ports.randomness.below, self._request_move)
         self.files = ServerFiles(lambda: self.stores.disks)
         self.table = DiskTable(setup.identity.cluster, setup.identity.server)
-        self._early_damage: list[DamagedError] = []
-        self._observer = Observer(self._early_damage.append, lambda handle: None, lambda: None)
+        self._observer = observer
+        self._mover = Mover(self.stores, ports.randomness.below, observer.chunk_changed)
         self._opened: dict[DiskRecord, OpenDisk] = {}
         self._saving = trio.Lock()
         self._failed = trio.Event()
@@ -77,12 +76,6 @@ class DiskSet:
         self._is_moving = False
         self._has_run = False
         self._tasks: trio.Nursery
-
-    def observe(self, observer: Observer) -> None:
-        """Set the observer, and pass it the damage that recovery has already found."""
-        self._observer = observer
-        while self._early_damage:
-            observer.block_damaged(self._early_damage.pop(0))
 
     @property
     def has_table(self) -> bool:
@@ -265,16 +258,16 @@ class DiskSet:
         self, record: DiskRecord, label: Label, disk: Disk, claim: DirectoryLock | None
     ) -> OpenDisk:
         """Begin the recovery of a store; ``admit`` must follow."""
-        setup, port = self.setup, MonitoredDisk(disk)
+        setup, on_damage = self.setup, self._observer.block_damaged
         settings = setup.settings._replace(server=label.creator)
-        store = Store(port, self.ports.clock, settings, self._damaged, setup.run_blocking)
-        opened = OpenDisk(record, self.path_of(record), port, claim, store, self._on_failure)
+
+        def store_on(port: Disk) -> Store:
+            return Store(port, self.ports.clock, settings, on_damage, setup.run_blocking)
+
+        opened = OpenDisk(record, self.path_of(record), disk, claim, store_on, self._on_failure)
         self._opened[record] = opened
         self._tasks.start_soon(opened.run, self.has_table)
         return opened
-
-    def _damaged(self, error: DamagedError) -> None:
-        self._observer.block_damaged(error)
 
     async def admit(self, disk: OpenDisk) -> None:
         """Put a started disk into service, unless it fails."""
@@ -364,8 +357,9 @@ class DiskSet:
             self._tasks.start_soon(self._move)
 
     async def _move(self) -> None:
-        def changed(handle: int) -> None:
-            self._observer.chunk_changed(handle)
 
         with self._moving:
-            await Mover(self.stores, self.ports.randomness.below, changed).run()
+            await self._mover.run()
+
+    def _request_move(self, handle: int, length: int) -> bool:
+        return self._mover.request(handle, length)

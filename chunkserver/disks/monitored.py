@@ -1,7 +1,7 @@
 """A disk port that reports its errors, and refuses every call once its disk has failed."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, NoReturn, Protocol, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
@@ -13,26 +13,20 @@ UNREADABLE_FILES_MAX = 8
 """Read errors in this many files fail the disk. A single bad sector costs only one replica."""
 
 
-class Monitor(Protocol):
-    """Receives the errors of a disk."""
-
-    def fail(self, error: TideError) -> None:
-        """Mark the disk as failed."""
-        ...
-
-    def suspect(self) -> None:
-        """Report an error that the disk may not have caused, such as too many open files."""
-        ...
-
-
 class MonitoredDisk:
-    """Wraps a disk port. Without a ``monitor``, errors pass unchanged. With a monitor, all errors
+    """Wraps a disk port. Errors pass unchanged until ``is_monitored``. From then on, all errors
     except NO_SPACE become DEVICE_ERROR, which makes a client use another replica."""
 
-    def __init__(self, disk: Disk) -> None:
-        self.monitor: Monitor | None = None
+    def __init__(
+        self, disk: Disk, fail: Callable[[TideError], None], suspect: Callable[[], None]
+    ) -> None:
+        """``fail`` marks the disk as failed. ``suspect`` reports an error that the disk may not
+        have caused, such as too many open files."""
+        self.is_monitored = False
         self.failure: TideError | None = None
         self._disk = disk
+        self._fail = fail
+        self._suspect = suspect
         self._unreadable: set[str] = set()
 
     def call(self, report: Callable[[TideError], None], work: Callable[..., T], *values: Any) -> T:
@@ -54,7 +48,7 @@ class MonitoredDisk:
             self._raise(report, error)
 
     def _raise(self, report: Callable[[TideError], None], error: TideError) -> NoReturn:
-        if self.monitor is None or error.code is Code.NO_SPACE:
+        if not self.is_monitored or error.code is Code.NO_SPACE:
             raise error
         report(error)
         raise TideError(Code.DEVICE_ERROR, error.detail) from None
@@ -63,8 +57,8 @@ class MonitoredDisk:
         """Handle a failed write or sync, after which the content of the disk is unknown."""
         if error.code not in (Code.DEVICE_ERROR, Code.READ_ONLY):
             self.call_failed(error)
-        elif self.monitor is not None:
-            self.monitor.fail(error)
+        else:
+            self._fail(error)
 
     def read_failed(self, path: str, error: TideError) -> None:
         """Handle a failed read of the file ``path``."""
@@ -76,8 +70,7 @@ class MonitoredDisk:
 
     def call_failed(self, error: TideError) -> None:
         """Handle the failure of a call other than a read, a write or a sync."""
-        if self.monitor is not None:
-            self.monitor.suspect()
+        self._suspect()
 
     def open(self, path: str, *, create: bool = False) -> File:
         file = self.call(self.call_failed, lambda: self._disk.open(path, create=create))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import closing
 
 import trio
 
@@ -46,18 +47,19 @@ class Mover:
         """The chunks whose move a writer is waiting for. The value is False after a recent
         failure."""
         self._request_limit = trio.CapacityLimiter(MOVES_AT_ONCE)
+        self._is_running = False
         self._tasks: trio.Nursery
 
     async def run(self) -> None:
         """Run until cancelled. Each disk has its own task, so a hung disk delays no other."""
         async with trio.open_nursery() as self._tasks:
-            before, self._stores.request_move = self._stores.request_move, self.request
+            self._is_running = True
             try:
                 while True:
                     self._scan()
                     await trio.sleep(SCAN_INTERVAL_S)
             finally:
-                self._stores.request_move = before
+                self._is_running = False
 
     def _scan(self) -> None:
         for disk in self._stores.disks:
@@ -74,6 +76,8 @@ class Mover:
     def request(self, handle: int, length: int) -> bool:
         """Request the move of a chunk that cannot grow by ``length`` on its disk. Return whether
         the chunk is moving."""
+        if not self._is_running:
+            return False
         if handle not in self._requested:
             if self._target_for(handle, length) is None:
                 return False
@@ -149,12 +153,10 @@ class Mover:
         if entry is None or target not in self._stores.disks:
             return
         staged = self._stores.stage(handle, entry.version, entry.stored_bytes, target)
-        try:
+        with closing(staged):
             await _copy(handle, source, staged)
             async with self._stores.exclusively(handle):
                 await self._switch(handle, source, target, staged)
-        finally:
-            staged.close()
 
     async def _switch(
         self, handle: ChunkHandle, source: OpenDisk, target: OpenDisk, staged: StagedChunk

@@ -30,15 +30,15 @@ class OpenDisk:
         self,
         record: DiskRecord,
         path: str,
-        disk: MonitoredDisk,
+        disk: Disk,
         claim: DirectoryLock | None,
-        store: Store,
+        store_on: Callable[[Disk], Store],
         on_failure: Callable[["OpenDisk", TideError], None],
     ) -> None:
         self.record = record
         self.path = path
-        self.disk = disk
-        self.store = store
+        self.disk = MonitoredDisk(disk, self.fail, self.suspect)
+        self.store = store_on(self.disk)
         self.device = 0 if claim is None else claim.device
         self.obstacle = ""
         """The reason why the last attempt did not move all replicas off this disk."""
@@ -100,8 +100,8 @@ class OpenDisk:
 
     def monitor(self) -> None:
         """Start monitoring: errors and failed probes then take the disk out of service."""
-        if self.disk.monitor is None and not self.has_failed:
-            self.disk.monitor = self
+        if not self.disk.is_monitored and not self.has_failed:
+            self.disk.is_monitored = True
             self._start(self._probe_forever)
 
     def fail(self, error: TideError) -> None:
@@ -121,7 +121,7 @@ class OpenDisk:
     async def _watch_directory(self) -> None:
         """Detect a deleted directory, in which open files keep working, until monitoring starts.
         The check writes nothing, so an idle single disk stays idle."""
-        while self.disk.monitor is None:
+        while not self.disk.is_monitored:
             self._check_present()
             await trio.sleep(PROBE_EVERY_S)
 
@@ -154,7 +154,7 @@ class OpenDisk:
 
     async def perform(self, work: Callable[[Disk], Awaitable[None]]) -> None:
         """Apply ``work`` to the disk: see ``Holder``."""
-        if self.disk.monitor is not None:
+        if self.disk.is_monitored:
             self._check_present()  # never create a file in an unmounted mount point
         await self.store.checkpointer.jobs.run(partial(work, self.disk))
 

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
 from functools import partial
 from typing import Protocol
 
@@ -109,8 +110,5 @@ async def read_file(disk: Disk, name: str) -> bytes | None:
     """Return the content of a small file, or None if it does not exist."""
     if not disk.exists(name):
         return None
-    file = disk.open(name)
-    try:
+    with closing(disk.open(name)) as file:
         return await file.read(0, min(file.size(), FILE_MAX_BYTES))
-    finally:
-        file.close()

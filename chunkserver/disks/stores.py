@@ -20,7 +20,7 @@ from ...fs.ports.disk import DiskSpace
 from ..storage.chunk import Chunk
 from ..storage.chunk_table import Entry
 from ..storage.staged_chunk import StagedChunk
-from ..storage.store import Store
+from ..storage.store import Store, stale_version
 from .open_disk import OpenDisk
 from .space import choose, combined
 
@@ -29,7 +29,9 @@ class Stores:
     """The stores of a chunkserver. Undocumented methods behave like those of ``Store``.
     ``below(n)`` returns a random number less than n."""
 
-    def __init__(self, below: Callable[[int], int]) -> None:
+    def __init__(
+        self, below: Callable[[int], int], request_move: Callable[[int, int], bool]
+    ) -> None:
         self.disks: list[OpenDisk] = []
         """The disks in service. The list is replaced, never mutated, so a loop over it may
         await."""
@@ -41,7 +43,7 @@ class Stores:
         """No chunk is created at or below this version: it may have been on a failed disk, and an
         empty replica would be mistaken for the lost one. None until the leader, which supplies the
         version, has been notified of the failure."""
-        self.request_move: Callable[[int, int], bool] = lambda handle, length: False
+        self.request_move = request_move
         """Requests the move of a chunk off a full disk: see ``Mover.request``."""
         self._below = below
         self._staged: dict[int, OpenDisk] = {}
@@ -98,10 +100,21 @@ class Stores:
         return None
 
     def version(self, handle: int) -> ChunkVersion | None:
+        """Return the version of a chunk, or None if the chunk does not exist."""
         entry = self.entry(handle)
         return None if entry is None else entry.version
 
+    def recent_version(self, handle: int, version_min: int) -> ChunkVersion:
+        """Return the version of a chunk. Raises NO_CHUNK, or STALE_VERSION if it is too old."""
+        entry = self.entry(handle)
+        if entry is None:
+            raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
+        if entry.version < version_min:
+            raise stale_version(handle, entry.version, f"at least {version_min:x}")
+        return entry.version
+
     def lost(self, handle: int) -> int:
+        """Return the newest version at which a crash may have lost data of a chunk, or 0."""
         entry = self.entry(handle)
         return 0 if entry is None else entry.lost
 
@@ -115,6 +128,7 @@ class Stores:
         return set().union(*(disk.store.table.index for disk in self.disks))
 
     def reports(self, handles: Iterable[int]) -> list[ChunkReport]:
+        """Return reports for the leader on the existing chunks among ``handles``."""
         return [
             ChunkReport(handle, entry.version, not entry.suspect)
             for handle in sorted(handles)
@@ -250,9 +264,8 @@ class Stores:
         old = disk.store.entry(handle)  # a replica is replaced on its own disk
         if old is not None and disk.space().free_bytes <= old.stored_bytes:
             self._move_if_possible(handle, old.stored_bytes)
-        staged = disk.store.stage(handle, version, space_bytes)
+        staged = disk.store.stage(handle, version, space_bytes, partial(self._unstage, handle))
         self._staged[handle] = disk
-        staged.on_end = partial(self._unstage, handle)
         return staged
 
     def _unstage(self, handle: int) -> None:

@@ -7,7 +7,7 @@ whole clone or nothing, and the journal needs no record of it.
 
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, closing
 from functools import partial
 
 from ...fs.codec import Buffer
@@ -36,11 +36,7 @@ DESTINATION_ERRORS = frozenset({Code.NO_SPACE, Code.BUSY})
 
 
 async def clone_chunk(
-    store: Stores,
-    peers: PeerPool,
-    server: int,
-    request: CloneChunk,
-    committing: Committing = nullcontext,
+    store: Stores, peers: PeerPool, server: int, request: CloneChunk, committing: Committing
 ) -> int:
     """Create the chunk durably on this ``server``, and return its digest.
 
@@ -102,11 +98,7 @@ def readers(
 
 
 async def _read(store: Stores, handle: int, version_min: int, offset: int, length: int) -> Buffer:
-    version = store.version(handle)
-    if version is None:
-        raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
-    if version < version_min:
-        raise stale_version(handle, version, f"at least {version_min:x}")
+    store.recent_version(handle, version_min)
     return await store.read(handle, offset, length)
 
 
@@ -132,7 +124,7 @@ async def create_chunk(
 ) -> int:
     """Create a chunk durably from the data that ``fill`` adds, and return its digest."""
     staged = store.stage(ChunkHandle(handle), ChunkVersion(version), space_bytes)
-    try:
+    with closing(staged):
         await fill(staged)
         digest = staged.digest()
         await staged.sync()  # sync early, because a snapshot waits for the commit
@@ -140,8 +132,6 @@ async def create_chunk(
             check_version(store, handle, version)
             await staged.commit()
         return digest
-    finally:
-        staged.close()
 
 
 async def _fill(request: CloneChunk, read: Read, staged: StagedChunk) -> None:

@@ -6,6 +6,7 @@ blocks and those of the replica that it replaces.
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing
 from functools import partial
 from typing import NamedTuple, TypeAlias
 
@@ -67,12 +68,9 @@ async def copy_chunk(
 
 
 async def _copy(store: Stores, handle: ChunkHandle, version: ChunkVersion, read: Read) -> None:
-    staged = store.stage(handle, version)
-    try:
+    with closing(store.stage(handle, version)) as staged:
         await _fill(staged, read)
         await staged.commit()
-    finally:
-        staged.close()
 
 
 async def _fill(staged: StagedChunk, read: Read) -> None:

@@ -17,7 +17,6 @@ from ...fs.codec import Buffer
 from ...fs.discovery.chunkserver_link import reach_chunkserver
 from ...fs.errors import TideError
 from ...fs.ids import ServerId, server_name
-from ...fs.limits import CALL_TIMEOUT_MS
 from ...fs.log import WarningLimiter
 from ...fs.messages.base import Request
 from ...fs.messages.locations import ServerAddress
@@ -57,26 +56,20 @@ class PeerPool:
         payload: Sequence[Buffer],
         mutation: Mutation | None,
         done: Done,
-        *,
-        timeout_ms: int = CALL_TIMEOUT_MS,
     ) -> None:
         """Send a request after all earlier ones. ``done`` receives the reply or a TideError."""
         pooled = self._peers.get(location.server)
         if pooled is None:
             pooled = self._peers[location.server] = _PooledPeer()
         if pooled.peer is not None and not pooled.peer.closed:
-            pooled.peer.post(
-                request, payload=payload, mutation=mutation, timeout_ms=timeout_ms, done=done
-            )
+            pooled.peer.post(request, payload=payload, mutation=mutation, done=done)
             return
 
         def send(peer: Peer | TideError) -> None:
             if isinstance(peer, TideError):
                 done(peer, EMPTY)
             else:
-                peer.post(
-                    request, payload=payload, mutation=mutation, timeout_ms=timeout_ms, done=done
-                )
+                peer.post(request, payload=payload, mutation=mutation, done=done)
 
         if pooled.waiting is not None:
             pooled.waiting.append(send)
@@ -85,7 +78,7 @@ class PeerPool:
             self._tasks.start_soon(self._connect, pooled, location)
 
     async def exchange(
-        self, location: ServerAddress, request: Request[Any], *, timeout_ms: int = CALL_TIMEOUT_MS
+        self, location: ServerAddress, request: Request[Any]
     ) -> tuple[Any, memoryview]:
         """Send a request; returns the reply and its payload."""
         answered = trio.Event()
@@ -95,7 +88,7 @@ class PeerPool:
             found.append((outcome, payload))
             answered.set()
 
-        self.post(location, request, (), None, done, timeout_ms=timeout_ms)
+        self.post(location, request, (), None, done)
         await answered.wait()
         if isinstance(found[0][0], TideError):
             raise found[0][0]

@@ -126,10 +126,8 @@ class WriteChain:
         self._queues: dict[int, deque[_Write]] = {}
         self._routes = Routes()
 
-    def handle(self, incoming: Incoming) -> Awaitable[None] | None:
+    def handle(self, incoming: Incoming, request: WriteChunk) -> Awaitable[None] | None:
         """Answer a WriteChunk, now or later. The caller must await a returned awaitable."""
-        request = incoming.request
-        assert isinstance(request, WriteChunk)
         data, mutation = incoming.payload, incoming.mutation
         key = (*mutation, request.handle) if mutation is not None else None
         known = self._replies.get(key) if key is not None else None
@@ -310,7 +308,7 @@ class WriteChain:
         """Wait until the journal record is synced and the disk keeps up, then acknowledge."""
         assert write.store is not None
         try:
-            await write.store.wait_synced(write.needed)
+            await write.store.journal.wait_synced(write.needed)
             await write.store.checkpointer.wait_not_overloaded()
             if write.request.sync:
                 await self._stores.sync(write.request.handle, write.request.version)

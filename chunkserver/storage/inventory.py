@@ -5,6 +5,7 @@ that a request needs are read first, and chunks are reported to the leader as th
 """
 
 import logging
+from contextlib import closing
 
 import trio
 
@@ -81,8 +82,7 @@ class Inventory:
 
     async def _read_entry(self, handle: ChunkHandle) -> Entry | None:
         """Return the index entry from the header, or None if the chunk must be rebuilt."""
-        file = self._disk.open(chunk_path(handle))
-        try:
+        with closing(self._disk.open(chunk_path(handle))) as file:
             header = await recovery.header_in(file, handle)
             if header is None or not header.clean:
                 return None
@@ -90,5 +90,3 @@ class Inventory:
             stored_bytes = min(blocks * BLOCK_BYTES, max(file.size() - DATA_START, 0))
             lost = header.version if header.suspect else header.lost
             return Entry(header.version, header.suspect, lost, stored_bytes)
-        finally:
-            file.close()

@@ -48,7 +48,7 @@ class Journal:
     """The journal of one store.
 
     ``last`` is the number of the newest record, ``synced`` that of the newest durable record.
-    ``size_bytes`` is the size of all segments. The sync task awaits ``on_synced`` after each sync.
+    ``size_bytes`` is the size of all segments.
     After a failed sync the content of the disk is unknown, so every later call raises the error.
     """
 
@@ -56,7 +56,6 @@ class Journal:
         self.last = 0
         self.synced = 0
         self.size_bytes = 0
-        self.on_synced: Callable[[], Awaitable[None]] | None = None
         self._disk = disk
         self._owner = owner_of(server)
         self._segment_bytes = segment_bytes
@@ -221,16 +220,15 @@ class Journal:
         for sequence, done in waiting:
             self.when_synced(sequence, done)
 
-    async def run(self) -> None:
-        """Sync on request, until cancelled. Raises when a sync fails."""
+    async def run(self, on_synced: Callable[[], Awaitable[None]]) -> None:
+        """Sync on request and then await ``on_synced``, until cancelled. Raises if a sync fails."""
         while True:
             await self._sync_requested.wait()
             self._sync_requested = trio.Event()
             self.check_usable()
             if self.synced < self.last:
                 await self._sync()
-            if self.on_synced is not None:
-                await self.on_synced()
+            await on_synced()
 
     async def _sync(self) -> None:
         target, segments = self.last, self._unsynced

@@ -6,6 +6,7 @@ their current content. The chunk then gets an ordinary checkpoint.
 """
 
 import logging
+from contextlib import closing
 from typing import NamedTuple
 
 import trio
@@ -133,11 +134,8 @@ async def rebuild_chunk(
 async def _read_header(disk: Disk, handle: ChunkHandle) -> Header | None:
     if not disk.exists(chunk_path(handle)):
         return None
-    file = disk.open(chunk_path(handle))
-    try:
+    with closing(disk.open(chunk_path(handle))) as file:
         return await header_in(file, handle)
-    finally:
-        file.close()
 
 
 async def header_in(file: File, handle: ChunkHandle) -> Header | None:
@@ -210,12 +208,9 @@ async def _remove_or_quarantine(
         if isinstance(outcome, Damaged):
             log.error("chunk %016x is lost: its file %s is missing", handle, path)
         return {chunk_directory(handle)}
-    file = disk.open(path)
-    try:
+    with closing(disk.open(path)) as file:
         beginning = await _read_beginning(file)
         begun = file.size() <= DATA_START or (beginning is not None and not any(beginning))
-    finally:
-        file.close()
     if isinstance(outcome, Deleted) or begun:
         disk.remove(path)
         return {chunk_directory(handle)}

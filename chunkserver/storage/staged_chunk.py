@@ -32,7 +32,9 @@ class StagedChunk:
         check_space: Callable[[int], object],
         handle: ChunkHandle,
         version: ChunkVersion,
+        on_end: Callable[[], None],
     ) -> None:
+        """``on_end`` is called once, when the copy is committed or abandoned."""
         self._disk = disk
         self._table = table
         self._checkpointer = checkpointer
@@ -50,8 +52,7 @@ class StagedChunk:
         """The newest version at which a crash may have lost data of the source."""
         self.suspect = False
         """Whether the replica is to be reported as not clean."""
-        self.on_end: Callable[[], None] | None = None
-        """Called once, when the copy is committed or abandoned."""
+        self._on_end: Callable[[], None] | None = on_end
 
     def add(self, data: memoryview) -> None:
         """Append data. All pieces except the last consist of whole blocks. Raises NO_SPACE."""
@@ -179,7 +180,7 @@ class StagedChunk:
             self._remove()
 
     def _remove(self) -> None:
-        on_end, self.on_end = self.on_end, None
+        on_end, self._on_end = self._on_end, None
         if on_end is not None:
             on_end()
         self._file.close()

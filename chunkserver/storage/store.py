@@ -10,7 +10,7 @@ Start ``run`` first; the other methods may be used as soon as it has called ``st
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -21,7 +21,6 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.limits import MIB
-from ...fs.messages.chunk import ChunkReport
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk, DiskSpace
 from . import recovery
@@ -123,7 +122,6 @@ class Store:
         self.table = ChunkTable(disk, settings.files_max)
         self.journal = Journal(disk, settings.server, settings.segment_bytes)
         self.checkpointer = Checkpointer(disk, clock, self.table, self.journal, on_damage)
-        self.journal.on_synced = self.checkpointer.apply_synced
         self.inventory = Inventory(disk, self.table, self.checkpointer)
         self.receipts = Receipts(disk)
         self._disk = disk
@@ -146,7 +144,7 @@ class Store:
             found = await recovery.load(self._disk, self.table, self.journal)
             async with trio.open_nursery() as nursery:
                 self.checkpointer.jobs.nursery = nursery
-                nursery.start_soon(self.journal.run)
+                nursery.start_soon(self.journal.run, self.checkpointer.apply_synced)
                 await recovery.rebuild_journaled(self._disk, self.table, self.checkpointer, found)
                 nursery.start_soon(self.checkpointer.run)
                 nursery.start_soon(self.inventory.run, found.crashed)
@@ -175,27 +173,6 @@ class Store:
     def entry(self, handle: int) -> Entry | None:
         """Return the index entry of a chunk, or None if the chunk does not exist."""
         return self.table.index.get(handle)
-
-    def version(self, handle: int) -> ChunkVersion | None:
-        """Return the version of a chunk, or None if the chunk does not exist."""
-        entry = self.table.index.get(handle)
-        return None if entry is None else entry.version
-
-    def lost(self, handle: int) -> int:
-        """Return the newest version at which a crash may have lost data of a chunk, or 0."""
-        entry = self.table.entry(handle)
-        return 0 if entry is None else entry.lost
-
-    def reports(self, handles: Iterable[int] | None = None) -> list[ChunkReport]:
-        """Return reports for the leader on all chunks, or on the existing ones among
-        ``handles``."""
-        index = self.table.index
-        known = map(ChunkHandle, sorted(index if handles is None else handles))
-        return [
-            ChunkReport(handle, entry.version, not entry.suspect)
-            for handle in known
-            if (entry := index.get(handle)) is not None
-        ]
 
     def space(self) -> DiskSpace:
         """Return the total space, and the space that is still writable."""
@@ -349,10 +326,6 @@ class Store:
                     except DamagedError as error:
                         self._report_damage(error)
                         raise
-
-    async def wait_synced(self, sequence: int) -> None:
-        """Return when this journal record is on stable storage."""
-        await self.journal.wait_synced(sequence)
 
     # --- reading -------------------------------------------------------------------------------
 
@@ -580,13 +553,17 @@ class Store:
     # --- copies --------------------------------------------------------------------------------
 
     def stage(
-        self, handle: ChunkHandle, version: ChunkVersion, space_bytes: int = 0
+        self,
+        handle: ChunkHandle,
+        version: ChunkVersion,
+        space_bytes: int,
+        on_end: Callable[[], None],
     ) -> StagedChunk:
         """Begin a copy to this store. The chunk exists once the copy is committed. Raises NO_SPACE
         unless ``space_bytes`` are free."""
         self.check_space(space_bytes)
         return StagedChunk(
-            self._disk, self.table, self.checkpointer, self.check_space, handle, version
+            self._disk, self.table, self.checkpointer, self.check_space, handle, version, on_end
         )
 
 

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import trio
 from tidefs.chunkserver.disks.administration import DiskAdministration
-from tidefs.chunkserver.disks.disk_set import DiskSet, DiskSetup
+from tidefs.chunkserver.disks.disk_set import DiskSet, DiskSetup, Observer
 from tidefs.chunkserver.leader_fence import load_term_fence
 from tidefs.chunkserver.storage.store import Settings, run_inline
 from tidefs.chunkserver.write_floor import load_write_floor
@@ -112,8 +112,10 @@ class Machine:
             *(self.identity, settings, FIRST, self.configured),
             *("/etc/config.disks", 0, self, run_inline),
         )
+        self.damage = []
+        observer = Observer(self.damage.append, lambda handle: None, lambda: None)
         self.disks = DiskSet(
-            setup, Ports(SimulatedClock(), self.randomness, self.disk(FIRST), None)
+            setup, Ports(SimulatedClock(), self.randomness, self.disk(FIRST), None), observer
         )
         self.stores = self.disks.stores
         async with trio.open_nursery() as self.tasks:

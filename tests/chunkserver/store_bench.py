@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+from tidefs.chunkserver.disks.stores import Stores
 from tidefs.chunkserver.storage.store import Settings, Store, make_directories, run_inline
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB, MIB
@@ -13,6 +14,22 @@ from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
 
 SETTINGS = Settings(server=77, segment_bytes=5 * MIB)
 BLOCK = 64 * KIB
+
+
+async def nothing_soon():
+    """For a journal without a store."""
+
+
+class OnlyStore(Store):
+    """A store that also stands for the ``Stores`` of a server with one disk."""
+
+    version, recent_version, lost = Stores.version, Stores.recent_version, Stores.lost
+
+    def reports(self):
+        return Stores.reports(self, self.table.index)
+
+    def stage(self, handle, version, space_bytes=0):
+        return super().stage(handle, version, space_bytes, lambda: None)
 
 
 class Bench:
@@ -33,7 +50,7 @@ class Bench:
     async def store(self, end: str = "stop"):
         """Run a recovered store. ``end`` selects how it terminates: stop, kill or crash."""
         async with trio.open_nursery() as nursery:
-            store = Store(
+            store = OnlyStore(
                 self.disk, SimulatedClock(), self.settings, self.damage.append, self.run_blocking
             )
             await nursery.start(store.run)

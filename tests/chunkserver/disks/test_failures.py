@@ -2,7 +2,6 @@
 
 import pytest
 import trio
-from tidefs.chunkserver.disks.disk_set import Observer
 from tidefs.chunkserver.disks.monitored import UNREADABLE_FILES_MAX
 from tidefs.chunkserver.disks.read_all import read_all
 from tidefs.chunkserver.leader_fence import load_term_fence
@@ -219,9 +218,8 @@ def test_a_missing_chunk_file_is_damage_and_can_be_replaced_or_deleted(state):
             for handle in (1, 2, 3):
                 await machine.put(handle, b"x")
             await machine.stores.disks[0].store.checkpointer.checkpoint_all()
-            stores, reported = machine.stores, []
+            stores, reported = machine.stores, machine.damage
             table = stores.disks[0].store.table
-            machine.disks.observe(Observer(reported.append, lambda handle: None, lambda: None))
             if state != "open":
                 table.files.close_all()
             if state == "inactive":

@@ -1,5 +1,7 @@
 """Clones of chunks: over real sockets, and on a disk that crashes."""
 
+from contextlib import nullcontext
+
 import pytest
 import trio
 from tidefs.chunkserver.replication.clone_chunk import clone_chunk
@@ -181,10 +183,10 @@ async def test_a_clone_replaces_what_an_earlier_attempt_left():
     async with bench.store() as store:
         store.create(7, V)
         write(store, 7, 0, b"a" * 2 * BLOCK, V)
-        await clone_chunk(store, None, SERVER, clone(2 * BLOCK))
-        await clone_chunk(store, None, SERVER, clone(BLOCK + 1))
+        await clone_chunk(store, None, SERVER, clone(2 * BLOCK), nullcontext)
+        await clone_chunk(store, None, SERVER, clone(BLOCK + 1), nullcontext)
         assert await content(store, 8) == b"a" * (BLOCK + 1)
-        await clone_chunk(store, None, SERVER, clone(0))
+        await clone_chunk(store, None, SERVER, clone(0), nullcontext)
         assert await content(store, 8) == b""
     async with bench.store() as store:
         assert await content(store, 8) == b""
@@ -196,9 +198,12 @@ async def test_a_concurrent_clone_of_the_same_chunk_is_busy():
     async with bench.store() as store, trio.open_nursery() as nursery:
         store.create(7, V)
         write(store, 7, 0, b"a", V)
-        nursery.start_soon(clone_chunk, store, None, SERVER, clone(1))
+        nursery.start_soon(clone_chunk, store, None, SERVER, clone(1), nullcontext)
         await trio.testing.wait_all_tasks_blocked()
-        assert await refused_later(clone_chunk(store, None, SERVER, clone(1))) is Code.BUSY
+        assert (
+            await refused_later(clone_chunk(store, None, SERVER, clone(1), nullcontext))
+            is Code.BUSY
+        )
 
 
 async def test_a_clone_on_a_full_disk_fails_and_leaves_nothing():
@@ -212,7 +217,8 @@ async def test_a_clone_on_a_full_disk_fails_and_leaves_nothing():
         bench.settings = bench.settings._replace(capacity_bytes=30 * MIB)
     async with bench.store() as store:
         assert (
-            await refused_later(clone_chunk(store, None, SERVER, clone(16 * MIB))) is Code.NO_SPACE
+            await refused_later(clone_chunk(store, None, SERVER, clone(16 * MIB), nullcontext))
+            is Code.NO_SPACE
         )
         assert store.version(8) is None
         assert bench.disk.names("incoming") == []
@@ -233,7 +239,7 @@ def test_a_crash_leaves_the_whole_clone_or_none(seed):
 
             async def make():
                 nonlocal answered
-                await clone_chunk(store, None, SERVER, clone(2 * BLOCK + 50))
+                await clone_chunk(store, None, SERVER, clone(2 * BLOCK + 50), nullcontext)
                 answered = True
 
             nursery.start_soon(make)

@@ -13,6 +13,7 @@ from tidefs.tests.chunkserver.store_bench import (
     SETTINGS,
     Bench,
     content,
+    nothing_soon,
     refused_later,
     write,
 )
@@ -108,7 +109,7 @@ async def test_unsynced_data_of_a_killed_server_is_rewritten_before_a_sync():
     await bench.format()
     async with bench.store("kill") as store:
         store.create(5, 1)
-        await store.wait_synced(write(store, 5, 0, b"x" * 3 * BLOCK))
+        await store.journal.wait_synced(write(store, 5, 0, b"x" * 3 * BLOCK))
         disk.fail_write_back(chunk_path(5))
     async with bench.store("crash") as store:
         await store.sync(5, 1)
@@ -126,7 +127,7 @@ async def test_journal_records_are_durable_after_a_failed_sync_and_a_restart():
     journal = journal_on(disk)
     await journal.read()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(journal.run)
+        nursery.start_soon(journal.run, nothing_soon)
         for number in range(10):
             journal.append(Kind.CREATE, 1, [number_body(number)])
         await journal.wait_synced(journal.last)

@@ -18,7 +18,7 @@ def test_a_flipped_bit_is_detected_after_a_power_loss(offset, length):
             await store.sync(5)
             synced = store.journal.synced
             write(store, 5, offset, b"b" * length)
-            await store.wait_synced(synced + 1)
+            await store.journal.wait_synced(synced + 1)
             bench.disk.flip_bit(chunk_path(5), DATA_START + 100)
         async with bench.store() as store:
             assert await refused_later(content(store, 5)) is Code.BAD_CHECKSUM

@@ -9,6 +9,7 @@ from tidefs.chunkserver.storage.journal_format import JOURNAL, Kind, number_body
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.ports.rounds import run_round
+from tidefs.tests.chunkserver.store_bench import nothing_soon
 from tidefs.tests.sim import determinism
 from tidefs.tests.sim.crash_disk import CrashDisk, CrashFile
 from tidefs.tests.sim.ports import SimulatedRandomness
@@ -39,7 +40,7 @@ def test_torn_records_never_reappear_after_new_records(seed):
         journal = journal_on(disk)
         await journal.read()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(journal.run)
+            nursery.start_soon(journal.run, nothing_soon)
             for number in range(20):
                 journal.append(Kind.CREATE, 1, [number_body(number)])
             await journal.wait_synced(journal.last)
@@ -68,7 +69,7 @@ def test_a_record_that_only_partly_fits_is_not_left_in_a_growing_segment(seed):
         journal = journal_on(disk)
         await journal.read()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(journal.run)
+            nursery.start_soon(journal.run, nothing_soon)
             journal.append(Kind.WRITE, 1, [bytes(4 * MIB)])
             with pytest.raises(TideError, match="no space"):
                 journal.append(Kind.WRITE, 1, [b"x" * 2 * MIB])
@@ -88,7 +89,7 @@ def test_all_waiters_share_one_sync():
         journal = journal_on(disk)
         await journal.read()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(journal.run)
+            nursery.start_soon(journal.run, nothing_soon)
             async with trio.open_nursery() as waiters:
                 for number in range(50):
                     record = journal.append(Kind.CREATE, number, [number_body(number)])
@@ -114,7 +115,7 @@ def test_the_writes_of_a_round_share_a_sync_at_its_end_if_the_disk_is_fast(is_fa
         await journal.read()
         disk.latency_s = 0 if is_fast else 0.01
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(journal.run)
+            nursery.start_soon(journal.run, nothing_soon)
             run_round(append_and_wait, journal, outcomes, 20)
             assert outcomes == [None] * 20 * is_fast
             await journal.wait_synced(journal.last)
@@ -134,7 +135,7 @@ def test_a_round_does_not_overtake_a_sync_that_has_begun():
         journal, outcomes = journal_on(disk), []
         await journal.read()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(journal.run)
+            nursery.start_soon(journal.run, nothing_soon)
             journal.append(Kind.CREATE, 1, [number_body(1)])
             journal.request_sync()
             await trio.sleep(disk.latency_s / 2)
@@ -161,7 +162,7 @@ def test_a_failed_sync_at_the_end_of_a_round_fails_all_waiters_and_the_journal(m
         assert journal.synced == journal.last - 2
         monkeypatch.undo()
         with pytest.raises(TideError, match="the disk says no"):
-            await journal.run()
+            await journal.run(nothing_soon)
 
     determinism.run(main, 0)
 
@@ -172,7 +173,7 @@ def test_dead_segments_are_removed_and_the_rest_is_read():
         journal = journal_on(disk)
         await journal.read()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(journal.run)
+            nursery.start_soon(journal.run, nothing_soon)
             for number in range(12):
                 journal.append(Kind.WRITE, 1, [number_body(number), bytes(MIB)])
             assert len(disk.names(JOURNAL)) == 3

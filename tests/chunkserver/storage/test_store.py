@@ -34,7 +34,7 @@ async def test_unsynced_writes_at_a_crash_are_reported_until_a_version_is_grante
             write(store, handle, 0, b"x" * 100_000)
             await store.sync(handle)
         await store.checkpointer.flush(idle_ns=0)
-        await store.wait_synced(write(store, 5, 0, b"y"))
+        await store.journal.wait_synced(write(store, 5, 0, b"y"))
     for end in ("kill", "stop", "crash"):
         async with bench.store(end) as store:
             assert {report.handle: report.clean for report in store.reports()} == {
@@ -52,13 +52,13 @@ async def test_the_first_write_to_a_clean_chunk_waits_for_the_journal_and_later_
     await bench.format()
     async with bench.store() as store:
         store.create(5, 1)
-        await store.wait_synced(write(store, 5, 0, b"x" * BLOCK))
+        await store.journal.wait_synced(write(store, 5, 0, b"x" * BLOCK))
         assert write(store, 5, BLOCK, b"x" * BLOCK) == 0
         await store.checkpointer.flush(idle_ns=0)
         record = write(store, 5, 5 * BLOCK, b"y")
         assert record > store.journal.synced
         assert write(store, 5, 6 * BLOCK, b"y") == record
-        await store.wait_synced(record)
+        await store.journal.wait_synced(record)
         assert write(store, 5, 7 * BLOCK, b"z") == 0
         assert write(store, 5, 0, b"z") == 0
         assert await content(store, 5, 0, 2) == b"zx"
@@ -72,7 +72,7 @@ async def test_a_chunk_exists_after_a_power_failure_once_a_write_was_acknowledge
         store.create(5, 1)
         record = write(store, 5, 0, b"x" * BLOCK)
         assert record > store.journal.synced
-        await store.wait_synced(record)
+        await store.journal.wait_synced(record)
     async with bench.store() as store:
         assert [report.handle for report in store.reports()] == [5]
 
@@ -83,7 +83,7 @@ async def test_a_sync_fails_if_data_may_have_been_lost_since_the_write():
     await bench.format()
     async with bench.store("crash") as store:
         store.create(5, 1)
-        await store.wait_synced(write(store, 5, 0, b"x" * BLOCK))
+        await store.journal.wait_synced(write(store, 5, 0, b"x" * BLOCK))
     async with bench.store("kill") as store:
         await store.sync(5)
         assert await refused_later(store.sync(5, 1)) is Code.OUT_OF_ORDER
@@ -431,7 +431,7 @@ async def test_more_chunks_than_the_active_chunk_limit(monkeypatch):
                 await store.preload(handle, 500, 1)
                 warmed += 1
                 assert warmed < 200, "what was just read is put back"
-            await store.wait_synced(record)
+            await store.journal.wait_synced(record)
         assert len(store.table.active_chunks()) >= 4
     async with bench.store() as store:
         for handle in range(20):

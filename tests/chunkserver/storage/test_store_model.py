@@ -10,8 +10,9 @@ import random
 import pytest
 import trio
 import trio.testing
-from tidefs.chunkserver.storage.store import Settings, Store, make_directories
+from tidefs.chunkserver.storage.store import Settings, make_directories
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES, KIB, MIB
+from tidefs.tests.chunkserver.store_bench import OnlyStore
 from tidefs.tests.depth import deep
 from tidefs.tests.sim import determinism
 from tidefs.tests.sim.crash_disk import CrashDisk
@@ -86,7 +87,7 @@ class Run:
         """Recover, check, run random operations, and then stop, kill or crash as ``end``
         selects."""
         async with trio.open_nursery() as nursery:
-            self.store = Store(self.disk, SimulatedClock(), SETTINGS, self.damage.append)
+            self.store = OnlyStore(self.disk, SimulatedClock(), SETTINGS, self.damage.append)
             await nursery.start(self.store.run)
             await self.check(crashed=self.crashed)
             self.busy.clear()
@@ -108,7 +109,7 @@ class Run:
 
     async def false_start(self, end: str) -> None:
         """Interrupt a recovery."""
-        store = Store(self.disk, SimulatedClock(), SETTINGS, self.damage.append)
+        store = OnlyStore(self.disk, SimulatedClock(), SETTINGS, self.damage.append)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(store.run)
             for _ in range(self.random.randrange(200)):
@@ -185,7 +186,7 @@ class Run:
             await self.store.preload(handle, offset, length)
         model.write(offset, data)
         if wait:
-            await self.store.wait_synced(wait)
+            await self.store.journal.wait_synced(wait)
 
     async def sync(self, handle: int) -> None:
         model = self.models[handle]
