@@ -1,11 +1,11 @@
 """The ``tidefs metaserver`` command: runs a metaserver process, and stops cleanly on SIGTERM."""
 
 import os
+from functools import partial
 
 import click
 import trio
 
-from ..fs.access.authority_files import AuthorityFiles
 from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
 from ..fs.log import set_up
@@ -116,23 +116,7 @@ async def _run_server(config_path: str) -> None:
         async with trio.open_nursery() as nursery:
             await nursery.start(stop_at_signal, config.cluster, stop)
             with starting:
-                addresses = await nursery.start(_run_node, config, ports, stores, access, stopping)
+                node = partial(run_node, pid=os.getpid(), stopping=stopping)
+                addresses = await nursery.start(node, config, ports, stores, access)
                 write_ready_file(config.ready_file, addresses)
                 await refill_ballast(stopping)
-
-
-async def _run_node(
-    config: MetaserverConfig,
-    ports: Ports,
-    stores: LmdbStores,
-    access: AuthorityFiles | None,
-    stopping: trio.Event,
-    *,
-    task_status: trio.TaskStatus[list[str]],
-) -> None:
-    await run_node(
-        *(config, ports, stores, access),
-        pid=os.getpid(),
-        stopping=stopping,
-        task_status=task_status,
-    )

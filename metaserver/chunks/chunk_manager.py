@@ -7,7 +7,7 @@ replicas, and sessions reclaim their reserved chunks. Until then no replica is c
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 
 import trio
 
@@ -30,10 +30,11 @@ from .copy_on_write import ChunkCloner
 from .deletion import Deletion
 from .duplicates import Duplicates
 from .handles import HandleAllocator, VersionCounter
-from .locations import Chunkservers, Damage
+from .locations import Chunkserver, Chunkservers, Damage
 from .pending_truncations import PendingTruncations
+from .replica_table import ReplicaTable
 from .reservations import Reservation, Reservations
-from .write_grants import Grants
+from .write_grants import Grant, Grants
 
 DUPLICATE_HOLD_TIMEOUTS = 12
 """The hold time of ``duplicates.py``, in units of ``chunkserver_dead``: a minute by default."""
@@ -75,8 +76,9 @@ class ChunkManager:
             versions,
             randomness,
             config.replicas_min,
+            self._copy_on_write,
         )
-        self.grants.copy_on_write = ChunkCloner(
+        self._cloner = ChunkCloner(
             state,
             driver,
             self.servers,
@@ -85,12 +87,15 @@ class ChunkManager:
             self.handles,
             versions,
             self.grants,
-        ).clone_for_write
+        )
         self.truncations = PendingTruncations(state, self.grants)
         self._changed = trio.Event()
         self._settled = trio.Event()
         self._is_late = False
         self._registered = trio.Event()
+
+    def _copy_on_write(self, handle: int) -> Awaitable[Grant]:
+        return self._cloner.clone_for_write(handle)
 
     async def begin(self) -> None:
         """Reserve handles before any session is served. Raises NOT_LEADER if the term has ended.
@@ -146,15 +151,22 @@ class ChunkManager:
             self._admit(AdmitServer(address.server, CHUNKSERVER, address.host, address.addresses))
 
     def _recorded_address(self, server: int) -> ServerAddress | None:
-        for record in self._state.servers():
-            if record.server == server and record.role == CHUNKSERVER:
-                return ServerAddress(server, record.host, record.addresses)
-        return None
+        record = self._state.chunkservers().get(server)
+        return None if record is None else ServerAddress(server, record.host, record.addresses)
+
+    def all_servers(self) -> list[Chunkserver]:
+        """All chunkservers. Those that have not registered in this term come last, and are down."""
+        found, draining = {one.server: one for one in self.servers.all()}, self._state.draining()
+        for server, record in self._state.chunkservers().items():
+            if server not in found:
+                address = ServerAddress(server, record.host, record.addresses)
+                found[server] = Chunkserver(address, ReplicaTable())
+                found[server].draining = server in draining
+        return list(found.values())
 
     def set_maintenance(self, servers: Iterable[int]) -> None:
         """Set the complete list of servers in maintenance. Servers of other roles are ignored."""
-        admitted = (record.server for record in self._state.servers() if record.role == CHUNKSERVER)
-        found = frozenset(servers).intersection(admitted)
+        found = frozenset(servers).intersection(self._state.chunkservers())
         if found != self.servers.in_maintenance:
             self.servers.in_maintenance = found
             self.changed()
@@ -252,18 +264,14 @@ class ChunkManager:
 
     def knows_space(self) -> bool:
         """Whether all chunkservers have registered with this leader, or count as down."""
-        return self._is_late or all(
-            self.servers.get(one.server) is not None
-            for one in self._state.servers()
-            if one.role == CHUNKSERVER
-        )
+        return self._is_late or all(map(self.servers.get, self._state.chunkservers()))
 
     async def wait_space_known(self) -> None:
         """Wait until ``knows_space``, at most ``chunkserver_dead`` from the start of the term."""
         await self._registered.wait()
 
     def _check_settled(self) -> None:
-        admitted = [s.server for s in self._state.servers() if s.role == CHUNKSERVER]
+        admitted = self._state.chunkservers()
         if admitted and self.servers.have_reported(admitted):
             self._settled.set()
         if self._is_late and not any(s.connected for s in self.servers.with_incomplete_report()):

@@ -12,7 +12,6 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkVersion
 from ...fs.limits import CHUNK_BYTES
 from ...fs.messages.chunk import CloneChunk, Cloned
-from ...fs.messages.locations import ServerAddress
 from ..replication.driver import Driver
 from ..state.entries import CopyOnWrite, GrantChunk
 from ..state.machine import State
@@ -86,7 +85,7 @@ class ChunkCloner:
         try:
             length = self._length(handle)
             request = CloneChunk(
-                copy, copy_version, handle, version, length, self._addresses(sources)
+                copy, copy_version, handle, version, length, self._servers.addresses(sources)
             )
             cloned = await self._clone(request, sources)
             await self._driver.perform(CopyOnWrite(handle, copy, copy_version, length))
@@ -97,9 +96,9 @@ class ChunkCloner:
         self._servers.changed.add(copy)
         log.info("%s is shared: its file now uses %s", name_of(handle), name_of(copy))
         rotation = copy % len(cloned)
-        return self._grants.record(
-            copy, Grant(copy_version, tuple(cloned[rotation:] + cloned[:rotation]))
-        )
+        grant = Grant(copy_version, tuple(cloned[rotation:] + cloned[:rotation]))
+        self._grants.record(copy, grant)
+        return grant
 
     async def _fence(self, handle: int, chunk: ChunkRecord) -> tuple[ChunkVersion, list[int]]:
         """Give the good replicas a new version, so that other replicas, which may have received a
@@ -117,10 +116,6 @@ class ChunkCloner:
             raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is deleted")
         size = self._state.attributes(chunk.inode).size - chunk.index * CHUNK_BYTES
         return max(0, min(size, CHUNK_BYTES if chunk.cut == NO_CUT else chunk.cut))
-
-    def _addresses(self, servers: list[int]) -> list[ServerAddress]:
-        found = [self._servers.get(server) for server in servers]
-        return [server.address for server in found if server is not None]
 
     async def _clone(self, request: CloneChunk, servers: list[int]) -> list[int]:
         """Clone the chunk. Return the servers that have the clone, all with identical contents."""

@@ -76,7 +76,7 @@ class Layouts:
             draft, right = self._draft_to_read(request), Right.READ
         if draft is None or draft.unready:
             return self._get_slowly(request, session, right)
-        return self._answer(request, draft, right)
+        return Answer(self._layout(request, draft, right))
 
     def first_if_ready(self, inode: int) -> Layout | None:
         """The read layout of the first chunk of a file; None if it would have to be waited for."""
@@ -95,7 +95,7 @@ class Layouts:
             draft = self._draft_to_write(request, session)
             assert draft is not None, "settled"
             if not draft.unready:
-                return self._answer(request, draft, right)
+                return Answer(self._layout(request, draft, right))
             for handle in draft.unready:
                 await self._chunks.grants.obtain(handle, session)
         raise TideError(Code.UNAVAILABLE, f"inode {request.inode} keeps changing: try again")
@@ -121,7 +121,7 @@ class Layouts:
                 f"inode {request.inode}: chunk {draft.locations[0].handle:016x} is on no"
                 " chunkserver, and all of them are up: its data is lost",
             )
-        return self._answer(request, draft, Right.READ)
+        return Answer(self._layout(request, draft, Right.READ))
 
     def _is_lost(self, location: ChunkLocation) -> bool:
         return not location.replicas and self._chunks.grants.is_lost(location.handle)
@@ -134,9 +134,6 @@ class Layouts:
                 await self._chunks.grants.obtain(handle)
         with contextlib.suppress(TideError):
             await self._chunks.grants.settle(handle)
-
-    def _answer(self, request: GetLayout, draft: _Draft, right: Right) -> Answer:
-        return Answer(self._layout(request, draft, right))
 
     def _layout(self, request: GetLayout, draft: _Draft, right: Right) -> Layout:
         is_preallocated = request.write and self._state.is_preallocated(request.inode)
@@ -210,7 +207,7 @@ class Layouts:
             if grant is not None:
                 fresh = chunk is None or grant.fresh
                 self._chunks.grants.used(handle, session)
-                servers = self._addresses_of(grant)
+                servers = self._chunks.servers.addresses(grant.servers)
                 locations.append(ChunkLocation(index, handle, grant.version, servers, fresh))
             elif self._chunks.settled:
                 ungranted.append(handle)
@@ -257,10 +254,6 @@ class Layouts:
         if not self._chunks.settled and up < grants.wanted(reservation.handle):
             return None
         return grants.place_fresh(reservation)
-
-    def _addresses_of(self, grant: Grant) -> list[ServerAddress]:
-        found = [self._chunks.servers.get(server) for server in grant.servers]
-        return [server.address for server in found if server is not None]
 
     # --- failures ----------------------------------------------------------------------------
 

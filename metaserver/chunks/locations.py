@@ -15,6 +15,7 @@ from ...fs.messages.health import InternalErrors
 from ...fs.messages.locations import ServerAddress
 from .domains import Site
 from .handle_sets import HandleSet
+from .placement import Candidate
 from .replica_table import HeldReplicas, Replica, ReplicaTable
 
 __all__ = ["Chunkserver", "Chunkservers", "Damage", "Replica"]
@@ -70,6 +71,13 @@ class Chunkserver:
     @property
     def site(self) -> Site:
         return Site(self.domain, self.address.host)
+
+    @property
+    def candidate(self) -> Candidate:
+        """The server as a candidate for new replicas."""
+        return Candidate(
+            self.server, self.address.host, self.total_bytes, self.free_bytes, self.domain
+        )
 
     @property
     def utilisation(self) -> float:
@@ -294,6 +302,10 @@ class Chunkservers:
 
     def get(self, server: int) -> Chunkserver | None:
         return self._servers.get(server)
+
+    def addresses(self, servers: Iterable[int]) -> list[ServerAddress]:
+        """The addresses of those of the servers that are known."""
+        return [self._servers[server].address for server in servers if server in self._servers]
 
     def is_up(self, server: int) -> bool:
         found = self._servers.get(server)

@@ -21,7 +21,6 @@ from .chunk_manager import ChunkManager
 from .locations import Chunkserver
 from .moves import Move, host_rank_of, improves_balance, move_apart, rank_of, uneven_pairs
 from .ranked_chunks import RankedChunks
-from .write_grants import candidate_of
 
 MOVES_AT_ONCE = 4
 LENGTH_MIN = MIB // 4
@@ -101,7 +100,7 @@ class ReplicaMover:
                 (server.server, server.connected, server.draining, server.site)
                 for server in self._chunks.servers.all()
             ],
-            [candidate_of(server).has_space for server in self._chunks.servers.up()],
+            [server.candidate.has_space for server in self._chunks.servers.up()],
         )
         if conditions != self._last_conditions:
             self._last_conditions = conditions
@@ -141,7 +140,7 @@ class ReplicaMover:
             chunks.tried(handle)
             holders = self._chunks.servers.holders(handle)
             if self._is_complete(handle, holders):
-                remaining = [candidate_of(server) for server in self._chunks.servers.not_draining()]
+                remaining = [server.candidate for server in self._chunks.servers.not_draining()]
                 move = move_apart(handle, holders, remaining, self._randomness.below)
                 if move is not None:
                     return move

@@ -127,9 +127,7 @@ class Replicas:
     ) -> list[int]:
         """Copy a locked chunk at a version that its sources have. Return the targets that
         succeeded."""
-        found = [self._servers.get(server) for server in sources]
-        addresses = [server.address for server in found if server is not None]
-        request = CopyChunk(handle, version, addresses)
+        request = CopyChunk(handle, version, self._servers.addresses(sources))
         copied: list[int] = []
         outcomes = await self._connections.call_all(targets, request, COPY_TIMEOUT_MS)
         for server in targets:
@@ -149,9 +147,7 @@ class Replicas:
     ) -> None:
         """Prefetch most of a chunk to the target while it is still writable, to shorten the later
         ``copy``. Failures are ignored."""
-        found = [self._servers.get(server) for server in sources]
-        addresses = [server.address for server in found if server is not None]
-        request = FetchAhead(handle, addresses, bytes_per_s)
+        request = FetchAhead(handle, self._servers.addresses(sources), bytes_per_s)
         timeout_ms = COPY_TIMEOUT_MS + 2_000 * CHUNK_BYTES // bytes_per_s
         with contextlib.suppress(TideError):
             await self._connections.call(target, request, timeout_ms)

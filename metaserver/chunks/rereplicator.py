@@ -11,7 +11,6 @@ from .chunk_manager import ChunkManager
 from .locations import Chunkserver
 from .rereplication import CopyOrder, UnderReplicated, due_need, next_copies
 from .under_replicated import UnderReplicatedChunks
-from .write_grants import candidate_of
 
 COPIES_AT_ONCE = 4
 COPIES_AT_ONCE_PER_SERVER = 2
@@ -84,7 +83,7 @@ class Rereplicator:
                 )
                 for server in self._chunks.servers.all()
             ],
-            [candidate_of(server).has_space for server in self._chunks.servers.up()],
+            [server.candidate.has_space for server in self._chunks.servers.up()],
             self._chunks.servers.in_maintenance,
         )
         if conditions != self._last_conditions:
@@ -114,7 +113,7 @@ class Rereplicator:
     def _orders_for(self, need: UnderReplicated) -> list[CopyOrder]:
         return next_copies(
             [need],
-            [candidate_of(server) for server in self._chunks.servers.up()],
+            [server.candidate for server in self._chunks.servers.up()],
             self._copies_to,
             COPIES_AT_ONCE,
             COPIES_AT_ONCE_PER_SERVER,

@@ -36,7 +36,7 @@ class Reservation:
 class Reservations:
     """All reservations, indexed by chunk map slot, by handle and by session."""
 
-    def __init__(self, dropped: Callable[[int], None] = lambda handle: None) -> None:
+    def __init__(self, dropped: Callable[[int], None]) -> None:
         """``dropped`` is called with the handle of each dropped reservation."""
         self._dropped = dropped
         self._by_slot: dict[tuple[int, int], dict[int, Reservation]] = {}

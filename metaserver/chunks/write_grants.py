@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT, ChunkVersion
 from ...fs.messages.chunk import SetVersion
-from ...fs.messages.hello import CHUNKSERVER
 from ...fs.ports.randomness import Randomness
 from ..replication.driver import Driver
 from ..state.entries import AddWriter, CutTail, EndPins, GrantChunk
@@ -31,8 +30,8 @@ from ..state.tables.chunk_writers import FAULT
 from ..state.tables.chunks import NO_CUT
 from .connections import ChunkserverConnections
 from .handles import VersionCounter
-from .locations import Chunkserver, Chunkservers, Replica
-from .placement import Candidate, place
+from .locations import Chunkservers, Replica
+from .placement import place
 from .replicas import Replicas, VersionOutcome, name_of
 from .reservations import Reservation, Reservations
 
@@ -67,7 +66,9 @@ class Grants:
         versions: VersionCounter,
         randomness: Randomness,
         replicas_min: int,
+        copy_on_write: Callable[[int], Awaitable[Grant]],
     ) -> None:
+        """``copy_on_write`` clones a chunk that belongs to a snapshot: see `copy_on_write.py`."""
         self._state = state
         self._driver = driver
         self._servers = servers
@@ -94,8 +95,7 @@ class Grants:
         self._pauses = 0
         self._granting: dict[int, trio.Event] = {}
         """The locks of the chunks whose grants are in progress."""
-        self.copy_on_write: Callable[[int], Awaitable[Grant]]
-        """Clones a chunk that belongs to a snapshot: see `copy_on_write.py`."""
+        self._copy_on_write = copy_on_write
 
     def wanted(self, handle: int) -> int:
         """The replica count of the chunk's volume."""
@@ -185,12 +185,8 @@ class Grants:
         self._refused_as_full.pop(handle, None)
         self.replicas.dropped(handle)
 
-    def record(self, handle: int, grant: Grant) -> Grant:
-        """Record a grant as valid, and return it."""
-        self._remember(handle, grant)
-        return grant
-
-    def _remember(self, handle: int, grant: Grant) -> None:
+    def record(self, handle: int, grant: Grant) -> None:
+        """Record a grant as valid."""
         self.forget(handle)
         if not all(self._servers.is_up(server) for server in grant.servers):
             return
@@ -259,7 +255,7 @@ class Grants:
 
     async def _obtain_locked(self, handle: int, session: int) -> Grant:
         if self._state.is_in_snapshot(handle):
-            return await self.copy_on_write(handle)
+            return await self._copy_on_write(handle)
         if self._state.tables.chunks.is_in_backup(handle) and (
             copy := await self._copy_for_backup(handle)
         ):
@@ -273,7 +269,7 @@ class Grants:
         for _ in range(ATTEMPTS):
             grant = await self._attempt_grant(handle, writer)
             if grant is not None:
-                self._remember(handle, grant)
+                self.record(handle, grant)
                 return grant
         raise TideError(Code.UNAVAILABLE, f"{name_of(handle)} keeps being truncated: try again")
 
@@ -287,7 +283,7 @@ class Grants:
         ):
             return None
         try:
-            return await self.copy_on_write(handle)
+            return await self._copy_on_write(handle)
         except TideError as error:
             if error.code is not Code.NO_SPACE:
                 raise
@@ -300,7 +296,7 @@ class Grants:
         """Choose the servers of a reserved chunk that is still unwritten."""
         grant = self._place(reservation.handle)
         reservation.version, reservation.servers = grant.version, grant.servers
-        self._remember(reservation.handle, grant)
+        self.record(reservation.handle, grant)
         return grant
 
     def _place(self, handle: int) -> Grant:
@@ -324,8 +320,7 @@ class Grants:
         unreported."""
         if any(server.has_failed_disk for server in self._servers.all()):
             return False
-        known = {record.server for record in self._state.servers() if record.role == CHUNKSERVER}
-        known.update(server.server for server in self._servers.all())
+        known = {*self._state.chunkservers(), *(server.server for server in self._servers.all())}
         return bool(known) and self._servers.have_reported(known)
 
     def _choose(self, handle: int, avoided: set[int]) -> list[int]:
@@ -334,7 +329,7 @@ class Grants:
         others = [server for server in remaining if server.server not in avoided]
         for candidates in (others, remaining, up):
             chosen = place(
-                [candidate_of(server) for server in candidates], wanted, self._randomness.below
+                [server.candidate for server in candidates], wanted, self._randomness.below
             )
             if len(chosen) >= minimum:
                 return chosen
@@ -608,7 +603,7 @@ class Grants:
         spare = [server for server in self._servers.not_draining() if server.server not in retained]
         beside = [server.site for server in self._servers.up() if server.server in sources]
         targets = place(
-            [candidate_of(server) for server in spare], count, self._randomness.below, beside=beside
+            [server.candidate for server in spare], count, self._randomness.below, beside=beside
         )
         return await self.replicas.copy(request.handle, request.version, sources, targets)
 
@@ -641,17 +636,6 @@ class Grants:
         if chunk is None or not self.have_all_reported():
             return False
         good = self._servers.good(handle, chunk.version)
-        others = [candidate_of(one) for one in self._servers.not_draining() if one not in good]
+        others = [one.candidate for one in self._servers.not_draining() if one not in good]
         missing = self.minimum(handle) - len(good)
         return bool(good) and sum(one.has_space for one in others) < missing <= len(others)
-
-
-def candidate_of(server: Chunkserver) -> Candidate:
-    """Describe a chunkserver as a placement candidate."""
-    return Candidate(
-        server.server,
-        server.address.host,
-        server.total_bytes,
-        server.free_bytes,
-        server.domain,
-    )

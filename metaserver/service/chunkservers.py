@@ -21,7 +21,6 @@ from ...fs.messages.chunkservers import (
     ForgetChunkservers,
     ListChunkservers,
 )
-from ...fs.messages.hello import CHUNKSERVER
 from ..chunks import locations
 from ..chunks.last_replicas import files_only_on
 from ..state.entries import DrainServers, ForgetServers
@@ -29,6 +28,7 @@ from ..state.read_requests import Answer
 from ..state.versions import DRAINING
 from .draining import obstacle
 from .leader import Leader
+from .server_list import inode_list
 
 
 class ChunkserverAdministration:
@@ -44,18 +44,8 @@ class ChunkserverAdministration:
 
     def list_all(self, request: ListChunkservers) -> Answer:
         """Answer a ``ListChunkservers``."""
-        draining = self._leader.state.draining()
-        known = [_described(server) for server in self._servers.all()]
-        seen = {one.server for one in known}
-        for record in self._leader.state.servers():
-            if record.role == CHUNKSERVER and record.server not in seen:
-                is_draining = record.server in draining
-                known.append(
-                    Chunkserver(record.server, record.host, (), DOWN, is_draining, 0, 0, 0)
-                )
         label = self._leader.config.domain_label
-        servers = sorted(known, key=lambda one: one.server)
-        return Answer(Chunkservers(servers, label, obstacle(self._leader, [])))
+        return Answer(Chunkservers(listed(self._leader), label, obstacle(self._leader, [])))
 
     # --- draining ----------------------------------------------------------------------------
 
@@ -99,7 +89,7 @@ class ChunkserverAdministration:
         elif not request.accept_loss and (
             files := await files_only_on(self._leader.state, self._servers, request.servers)
         ):
-            shown = ", ".join(map(str, files[:10])) + ", ..." * (len(files) > 10)
+            shown = inode_list(files)
             raise TideError(
                 Code.IN_USE,
                 f"{name} may have the last replica of {len(files):,} files (inode {shown}): start"
@@ -113,6 +103,11 @@ class ChunkserverAdministration:
                 Code.NOT_SUPPORTED,
                 "not all metaservers run the new release yet: upgrade them first",
             )
+
+
+def listed(leader: Leader) -> list[Chunkserver]:
+    """The status of all chunkservers, by id."""
+    return sorted(map(_described, leader.chunks.all_servers()), key=lambda one: one.server)
 
 
 def _described(server: locations.Chunkserver) -> Chunkserver:

@@ -15,7 +15,6 @@ from ..state.snapshots.held_space import TOTAL
 from . import draining
 from .health.checks import alerts
 from .leader import Leader
-from .member_status import MemberView
 from .server_list import all_servers
 
 QUOTA_NEARLY_USED = 0.95
@@ -62,11 +61,11 @@ def space(leader: Leader, request: GetSpace) -> Space:
     return Space(total_bytes, free_bytes, volume.inodes, free_inodes, by_quota, grows_soon)
 
 
-def status(leader: Leader, view: MemberView, *, limited: bool) -> Status:
+def status(leader: Leader, *, limited: bool) -> Status:
     """The reply for `tidefs status`. ``limited``: the requesting machine has limited access."""
     totals, trash = leader.state.totals, leader.state.tables.trash
     found = alerts(leader, limited=limited)
-    notes = [*([] if limited else _all_quota_notes(leader)), *_notes(leader, view)]
+    notes = [*([] if limited else _all_quota_notes(leader)), *_notes(leader)]
     return Status(
         cluster=totals.cluster,
         term=leader.term,
@@ -97,13 +96,13 @@ def _all_quota_notes(leader: Leader) -> Iterator[str]:
     yield from owner_notes(leader.state.tables, QUOTA_NEARLY_USED)
 
 
-def _notes(leader: Leader, view: MemberView) -> Iterator[str]:
+def _notes(leader: Leader) -> Iterator[str]:
     """Informational notes, which are not problems."""
     if stored_bytes := leader.state.tables.trash.stored_bytes():
         yield f"deleted files take {format_size(stored_bytes)} in the trash, until space is needed"
     yield from draining.notes(leader)
     yield from leader.migration.notes()
-    if note := view.storage_note():
+    if note := leader.view.storage_note():
         yield note
 
 

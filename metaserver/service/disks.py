@@ -27,6 +27,7 @@ from ..chunks.last_replicas import files_only_on
 from ..chunks.locations import Chunkserver
 from ..state.read_requests import Answer
 from .leader import Leader
+from .server_list import inode_list
 
 LIST_TIMEOUT_MS = 3_000
 CHANGE_TIMEOUT_MS = 55_000
@@ -52,9 +53,7 @@ class DiskRequests:
 
     async def list_all(self, request: ListDisks) -> Answer:
         """Answer a ``ListDisks``."""
-        records = self._leader.state.servers()
-        hosts = {one.server: one.host for one in records if one.role == CHUNKSERVER}
-        hosts |= {one.server: one.address.host for one in self._servers.all()}
+        hosts = {one.server: one.address.host for one in self._leader.chunks.all_servers()}
         wanted = [server for server in sorted(hosts) if request.server in (0, server)]
         outcomes = await self._connections.call_all(wanted, GetDisks(), LIST_TIMEOUT_MS)
         found = []
@@ -119,7 +118,7 @@ class DiskRequests:
         }:
             raise TideError(Code.BUSY, "a chunkserver is reporting its replicas", delay_ms=200)
         if files := await files_only_on(self._leader.state, self._servers, [NO_SERVER]):
-            shown = ", ".join(map(str, files[:10])) + ", ..." * (len(files) > 10)
+            shown = inode_list(files)
             raise TideError(
                 Code.WOULD_BLOCK,
                 f"{path} may have the last replica of {len(files):,} files (inode {shown})",

@@ -5,7 +5,6 @@ from collections.abc import Collection, Iterator
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.process.quantities import format_size
 from ..chunks.locations import Chunkserver
-from ..chunks.write_grants import candidate_of
 from .leader import Leader
 from .server_list import server_title
 
@@ -29,7 +28,7 @@ def obstacle(leader: Leader, leaving: Collection[int]) -> str:
             " others first, with `tidefs chunkserver add`"
         )
     needed_bytes = sum(_stored_bytes(leader, one) for one in departing)
-    candidates = [candidate_of(one) for one in remaining]
+    candidates = [one.candidate for one in remaining]
     free_bytes = sum(one.free_bytes for one in candidates if one.has_space)
     if needed_bytes > free_bytes:
         return (

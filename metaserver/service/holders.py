@@ -45,8 +45,7 @@ def replacement_in(state: State, group: Configuration, now_s: int, owner: bytes)
 
     hosts = {member.server: member.host for member in group.places}
     machines = {(METASERVER, server): hosts.get(server, "") for server in members}
-    chunkservers = (one for one in state.servers() if one.role == CHUNKSERVER)
-    machines |= {(CHUNKSERVER, one.server): one.host for one in chunkservers}
+    machines |= {(CHUNKSERVER, one.server): one.host for one in state.chunkservers().values()}
     for access in enrolled:
         if not 0 < access.until_s <= now_s:
             machines[CLIENT, access.number] = access.name

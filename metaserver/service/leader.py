@@ -23,7 +23,7 @@ from ..sessions.budget_recalls import BudgetRecalls
 from ..sessions.coherence import Coherence
 from ..sessions.connections import SessionConnections
 from ..sessions.failed_writers import FailedWriters
-from ..sessions.recalls import Recalls, RecallStatistics
+from ..sessions.recalls import Recalls
 from ..sessions.session_manager import SessionManager
 from ..state.effects import (
     AccessChanged,
@@ -40,7 +40,6 @@ from ..state.effects import (
     SessionStarted,
 )
 from ..state.entries import FormatCluster
-from ..state.machine import State
 from .corrections import Corrections
 from .feeds import FeedKeeper
 from .incidents import IncidentLog
@@ -61,19 +60,12 @@ class Leader:
     """The leader's components: built from the state when a term begins, and dropped at its end."""
 
     def __init__(
-        self,
-        config: MetaserverConfig,
-        ports: Ports,
-        driver: Driver,
-        state: State,
-        term: int,
-        statistics: RecallStatistics,
-        view: MemberView | None = None,
+        self, config: MetaserverConfig, ports: Ports, driver: Driver, view: MemberView, term: int
     ) -> None:
         self.config = config
         self.ports = ports
         self.driver = driver
-        self.state = state
+        self.state = state = driver.state
         self.term = term
         self.view = view
         self.incidents = IncidentLog()
@@ -87,7 +79,7 @@ class Leader:
         arbiter = Arbiter(
             leases, grace_period, lambda inode: state.tables.inodes.get(inode) is not None
         )
-        self.recalls = Recalls(state, self.sessions, arbiter, self.connections, clock, statistics)
+        self.recalls = Recalls(state, self.sessions, arbiter, self.connections, clock, view.recalls)
         self.coherence = Coherence(state, leases, grace_period, arbiter, self.recalls)
         self.writers = FailedWriters(state, driver, leases, self.coherence)
         self.chunks = ChunkManager(config, state, driver, clock, ports.randomness, term)

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.hello import METASERVER
 from ...fs.messages.maintenance import (
     DURATION_MAX_MS,
     DURATION_MIN_MS,
@@ -78,7 +78,7 @@ class MaintenanceMode:
 
     async def _data_risks(self, new: set[int], before: set[int]) -> list[str]:
         state, servers = self._leader.state, self._leader.chunks.servers
-        chunkservers = {one.server for one in all_servers(self._leader) if one.role == CHUNKSERVER}
+        chunkservers = {one.server for one in self._leader.chunks.all_servers()}
         if new.isdisjoint(chunkservers):
             return []
         absent, risks = (new | before) & chunkservers, []

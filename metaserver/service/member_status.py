@@ -32,7 +32,7 @@ class MemberView:
         clock: Clock,
         addresses: list[str],
         pid: int,
-        duplicates: Callable[[], list[str]] = list,
+        duplicates: Callable[[], list[str]],
     ) -> None:
         """``duplicates`` returns a sentence for each member whose id a second process claims."""
         self.duplicates = duplicates

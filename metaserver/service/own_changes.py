@@ -10,11 +10,8 @@ from ..sessions.counted_marks import NO_SESSION
 
 async def perform_own(driver: Driver, coherence: Coherence, change: Change[Any]) -> None:
     """Recall the leases that a change affects, then apply it. Raises TideError if it is refused."""
-    pending = coherence.begin(NO_SESSION, change)
-    try:
+    with coherence.changing(NO_SESSION, change) as pending:
         await coherence.wait_free(pending)
         driver.state.precheck(change)  # members of earlier releases may not know the entry
         coherence.proposed(pending)  # no other task runs between this and ``perform``
         await driver.perform(change)
-    finally:
-        coherence.end(pending)

@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.replica_count import ReplicaCountSet, SetReplicaCount
 from ...fs.process.quantities import format_size
 from ..state.entries import ChooseReplicaCount
@@ -31,9 +30,7 @@ def _ip_addresses(record: ServerRecord) -> frozenset[str]:
 def _chunkservers(state: State) -> list[ServerRecord]:
     """The chunkservers, up or down, except those that are being drained."""
     draining = state.draining()
-    return [
-        one for one in state.servers() if one.role == CHUNKSERVER and one.server not in draining
-    ]
+    return [one for one in state.chunkservers().values() if one.server not in draining]
 
 
 async def set_replica_count(leader: Leader, request: SetReplicaCount) -> Answer:

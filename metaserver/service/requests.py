@@ -43,7 +43,7 @@ from ..chunks.replica_check import check_replicas
 from ..sessions.coherence import Answered, DelayedAnswer
 from ..state.entries import EndSession, StartSession
 from ..state.quota_reads import list_quotas, scope_of
-from ..state.read_requests import READS, Answer, content, opened
+from ..state.read_requests import READS, Answer, content
 from ..state.tables.sessions import nonce_of
 from .authorization import Authorization
 from .chunkservers import ChunkserverAdministration
@@ -54,7 +54,6 @@ from .disks import DiskRequests
 from .incidents import Incident
 from .leader import Leader
 from .maintenance_mode import MaintenanceMode
-from .member_status import MemberView
 from .own_trash import is_in_virtual_trash, redirected
 from .prefetch import Prefetches
 from .replica_count import set_replica_count
@@ -87,9 +86,8 @@ def _machine(caller: Caller) -> int:
 class Service:
     """Answers requests under one leader."""
 
-    def __init__(self, leader: Leader, view: MemberView) -> None:
+    def __init__(self, leader: Leader) -> None:
         self._leader = leader
-        self._view = view
         self._state = leader.state
         self._driver = leader.driver
         self._connections = leader.connections
@@ -329,7 +327,9 @@ class Service:
         if recalling is not None:
             await recalling
         await finished.wait()
-        return _as_answer(outcomes[0])
+        if isinstance(outcomes[0], TideError):
+            raise outcomes[0]
+        return Answer(outcomes[0])
 
     async def _create_snapshot(self, request: CreateSnapshot, caller: Caller) -> Answer:
         """Answer a ``CreateSnapshot``. A retry is recognised by its nonce."""
@@ -343,7 +343,7 @@ class Service:
     def _open(self, request: meta.Open, caller: Caller) -> Answered:
         session = self._session(caller)
         if is_in_snapshot(request.inode):  # deletion in a snapshot does not depend on open files
-            return opened(self._state, request)
+            return READS[meta.GetContent](self._state, request)
         return self._read(request, caller, lambda: self._open_now(request, session))
 
     def _pin(self, request: meta.Lookup, caller: Caller) -> Answered:
@@ -422,7 +422,7 @@ class Service:
 
     def _get_status(self, request: meta.GetStatus, caller: Caller) -> Answer:
         limited = self._authorization.limits(caller.peer) is not None
-        return Answer(status(self._leader, self._view, limited=limited))
+        return Answer(status(self._leader, limited=limited))
 
     async def _read_replicas(self, request: ReadCopies, caller: Caller) -> Answer:
         read_all = chunk_messages.ReadAll(request.after, request.only)
@@ -606,12 +606,6 @@ class Service:
             self._incidents.note(Incident(self._leader.clock.now_ns(), handle, server, offset))
         self._chunks.report_bad(server, request)
         return Answer(Done())
-
-
-def _as_answer(outcome: Message | TideError) -> Answer:
-    if isinstance(outcome, TideError):
-        raise outcome
-    return Answer(outcome)
 
 
 def _describes_trash(request: Request[Any], number: int, reply: Message) -> bool:

@@ -46,9 +46,8 @@ def all_servers(leader: Leader) -> list[ServerStatus]:
 def live_addresses(leader: Leader) -> list[ServerAddress]:
     """The recorded addresses of the metaservers and chunkservers that are up."""
     group = group_of(leader)
-    configuration = group.configuration if leader.view is None else leader.view.configuration()
     up = {server for server in group.members() if not group.is_down(server)}
-    members = [member for member in configuration.places if member.server in up]
+    members = [member for member in leader.view.configuration().places if member.server in up]
     return members + [server.address for server in leader.chunks.servers.up()]
 
 
@@ -56,9 +55,7 @@ def _members(leader: Leader) -> list[ServerStatus]:
     """The status of the metaservers. Only the leader's has process and disk figures; the other
     members report their own."""
     disk, group = leader.ports.disk.space(), group_of(leader)
-    view = leader.view
-    configuration = group.configuration if view is None else view.configuration()
-    places = {member.server: member for member in configuration.places}
+    places = {member.server: member for member in leader.view.configuration().places}
     found = []
     for server in group.members():
         member, own = places.get(server), server == group.server
@@ -68,7 +65,7 @@ def _members(leader: Leader) -> list[ServerStatus]:
                 server=server,
                 host=member.host if member else "",
                 addresses=list(member.addresses) if member else [],
-                pid=view.pid if own and view is not None else 0,
+                pid=leader.view.pid if own else 0,
                 state=group.state_of(server),
                 total_bytes=disk.total_bytes if own else 0,
                 free_bytes=disk.free_bytes if own else 0,
@@ -79,8 +76,7 @@ def _members(leader: Leader) -> list[ServerStatus]:
 
 
 def _servers(leader: Leader) -> list[ServerStatus]:
-    known = {server.server for server in leader.chunks.servers.all()}
-    found = [
+    return [
         ServerStatus(
             role=CHUNKSERVER,
             server=server.server,
@@ -92,21 +88,5 @@ def _servers(leader: Leader) -> list[ServerStatus]:
             free_bytes=server.free_bytes,
             chunks=len(server.replicas),
         )
-        for server in leader.chunks.servers.all()
+        for server in leader.chunks.all_servers()
     ]
-    found += [
-        ServerStatus(
-            role=record.role,
-            server=record.server,
-            host=record.host,
-            addresses=record.addresses,
-            pid=0,
-            state="down",
-            total_bytes=0,
-            free_bytes=0,
-            chunks=0,
-        )
-        for record in leader.state.servers()
-        if record.role == CHUNKSERVER and record.server not in known
-    ]
-    return found

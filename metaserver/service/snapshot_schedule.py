@@ -170,16 +170,14 @@ class SnapshotScheduler:
         if self._state.tables.history.list.named(directory, name) is None:
             return
         change = RemoveSnapshot(directory, name)
-        pending = self._coherence.begin(NO_SESSION, change)
         try:
-            await self._coherence.wait_free(pending)
-            self._coherence.proposed(pending)  # no other task runs between this and ``perform``
-            await self._driver.perform(change)
+            with self._coherence.changing(NO_SESSION, change) as pending:
+                await self._coherence.wait_free(pending)
+                self._coherence.proposed(pending)  # no other task runs between this and ``perform``
+                await self._driver.perform(change)
         except TideError as error:
             if error.code is not Code.NO_ENTRY:
                 raise
-        finally:
-            self._coherence.end(pending)
 
     # --- problems
 

@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS, SESSION_LEASE_MS
 from ...fs.messages.chunk import SetWriteFloor
-from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.snapshots import CreateSnapshot, Snapshot
 from ..chunks.capabilities import Capabilities
 from ..chunks.chunk_manager import ChunkManager
@@ -81,8 +80,7 @@ class SnapshotCreator:
     ) -> AsyncIterator[int]:
         """Stop all writes, and yield the write floor. The caller must propose its entry at once."""
         async with self._coherence.block_write_leases():
-            pending = self._coherence.begin(NO_SESSION, request)
-            try:
+            with self._coherence.changing(NO_SESSION, request) as pending:
                 while True:
                     await self._coherence.wait_free(pending)
                     await trio.sleep(self._unreachable_for_s())
@@ -96,13 +94,11 @@ class SnapshotCreator:
                             self._coherence.proposed(pending)
                             yield floor
                             return
-            finally:
-                self._coherence.end(pending)
 
     def _unreachable_for_s(self) -> float:
         """How long a chunkserver that is disconnected from the leader may still accept writes."""
         up = self._chunks.connections.servers()
-        known = [one.server for one in self._state.servers() if one.role == CHUNKSERVER]
+        known = self._state.chunkservers()
         return max((self._left_s(server) for server in known if server not in up), default=0)
 
     def _left_s(self, server: int) -> float:

@@ -4,13 +4,13 @@ All work in progress is cancelled when the term ends, so none of it acts afterwa
 """
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TypeVar
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import NO_INODE, recorder
-from ...fs.messages.locations import ServerAddress
 from ...fs.ports import Ports
 from ..config import MetaserverConfig
 from ..replication.driver import Driver
@@ -38,10 +38,9 @@ class Term:
         recorder.record(NO_INODE, "leadership began", term=number)
         self.number = number
         self._driver = driver
-        self._leader = Leader(config, ports, driver, driver.state, number, view.recalls, view)
-        self.service = Service(self._leader, view)
-        self.leader = self._leader
-        self.corrections = self._leader.corrections
+        self.leader = Leader(config, ports, driver, view, number)
+        self.service = Service(self.leader)
+        self.corrections = self.leader.corrections
         self.reconfiguration = Reconfiguration(driver, ports.clock, config.server)
         self._requests: dict[trio.CancelScope, None] = {}  # in order of arrival
         self._over = False
@@ -49,12 +48,13 @@ class Term:
     async def run(self, begun: Callable[["Term"], None]) -> None:
         """Run until the term ends. ``begun`` is called once requests can be answered."""
         try:
-            with self._driver.effects_to(self._leader.follow):
+            with self._driver.effects_to(self.leader.follow):
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._end_in_time, nursery.cancel_scope)
-                    await self._leader.begin()
-                    nursery.start_soon(self._leader.run)
-                    nursery.start_soon(self.leader.reachability.run, self._live_addresses)
+                    await self.leader.begin()
+                    nursery.start_soon(self.leader.run)
+                    targets = partial(live_addresses, self.leader)
+                    nursery.start_soon(self.leader.reachability.run, targets)
                     begun(self)
         except* TideError as group:
             # A task that is interrupted by the loss of leadership ends with NOT_LEADER.
@@ -78,9 +78,6 @@ class Term:
             finally:
                 self._requests.pop(scope, None)
         raise TideError(Code.NOT_LEADER, "this metaserver does not lead any more")
-
-    def _live_addresses(self) -> list[ServerAddress]:
-        return live_addresses(self._leader)
 
     async def _end_in_time(self, scope: trio.CancelScope) -> None:
         await self._driver.wait_not_leading(self.number)

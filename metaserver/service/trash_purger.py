@@ -20,7 +20,6 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.snapshots import SetTrash
 from ...fs.ports.clock import Clock
 from ..chunks.chunk_manager import ChunkManager
-from ..chunks.write_grants import candidate_of
 from ..replication.driver import Driver
 from ..state.entries import EmptyBin, EndPins, Noop, PurgeHour
 from ..state.hour_names import HOUR_NS
@@ -225,7 +224,7 @@ class TrashPurger:
             return True
         return any(
             server.free_bytes * FREE_PARTS < server.total_bytes
-            or not candidate_of(server).has_space
+            or not server.candidate.has_space
             or server.is_short_of_space
             for server in self._chunks.servers.up()
         )

@@ -7,6 +7,7 @@ previous one stopped.
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 import trio
@@ -32,8 +33,7 @@ class VolumeRemover:
 
     def __init__(self, state: State, driver: Driver, coherence: Coherence) -> None:
         self._state = state
-        self._driver = driver
-        self._coherence = coherence
+        self._perform = partial(perform_own, driver, coherence)
         self._removed = trio.Event()
 
     def volume_removed(self) -> None:
@@ -108,6 +108,3 @@ class VolumeRemover:
         if entry.attributes.kind is Kind.DIRECTORY:
             return RemoveDirectory(directory, entry.name)
         return Unlink(directory, entry.name)
-
-    async def _perform(self, change: Change[Any]) -> None:
-        await perform_own(self._driver, self._coherence, change)

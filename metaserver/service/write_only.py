@@ -90,13 +90,10 @@ class WriteOnlyFiles:
 
     async def _commit(self, commit: Commit, session: int) -> None:
         """Commit as a change of the requesting session, which learns the result from the reply."""
-        pending = self._coherence.begin(session, commit)
-        try:
+        with self._coherence.changing(session, commit) as pending:
             await self._coherence.wait_free(pending)
             self._chunks.check_commit(MOVER, commit)
             if self._state.attributes(commit.inode).mtime_ns != commit.mtime_ns:
                 raise TideError(Code.LAYOUT_CHANGED, f"inode {commit.inode} has another mtime")
             self._coherence.proposed(pending)  # no other task runs between this and ``perform``
             await self._driver.perform(commit)
-        finally:
-            self._coherence.end(pending)

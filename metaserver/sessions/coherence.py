@@ -12,8 +12,8 @@ names.
 ``arbiter.py`` decides what a request waits for. `docs/design/leases.md` has the order of all waits.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from itertools import islice
 from typing import Any, TypeAlias
 
@@ -159,6 +159,15 @@ class Coherence:
             self._scope_changes += 1
             self._arbiter.barriers += 1
         return PendingChange(session, change, inodes)
+
+    @contextmanager
+    def changing(self, session: int, change: Change[Any]) -> Iterator[PendingChange]:
+        """``begin`` and ``end`` for a change whose outcome is known within the context."""
+        pending = self.begin(session, change)
+        try:
+            yield pending
+        finally:
+            self.end(pending)
 
     def can_precheck(self, session: int, change: Change[Any]) -> bool:
         """Whether the state suffices to decide the outcome of the change. If not, another session

@@ -106,10 +106,7 @@ class FailedWriters:
         if not handles:
             return
         change = DropWriter(session, handles, failed=True)
-        pending = self._coherence.begin(NO_SESSION, change)
-        try:
+        with self._coherence.changing(NO_SESSION, change) as pending:
             if recalls:
                 await self._coherence.wait_free(pending)
             await self._driver.perform(change)
-        finally:
-            self._coherence.end(pending)

@@ -5,7 +5,7 @@ import msgspec
 from ...fs.codec import pack
 from ...fs.messages.access import Access
 from ...fs.messages.authority import KeyRecord, Phase
-from ...fs.messages.base import Done, Message, Request, Since2, method, to_wire
+from ...fs.messages.base import METHODS, Done, Message, Request, Since2, method, to_wire
 from ...fs.messages.meta import Change, SessionOpened
 from ...fs.messages.raft import Configuration
 
@@ -452,52 +452,5 @@ class TrimFeed(Request[Done]):
     before_ns: int
 
 
-INTERNAL_METHODS = frozenset(
-    request.METHOD
-    for request in (
-        FormatCluster,
-        Noop,
-        StartSession,
-        EndSession,
-        Reap,
-        ReserveHandles,
-        GrantChunk,
-        AdmitServer,
-        SetMembers,
-        CutTail,
-        DoubtChunks,
-        AddWriter,
-        DropWriter,
-        RaiseVersion,
-        SetSessionLease,
-        SecureCluster,
-        UseToken,
-        RecordKey,
-        BeginReplacement,
-        AdvanceReplacement,
-        ForceReplacement,
-        CopyOnWrite,
-        EmptyBin,
-        PurgeHour,
-        Migrate,
-        PropagateSizes,
-        CorrectRecords,
-        Reconnect,
-        CorrectCounts,
-        CorrectUsage,
-        RaiseNumbers,
-        NoteBackup,
-        PinChunks,
-        EndPins,
-        EndHold,
-        DrainServers,
-        ForgetServers,
-        ChooseReplicaCount,
-        SetWindows,
-        ReleaseBudgets,
-        KeepFeed,
-        TrimFeed,
-        NameTerm,
-    )
-)
-"""Changes that a client may not request."""
+INTERNAL_METHODS = frozenset(one for one, kind in METHODS.items() if kind.__module__ == __name__)
+"""Changes that a client may not request: all that are defined above."""

@@ -166,13 +166,10 @@ numbered: Callable[[bytes, int], bytes] = Struct(">cQ").pack
 keys that begin with the number."""
 paired: Callable[[bytes, int, int], bytes] = Struct(">cQQ").pack
 """A key of two numbers."""
-_three = Struct(">cQQQ").pack
+tripled: Callable[[bytes, int, int, int], bytes] = Struct(">cQQQ").pack
+"""A key of three numbers."""
+
 _lock = Struct(">cQBBBQQQ")
-
-
-def tripled(prefix: bytes, number: int, second: int, third: int) -> bytes:
-    """A key of three numbers."""
-    return _three(prefix, number, second, third)
 
 
 def preserved(epoch: int, key: bytes) -> bytes:

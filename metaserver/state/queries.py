@@ -1,6 +1,5 @@
 """Queries: methods that read the state, and return the types of the protocol."""
 
-from collections.abc import Iterator
 from contextlib import suppress
 
 from ...fs.attributes import Attributes, Kind
@@ -16,8 +15,9 @@ from ...fs.limits import (
 )
 from ...fs.messages import meta
 from ...fs.messages.access import Access
+from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.names import FindNames, FoundNames
-from ...fs.messages.snapshots import Schedule, Snapshot
+from ...fs.messages.snapshots import Schedule
 from ...fs.messages.volumes import Volume
 from . import keys
 from .keys import NUMBER_MAX
@@ -244,13 +244,6 @@ class Queries:
         """One chunk, None when it belongs to no file."""
         return self.tables.chunks.record(handle)
 
-    def snapshots(self) -> list[Snapshot]:
-        """All snapshots, the oldest first."""
-        return [
-            Snapshot(one.number, one.directory, one.name, one.made_ns)
-            for one in self.tables.history.snapshots
-        ]
-
     def schedules(self) -> list[Schedule]:
         """All snapshot schedules, by directory."""
         found = self.tables.kv.scan(keys.SCHEDULE)
@@ -288,13 +281,6 @@ class Queries:
             versions += [decoded(one.value) for one in earlier if one.value]
         size = max((one.size for one in versions if one is not None), default=0)
         return max(0, min(size - chunk.index * CHUNK_BYTES, CHUNK_BYTES))
-
-    def all_chunks(self, after: int = 0) -> Iterator[tuple[int, ChunkRecord]]:
-        """Every (handle, chunk) above the handle ``after``, by handle.
-
-        No entry may be applied before the iterator is exhausted or dropped.
-        """
-        return self.tables.chunks.all(after)
 
     # --- volumes, sessions and servers
 
@@ -369,6 +355,10 @@ class Queries:
     def servers(self) -> list[ServerRecord]:
         """The servers that were admitted, by id."""
         return list(self.tables.servers.all())
+
+    def chunkservers(self) -> dict[int, ServerRecord]:
+        """The chunkservers that were admitted, by id."""
+        return {one.server: one for one in self.tables.servers.all() if one.role == CHUNKSERVER}
 
     def draining(self) -> list[int]:
         """The chunkservers that are being drained."""

@@ -82,22 +82,12 @@ def _get_extents(state: State, request: meta.GetExtents) -> Answer:
     return Answer(state.extents(request.inode, request.offset))
 
 
-def opened(state: State, request: meta.Open) -> Answer:
-    """Answer ``Open``."""
-    return _opened(state, request)
-
-
 def content(state: State, inode: int, known_data_version: int) -> Answer:
     """Return a file's attributes, and its inline data unless the client has cached it."""
     attributes, inline = state.content(inode)
     known = attributes.data_version == known_data_version
     payload = b"" if inline is None or known else inline
     return Answer(meta.Content(attributes, inline is not None), payload)
-
-
-_opened = _with_snapshots(
-    lambda state, request: content(state, request.inode, request.known_data_version)
-)
 
 
 def _get_session_locks(state: State, request: locks.GetSessionLocks) -> Answer:

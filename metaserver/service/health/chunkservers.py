@@ -41,8 +41,8 @@ def down_chunkservers(leader: Leader) -> dict[int, str]:
         for one in servers.all()
         if not one.connected
     }
-    for record in leader.state.servers():
-        if record.role == CHUNKSERVER and servers.get(record.server) is None:
+    for record in leader.state.chunkservers().values():
+        if servers.get(record.server) is None:
             found[record.server] = (
                 f"{server_title(CHUNKSERVER, record.server, record.host)} has not registered"
                 " since this metaserver began to lead"

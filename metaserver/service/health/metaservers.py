@@ -12,8 +12,6 @@ def check(leader: Leader) -> Iterator[Alert]:
     yield from group_of(leader).alerts()
     for sentence in leader.migration.problems():
         yield from_sentence("MIGRATION_PAUSED", WARNING, sentence)
-    if leader.view is None:
-        return
     for cause in leader.view.duplicates():
         remedy = "stop the process whose directory is the copy; a new member needs its own id"
         yield Alert("DUPLICATE_ID", WARNING, cause, remedy)

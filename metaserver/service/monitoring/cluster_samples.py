@@ -7,14 +7,13 @@ from itertools import islice
 import trio
 
 from ....fs.ids import ServerId, server_name
-from ....fs.messages.chunkservers import DOWN, ListChunkservers
-from ....fs.messages.chunkservers import Chunkservers as ChunkserverList
+from ....fs.messages.chunkservers import DOWN
 from ....fs.messages.disks import DRAINING, FAILED
 from ....fs.messages.health import ERROR, NOTICE, WARNING
 from ....fs.messages.monitoring import Sample
 from ....fs.messages.quotas import OwnerKind
 from ...state.snapshots.held_space import TOTAL
-from ..chunkservers import ChunkserverAdministration
+from ..chunkservers import listed
 from ..health.checks import alerts
 from ..leader import Leader
 from ..server_list import all_servers
@@ -66,9 +65,7 @@ def _totals(leader: Leader) -> Iterator[Sample]:
 
 
 def _chunkservers(leader: Leader) -> Iterator[Sample]:
-    listed = ChunkserverAdministration(leader).list_all(ListChunkservers()).message
-    assert isinstance(listed, ChunkserverList)
-    servers = listed.servers
+    servers = listed(leader)
     yield Sample("space_size_bytes", sum(one.total_bytes for one in servers))
     yield Sample("space_free_bytes", sum(one.free_bytes for one in servers if one.state != DOWN))
     for one in servers:

@@ -8,7 +8,6 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from ....fs.messages.locks import LockKind
-from ....fs.replicated_limits import LOCK_END
 
 
 class Owner(NamedTuple):
@@ -119,11 +118,6 @@ def extent(own: Iterable[LockRecord], lock: LockRecord) -> LockRecord:
         if part.start > found.start and _are_mergeable(found, part):
             found = _merged(found, part)
     return found
-
-
-def whole(lock: LockRecord) -> bool:
-    """Whether a lock covers the whole file, however long the file becomes."""
-    return lock.start == 0 and lock.end == LOCK_END
 
 
 def _are_mergeable(left: LockRecord, right: LockRecord) -> bool:

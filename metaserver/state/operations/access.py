@@ -15,6 +15,7 @@ from ..effects import AccessChanged, Context
 from ..entries import SecureCluster, UseToken
 from ..tables.catalog import Tables
 from ..versions import ACCESS, ACCESS_SERVERS_CHANGE, AUTHORITY_REPLACEMENT
+from .checks import check_supported
 from .registry import Perform, operation
 
 NUMBER_END = 1 << 63
@@ -24,7 +25,7 @@ EXPOSED_NAMES_MAX = 8
 @operation(SecureCluster)
 def secure_cluster(tables: Tables, request: SecureCluster, payload: Buffer) -> Perform:
     """Apply ``SecureCluster``."""
-    _check_version(tables)
+    check_supported(tables, ACCESS)
 
     def perform(context: Context) -> Message:
         if tables.accesses.authority() is None:
@@ -133,18 +134,9 @@ def check_no_replacement(tables: Tables) -> None:
         )
 
 
-def _check_version(tables: Tables) -> None:
-    """Check the cluster version. The leader checks it first, so no such entry is logged early."""
-    if tables.totals.version < ACCESS:
-        raise TideError(  # clients do not retry on this code: an upgrade may take days
-            Code.NOT_SUPPORTED,
-            "not all metaservers run the new release yet: upgrade the others first",
-        )
-
-
 def check_secured(tables: Tables) -> None:
     """Raise TideError unless the cluster is secured."""
-    _check_version(tables)
+    check_supported(tables, ACCESS)
     if tables.accesses.authority() is None:
         raise TideError(Code.UNAVAILABLE, "this cluster is not secured")
 

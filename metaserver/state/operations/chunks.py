@@ -20,7 +20,7 @@ from ..keys import NUMBER_MAX
 from ..tables.catalog import Tables
 from ..tables.chunk_writers import FAULT
 from ..tables.chunks import NO_CUT
-from .registry import Perform, operation
+from .registry import Perform, operation, unconditional
 
 RESERVATION_MAX = 1 << 32
 VERSION_MAX = (1 << 63) - 1
@@ -84,47 +84,32 @@ def grant_chunk(tables: Tables, request: GrantChunk, payload: Buffer) -> Perform
     return perform
 
 
-@operation(DoubtChunks)
-def doubt_chunks(tables: Tables, request: DoubtChunks, payload: Buffer) -> Perform:
+@unconditional(DoubtChunks)
+def doubt_chunks(tables: Tables, request: DoubtChunks, context: Context) -> None:
     """Apply ``DoubtChunks``."""
-
-    def perform(context: Context) -> Message:
-        _doubt(tables, request.handles)
-        return Done()
-
-    return perform
+    _doubt(tables, request.handles)
 
 
-@operation(AddWriter)
-def add_writer(tables: Tables, request: AddWriter, payload: Buffer) -> Perform:
+@unconditional(AddWriter)
+def add_writer(tables: Tables, request: AddWriter, context: Context) -> None:
     """Apply ``AddWriter``."""
-
-    def perform(context: Context) -> Message:
-        for handle in request.handles:
-            if (chunk := tables.chunks.record(handle)) is not None:
-                tables.writers.add(handle, request.session, chunk.inode)
-                if request.session == FAULT:
-                    tables.chunks.put(handle, replace(chunk, in_doubt=True))
-        if request.session == FAULT:
-            context.effects.append(ChunksDoubted(request.handles))
-        return Done()
-
-    return perform
+    for handle in request.handles:
+        if (chunk := tables.chunks.record(handle)) is not None:
+            tables.writers.add(handle, request.session, chunk.inode)
+            if request.session == FAULT:
+                tables.chunks.put(handle, replace(chunk, in_doubt=True))
+    if request.session == FAULT:
+        context.effects.append(ChunksDoubted(request.handles))
 
 
-@operation(DropWriter)
-def drop_writer(tables: Tables, request: DropWriter, payload: Buffer) -> Perform:
+@unconditional(DropWriter)
+def drop_writer(tables: Tables, request: DropWriter, context: Context) -> None:
     """Apply ``DropWriter``."""
-
-    def perform(context: Context) -> Message:
-        for handle in request.handles:
-            tables.writers.drop(handle, request.session)
-        if request.failed:
-            _doubt(tables, request.handles)
-            context.effects.append(ChunksDoubted(request.handles))
-        return Done()
-
-    return perform
+    for handle in request.handles:
+        tables.writers.drop(handle, request.session)
+    if request.failed:
+        _doubt(tables, request.handles)
+        context.effects.append(ChunksDoubted(request.handles))
 
 
 def _doubt(tables: Tables, handles: list[int]) -> None:

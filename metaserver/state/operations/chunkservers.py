@@ -14,7 +14,7 @@ from .registry import Perform, operation
 @operation(DrainServers)
 def drain_servers(tables: Tables, request: DrainServers, payload: Buffer) -> Perform:
     """Apply ``DrainServers``. NO_ENTRY if one of the servers is not a chunkserver."""
-    _check_version(tables)
+    _check_draining(tables)
     known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
     for server in request.servers:
         if server not in known:
@@ -32,7 +32,7 @@ def drain_servers(tables: Tables, request: DrainServers, payload: Buffer) -> Per
 @operation(ForgetServers)
 def forget_servers(tables: Tables, request: ForgetServers, payload: Buffer) -> Perform:
     """Apply ``ForgetServers``. Unknown servers are ignored."""
-    _check_version(tables)
+    _check_draining(tables)
     known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
     removed = [server for server in request.servers if server in known]
 
@@ -45,7 +45,7 @@ def forget_servers(tables: Tables, request: ForgetServers, payload: Buffer) -> P
     return perform
 
 
-def _check_version(tables: Tables) -> None:
+def _check_draining(tables: Tables) -> None:
     """Check the cluster version. The leader checks it first, so no such entry is logged early."""
     if tables.totals.version < DRAINING:
         raise TideError(Code.UNAVAILABLE, "not all metaservers run the new release yet")

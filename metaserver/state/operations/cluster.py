@@ -5,7 +5,6 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.base import Done, Message
-from ....fs.replicated_limits import REPLICAS_MAX
 from ..effects import Context
 from ..entries import (
     AdmitServer,
@@ -19,9 +18,9 @@ from ..entries import (
 from ..records import ServerRecord
 from ..tables.catalog import Tables, check_version
 from ..tables.dentries import FIRST_COOKIE
-from .checks import check_mode, check_owner
+from .checks import check_mode, check_owner, check_replica_count
 from .migration import continue_migration
-from .registry import Perform, operation
+from .registry import Perform, operation, unconditional
 
 SERVER_END = 1 << 63
 
@@ -33,10 +32,7 @@ def format_cluster(tables: Tables, request: FormatCluster, payload: Buffer) -> P
     check_owner(request.root_uid, request.root_gid)
     if not request.cluster:
         raise TideError(Code.INVALID, "a cluster's id must not be empty")
-    if not 0 < request.replicas <= REPLICAS_MAX:
-        raise TideError(
-            Code.INVALID, f"the replica count must be 1 to {REPLICAS_MAX}, not {request.replicas}"
-        )
+    check_replica_count(request.replicas)
     totals = tables.totals
     if totals.cluster not in ("", request.cluster):
         raise TideError(Code.EXISTS, f"this is cluster {totals.cluster}, not {request.cluster}")
@@ -75,51 +71,31 @@ def admit_server(tables: Tables, request: AdmitServer, payload: Buffer) -> Perfo
     return perform
 
 
-@operation(SetMembers)
-def set_members(tables: Tables, request: SetMembers, payload: Buffer) -> Perform:
+@unconditional(SetMembers)
+def set_members(tables: Tables, request: SetMembers, context: Context) -> None:
     """Store the configuration. Raft has already decided it, so there is nothing to check."""
-
-    def perform(context: Context) -> Message:
-        tables.servers.put_group(request.configuration)
-        return Done()
-
-    return perform
+    tables.servers.put_group(request.configuration)
 
 
-@operation(RaiseVersion)
-def raise_version(tables: Tables, request: RaiseVersion, payload: Buffer) -> Perform:
+@unconditional(RaiseVersion)
+def raise_version(tables: Tables, request: RaiseVersion, context: Context) -> None:
     """Apply ``RaiseVersion``. The version only increases, so a repetition changes nothing."""
-
-    def perform(context: Context) -> Message:
-        check_version(request.version)  # its error ends this process, which must not continue
-        tables.totals.version = max(tables.totals.version, request.version)
-        tables.totals.lease_ms = tables.totals.lease_ms or request.lease_ms
-        continue_migration(tables, context)  # a small cluster needs no further entry
-        return Done()
-
-    return perform
+    check_version(request.version)  # its error ends this process, which must not continue
+    tables.totals.version = max(tables.totals.version, request.version)
+    tables.totals.lease_ms = tables.totals.lease_ms or request.lease_ms
+    continue_migration(tables, context)  # a small cluster needs no further entry
 
 
-@operation(SetSessionLease)
-def set_session_lease(tables: Tables, request: SetSessionLease, payload: Buffer) -> Perform:
+@unconditional(SetSessionLease)
+def set_session_lease(tables: Tables, request: SetSessionLease, context: Context) -> None:
     """Apply ``SetSessionLease``."""
-
-    def perform(context: Context) -> Message:
-        tables.totals.lease_ms = request.lease_ms
-        return Done()
-
-    return perform
+    tables.totals.lease_ms = request.lease_ms
 
 
-@operation(NameTerm)
-def name_term(tables: Tables, request: NameTerm, payload: Buffer) -> Perform:
+@unconditional(NameTerm)
+def name_term(tables: Tables, request: NameTerm, context: Context) -> None:
     """Apply ``NameTerm``, which is never the first entry of a term."""
-
-    def perform(context: Context) -> Message:
-        tables.terms.name(request.name)
-        return Done()
-
-    return perform
+    tables.terms.name(request.name)
 
 
 @operation(Noop)

@@ -12,6 +12,7 @@ from ..tables.dentries import FIRST_COOKIE, printable
 from ..tables.inode import Inode
 from ..tables.owner_usage import Owner, key_of
 from ..versions import CORRECTIONS
+from .checks import check_supported
 from .registry import Perform, operation
 
 LOST_FOUND = b"lost+found"
@@ -29,7 +30,7 @@ _CORRECTED = frozenset(
 @operation(CorrectRecords)
 def correct_records(tables: Tables, request: CorrectRecords, payload: Buffer) -> Perform:
     """Apply ``CorrectRecords``."""
-    _check_version(tables)
+    check_supported(tables, CORRECTIONS)
     corrected = _CORRECTED.union(keys.WRITER + keys.WRITTEN if tables.writers.are_recorded else ())
     for change in request.changes:
         if not change.key or change.key[0] not in corrected:
@@ -50,7 +51,7 @@ def correct_records(tables: Tables, request: CorrectRecords, payload: Buffer) ->
 @operation(Reconnect)
 def reconnect(tables: Tables, request: Reconnect, payload: Buffer) -> Perform:
     """Apply ``Reconnect``. The link count of a directory is left to the next check."""
-    _check_version(tables)
+    check_supported(tables, CORRECTIONS)
     _check_unchanged(tables, keys.numbered(keys.INODE, request.inode), request.record)
     inode = tables.inodes.require(request.inode)
     top = tables.inodes.linked_directory(inode.volume)
@@ -91,7 +92,7 @@ def _create_lost_found(tables: Tables, top: Inode, time_ns: int) -> Inode:
 @operation(CorrectCounts)
 def correct_counts(tables: Tables, request: CorrectCounts, payload: Buffer) -> Perform:
     """Apply ``CorrectCounts``."""
-    _check_version(tables)
+    check_supported(tables, CORRECTIONS)
 
     def perform(context: Context) -> Message:
         totals = tables.totals
@@ -133,7 +134,7 @@ def correct_usage(tables: Tables, request: CorrectUsage, payload: Buffer) -> Per
 @operation(RaiseNumbers)
 def raise_numbers(tables: Tables, request: RaiseNumbers, payload: Buffer) -> Perform:
     """Apply ``RaiseNumbers``."""
-    _check_version(tables)
+    check_supported(tables, CORRECTIONS)
     if max(request.next_inode, request.next_handle) > keys.NUMBER_MAX:
         raise TideError(Code.INVALID, f"{request} exceeds the range of numbers")
 
@@ -149,11 +150,3 @@ def raise_numbers(tables: Tables, request: RaiseNumbers, payload: Buffer) -> Per
 def _check_unchanged(tables: Tables, key: bytes, before: bytes | None) -> None:
     if tables.kv.get(key) != before:
         raise TideError(Code.STALE_VERSION, f"record {key!r} has changed since it was checked")
-
-
-def _check_version(tables: Tables) -> None:
-    if tables.totals.version < CORRECTIONS:
-        raise TideError(
-            Code.NOT_SUPPORTED,
-            "not all metaservers run the new release yet: upgrade the others first",
-        )

@@ -8,8 +8,7 @@ previous one stopped.
 
 from itertools import islice
 
-from ....fs.codec import Buffer, unpack
-from ....fs.messages.base import Done, Message
+from ....fs.codec import unpack
 from ....fs.replicated_limits import MIGRATED_AT_ONCE, PROPAGATED_AT_ONCE
 from .. import keys
 from ..effects import Context
@@ -18,18 +17,13 @@ from ..tables.back_references import key_of
 from ..tables.catalog import Tables
 from ..tables.inode import decoded
 from ..versions import BACK_REFERENCES
-from .registry import Perform, operation
+from .registry import unconditional
 
 
-@operation(Migrate)
-def migrate(tables: Tables, request: Migrate, payload: Buffer) -> Perform:
+@unconditional(Migrate)
+def migrate(tables: Tables, request: Migrate, context: Context) -> None:
     """Apply ``Migrate``."""
-
-    def perform(context: Context) -> Message:
-        continue_migration(tables, context)
-        return Done()
-
-    return perform
+    continue_migration(tables, context)
 
 
 def continue_migration(tables: Tables, context: Context) -> None:
@@ -63,12 +57,7 @@ def _next_records(tables: Tables, table: bytes, most: int) -> list[tuple[bytes, 
     return records
 
 
-@operation(PropagateSizes)
-def propagate_sizes(tables: Tables, request: PropagateSizes, payload: Buffer) -> Perform:
+@unconditional(PropagateSizes)
+def propagate_sizes(tables: Tables, request: PropagateSizes, context: Context) -> None:
     """Apply ``PropagateSizes``."""
-
-    def perform(context: Context) -> Message:
-        tables.sizes.propagate(PROPAGATED_AT_ONCE)
-        return Done()
-
-    return perform
+    tables.sizes.propagate(PROPAGATED_AT_ONCE)

@@ -2,7 +2,7 @@
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
-from ....fs.messages.base import Done, Message
+from ....fs.messages.base import Message
 from ....fs.messages.quotas import Budgets, Owner, OwnerKind, ReserveBudgets, SetQuota, Used
 from ....fs.replicated_limits import (
     BUDGET_MAX_BYTES,
@@ -19,7 +19,7 @@ from ..quota_reads import quota_of, require_volume
 from ..tables.catalog import Tables, check_migrated
 from ..tables.quotas import NOTHING
 from .checks import check_owner
-from .registry import Perform, operation, session_operation
+from .registry import Perform, operation, session_operation, unconditional
 from .volumes import AMOUNT_END
 
 _UNLIMITED = 1 << 62
@@ -78,15 +78,10 @@ def reserve_budgets(tables: Tables, request: ReserveBudgets, session: int) -> Pe
     return perform
 
 
-@operation(ReleaseBudgets)
-def release_budgets(tables: Tables, request: ReleaseBudgets, payload: Buffer) -> Perform:
+@unconditional(ReleaseBudgets)
+def release_budgets(tables: Tables, request: ReleaseBudgets, context: Context) -> None:
     """Release a session's budgets. Having none is not an error: a repetition must not fail."""
-
-    def perform(context: Context) -> Message:
-        tables.quotas.budgets.release(request.session)
-        return Done()
-
-    return perform
+    tables.quotas.budgets.release(request.session)
 
 
 def _check_owner(tables: Tables, owner: Owner) -> None:

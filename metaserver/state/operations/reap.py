@@ -1,39 +1,32 @@
 """Reap: delete unopened orphans, detached chunks, and the records of removed snapshots."""
 
-from ....fs.codec import Buffer
-from ....fs.messages.base import Done, Message
 from ..effects import ChunksDropped, Context
 from ..entries import Reap
 from ..tables.catalog import Tables
 from ..tables.inode import Inode
-from .registry import Perform, operation
+from .registry import unconditional
 
 
-@operation(Reap)
-def reap(tables: Tables, request: Reap, payload: Buffer) -> Perform:
+@unconditional(Reap)
+def reap(tables: Tables, request: Reap, context: Context) -> None:
     """Apply ``Reap``, ignoring inodes that are not orphans. If there are too many chunks for one
     entry, they are detached: repeat the request until none are left."""
-
-    def perform(context: Context) -> Message:
-        dropped: list[int] = []
-        left = tables.chunks.dropped_at_once
-        for number in request.inodes:
-            if tables.inodes.is_orphan(number):
-                inode = tables.inodes.require(number)
-                if tables.trash.take(inode):
-                    continue
-                handles, count = tables.chunks.drop_all(inode, left)
-                _drop(tables, inode)
-                dropped += handles
-                left -= count
-        dropped += tables.chunks.sweep(left)
-        dropped += tables.chunks.sweep_snapshots(left)
-        dropped += tables.chunks.sweep_pins(left)
-        tables.trash.sweep(left, context)
-        context.effects.extend(ChunksDropped.each(dropped))
-        return Done()
-
-    return perform
+    dropped: list[int] = []
+    left = tables.chunks.dropped_at_once
+    for number in request.inodes:
+        if tables.inodes.is_orphan(number):
+            inode = tables.inodes.require(number)
+            if tables.trash.take(inode):
+                continue
+            handles, count = tables.chunks.drop_all(inode, left)
+            _drop(tables, inode)
+            dropped += handles
+            left -= count
+    dropped += tables.chunks.sweep(left)
+    dropped += tables.chunks.sweep_snapshots(left)
+    dropped += tables.chunks.sweep_pins(left)
+    tables.trash.sweep(left, context)
+    context.effects.extend(ChunksDropped.each(dropped))
 
 
 def _drop(tables: Tables, inode: Inode) -> None:

@@ -10,6 +10,7 @@ from ..entries import EndHold, EndPins, NoteBackup, PinChunks
 from ..tables.backup_pins import NOT_PINNED, Pin
 from ..tables.catalog import Tables
 from ..versions import BACKUP_PINS, RECOVERY
+from .checks import check_supported
 from .registry import Perform, operation
 
 PINS_MAX = 8
@@ -19,7 +20,7 @@ PINS_MAX = 8
 @operation(NoteBackup)
 def note_backup(tables: Tables, request: NoteBackup, payload: Buffer) -> Perform:
     """Apply ``NoteBackup``."""
-    _check_version(tables)
+    check_supported(tables, RECOVERY)
 
     def perform(context: Context) -> Message:
         tables.recoveries.put_last_backup(context.wall_ns)
@@ -73,7 +74,7 @@ def _check_pins(tables: Tables) -> None:
 @operation(EndHold)
 def end_hold(tables: Tables, request: EndHold, payload: Buffer) -> Perform:
     """Apply ``EndHold``."""
-    _check_version(tables)
+    check_supported(tables, RECOVERY)
 
     def perform(context: Context) -> Message:
         if (last := tables.recoveries.last) is not None:
@@ -81,10 +82,3 @@ def end_hold(tables: Tables, request: EndHold, payload: Buffer) -> Perform:
         return Done()
 
     return perform
-
-
-def _check_version(tables: Tables) -> None:
-    if tables.totals.version < RECOVERY:
-        raise TideError(
-            Code.NOT_SUPPORTED, "not all metaservers run release 0.3 or later: upgrade them first"
-        )

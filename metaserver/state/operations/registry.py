@@ -22,12 +22,13 @@ The texts of errors that can occur at cluster version 0 must not change: see ``E
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from ....fs.codec import Buffer, convert
 from ....fs.errors import Code, TideError
 from ....fs.ids import NO_SESSION
-from ....fs.messages.base import Message, Request
+from ....fs.messages.base import Done, Message, Request
 from ..effects import Context
 from ..rights import check_rights
 from ..tables.catalog import Tables
@@ -77,6 +78,22 @@ def session_operation(
         assert request.METHOD not in OPERATIONS, request.__name__
         OPERATIONS[request.METHOD] = Row(request, of_session=function)
         return function
+
+    return register
+
+
+def unconditional(
+    request: type[Q],
+) -> Callable[[Callable[[Tables, Q, Context], None]], Operation[Q]]:
+    """Register an operation that has nothing to decide, and replies ``Done``. The function is its
+    perform phase."""
+
+    def register(function: Callable[[Tables, Q, Context], None]) -> Operation[Q]:
+        def perform(tables: Tables, one: Q, context: Context) -> Message:
+            function(tables, one, context)
+            return Done()
+
+        return operation(request)(lambda tables, one, payload: partial(perform, tables, one))
 
     return register
 

@@ -3,7 +3,7 @@
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.limits import SESSION_LEASE_MS
-from ....fs.messages.base import Done, Message
+from ....fs.messages.base import Message
 from ....fs.messages.meta import SessionOpened
 from ....fs.replicated_limits import SESSION_SLOTS
 from ..effects import Context, SessionEnded, SessionStarted
@@ -12,7 +12,7 @@ from ..locks.session_end import end_locks
 from ..records import SessionRecord
 from ..tables.catalog import Tables
 from ..tables.sessions import MACHINE_BYTES, NONCE_BYTES, check_nonce
-from .registry import Perform, operation
+from .registry import Perform, operation, unconditional
 
 HOST_MAX_BYTES = 255
 
@@ -47,23 +47,18 @@ def start_session(tables: Tables, request: StartSession, payload: Buffer) -> Per
     return perform
 
 
-@operation(EndSession)
-def end_session(tables: Tables, request: EndSession, payload: Buffer) -> Perform:
+@unconditional(EndSession)
+def end_session(tables: Tables, request: EndSession, context: Context) -> None:
     """End a session. An ended session is not an error, because a repetition must not fail."""
-
-    def perform(context: Context) -> Message:
-        record = tables.sessions.get(request.session)
-        if record is not None:
-            granted = end_locks(
-                tables.locks, record.session, expired=request.expired, token=context.log_index
-            )
-            tables.sessions.drop(record, context.log_index)
-            for _, handle in () if request.expired else tables.writers.some(record.session):
-                tables.writers.drop(handle, record.session)
-            tables.quotas.budgets.release(record.session)
-            tables.write_back_logs.end(record.session, context.cluster_ns, expired=request.expired)
-            context.effects.append(SessionEnded(record.session, request.expired))
-            context.effects.extend(granted)
-        return Done()
-
-    return perform
+    record = tables.sessions.get(request.session)
+    if record is not None:
+        granted = end_locks(
+            tables.locks, record.session, expired=request.expired, token=context.log_index
+        )
+        tables.sessions.drop(record, context.log_index)
+        for _, handle in () if request.expired else tables.writers.some(record.session):
+            tables.writers.drop(handle, record.session)
+        tables.quotas.budgets.release(record.session)
+        tables.write_back_logs.end(record.session, context.cluster_ns, expired=request.expired)
+        context.effects.append(SessionEnded(record.session, request.expired))
+        context.effects.extend(granted)

@@ -14,7 +14,7 @@ from ..tables.catalog import Tables
 from ..tables.dentries import printable
 from ..tables.inode import Inode
 from ..versions import SNAPSHOTS
-from .checks import check_name
+from .checks import check_name, check_supported
 from .registry import Perform, operation
 
 _FIRST_NUMBERS = range(1, TRASH)
@@ -24,7 +24,7 @@ _EXTENDED_NUMBERS = range(NUMBER_END, EXTENDED_END)
 @operation(CreateSnapshot)
 def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) -> Perform:
     """Apply ``CreateSnapshot``."""
-    check_version(tables)
+    check_supported(tables, SNAPSHOTS)
     if tables.totals.next_inode > INODE_END:
         raise TideError(Code.NO_SPACE, f"inode numbers above {INODE_END} cannot be in snapshots")
     check_name(request.name)
@@ -79,7 +79,7 @@ def remove_snapshot(tables: Tables, request: RemoveSnapshot, payload: Buffer) ->
 @operation(SetSchedule)
 def set_schedule(tables: Tables, request: SetSchedule, payload: Buffer) -> Perform:
     """Apply ``SetSchedule``. The directory of a schedule that ends may have been deleted."""
-    check_version(tables)
+    check_supported(tables, SNAPSHOTS)
     if not (0 <= request.hourly <= SCHEDULED_MAX and 0 <= request.daily <= SCHEDULED_MAX):
         raise TideError(Code.INVALID, f"at most {SCHEDULED_MAX} snapshots of a kind can be kept")
     is_scheduled = request.hourly or request.daily
@@ -114,15 +114,6 @@ def copy_on_write(tables: Tables, request: CopyOnWrite, payload: Buffer) -> Perf
         return Done()
 
     return perform
-
-
-def check_version(tables: Tables) -> None:
-    """Raise NOT_SUPPORTED until all metaservers support snapshots."""
-    if tables.totals.version < SNAPSHOTS:
-        raise TideError(
-            Code.NOT_SUPPORTED,
-            "not all metaservers run the new release yet: upgrade the others first",
-        )
 
 
 def described(record: SnapshotRecord) -> Snapshot:

@@ -15,8 +15,9 @@ from ..tables.catalog import Tables
 from ..tables.dentries import printable
 from ..tables.trash import DEFAULT
 from ..tables.trash_bins import Bin, in_bin
-from .registry import Perform, operation
-from .snapshots import check_version
+from ..versions import SNAPSHOTS
+from .checks import check_supported
+from .registry import Perform, operation, unconditional
 
 RETENTION_MAX_S = 60 * 24 * 3_600
 """The longest retention. It is limited because a volume's hourly directories are searched
@@ -26,7 +27,7 @@ linearly."""
 @operation(SetTrash)
 def set_trash(tables: Tables, request: SetTrash, payload: Buffer) -> Perform:
     """Apply ``SetTrash``."""
-    check_version(tables)
+    check_supported(tables, SNAPSHOTS)
     if not 0 <= request.seconds <= RETENTION_MAX_S:
         raise TideError(
             Code.INVALID, f"the trash is kept for at most {RETENTION_MAX_S // 86_400} days"
@@ -54,18 +55,13 @@ def empty_bin(tables: Tables, request: EmptyBin, payload: Buffer) -> Perform:
     return perform
 
 
-@operation(PurgeHour)
-def purge_hour(tables: Tables, request: PurgeHour, payload: Buffer) -> Perform:
+@unconditional(PurgeHour)
+def purge_hour(tables: Tables, request: PurgeHour, context: Context) -> None:
     """Apply ``PurgeHour``."""
-
-    def perform(context: Context) -> Message:
-        for directory, cookie in request.only:
-            tables.trash.tree.purge_file(directory, cookie, context)
-        if not request.only:
-            tables.trash.tree.purge(request.volume, request.hour, context)
-        return Done()
-
-    return perform
+    for directory, cookie in request.only:
+        tables.trash.tree.purge_file(directory, cookie, context)
+    if not request.only:
+        tables.trash.tree.purge(request.volume, request.hour, context)
 
 
 def bin_with(tables: Tables, number: int) -> Bin:

@@ -132,10 +132,6 @@ class ChunkMap:
                 return keys.paired(keys.MAP, inode, slot)
         return None
 
-    def chunks_in(self, part: Detached) -> Iterator[tuple[int, int]]:
-        """(index, handle) of chunks that were detached together, by index."""
-        return self._found_at(part.inode, part.slots)
-
     def take(self, part: Detached, most: int) -> list[tuple[int, int]]:
         """Delete the first ``most`` chunks of a detached range, and return (index, handle) of
         each."""
@@ -154,12 +150,6 @@ class ChunkMap:
         """Delete the spans of a deleted file, unless detached chunks still need them."""
         if self.has_generations(inode) and next(self.all_detached(inode), None) is None:
             self._kv.delete(keys.numbered(keys.SPANS, inode))
-
-    def all_detached_chunks(self) -> Iterator[tuple[int, int, int]]:
-        """Every (inode, slot, handle) of a detached chunk."""
-        for inode, slot, handle in self._everything():
-            if self._slot(inode, slot % END) != slot:
-                yield inode, slot, handle
 
     # --- slots
 

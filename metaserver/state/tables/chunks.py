@@ -311,11 +311,6 @@ class Chunks:
         ]
         return attached, found[-1][0] if len(found) == most else 0
 
-    def all_dropped(self) -> Iterator[tuple[int, int, int]]:
-        """The (inode, index, handle) of every tombstone."""
-        for key, packed in self._kv.scan(keys.DROPPED):
-            yield keys.first_number(key), keys.last_number(key), unpack(packed)
-
     def _stored(self, handle: int) -> ChunkRecord | None:
         packed = self._kv.get(keys.numbered(keys.CHUNK, handle))
         return None if packed is None else ChunkRecord(*unpack(packed))

@@ -135,12 +135,6 @@ class Names:
             found, keys.first_number(key), keys.name_in(key), next(rows, None) is None
         )
 
-    def all_listed(self) -> Iterator[tuple[int, Listed]]:
-        """Every entry of every listing."""
-        for key, packed in self._kv.scan(keys.LISTING):
-            inode, name = unpack(packed)
-            yield int.from_bytes(key[1:9], "big"), Listed(keys.last_number(key), name, inode)
-
     def _enter(
         self, directory: Inode, name: bytes, inode: Inode, cookie: int, before: Dentry | None
     ) -> None:

@@ -40,7 +40,7 @@ def test_versions_increase_within_and_across_terms():
 
 
 def test_each_session_has_reservations_of_its_own():
-    reservations = Reservations()
+    reservations = Reservations(lambda handle: None)
     first = reservations.reserve(1, 10, 0, 500)
     second = reservations.reserve(2, 10, 0, 501)
     assert reservations.at(1, 10, 0) is first is reservations.of(500)
@@ -54,7 +54,7 @@ def test_each_session_has_reservations_of_its_own():
 
 
 def test_commit_drops_all_reservations_of_the_chunk_index():
-    reservations = Reservations()
+    reservations = Reservations(lambda handle: None)
     reservations.reserve(1, 10, 0, 500)
     reservations.reserve(1, 10, 1, 501)
     reservations.reserve(2, 10, 0, 502)

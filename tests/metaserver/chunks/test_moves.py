@@ -10,7 +10,6 @@ from tidefs.metaserver.chunks.locations import Chunkservers
 from tidefs.metaserver.chunks.moves import improves_balance, move_apart, rank_of, uneven_pairs
 from tidefs.metaserver.chunks.placement import place
 from tidefs.metaserver.chunks.ranked_chunks import RankedChunks
-from tidefs.metaserver.chunks.write_grants import candidate_of
 
 SPACE = 100 * GIB
 
@@ -31,7 +30,7 @@ def some(known, *numbers):
 
 
 def candidates(known):
-    return [candidate_of(server) for server in known.not_draining()]
+    return [server.candidate for server in known.not_draining()]
 
 
 def moved(known, *holders):

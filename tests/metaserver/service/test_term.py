@@ -78,7 +78,7 @@ CONFIG = MetaserverConfig(cluster=CLUSTER, server=1, data="d", listen=["unix:x"]
 
 def test_nothing_is_deleted_without_a_lease_or_in_another_term(cluster):
     driver, peer = FakeDriver(cluster.state), FakePeer()
-    chunks = Leader(CONFIG, ports(), driver, cluster.state, 7, RecallStatistics()).chunks
+    chunks = Leader(CONFIG, ports(), driver, FakeView(), 7).chunks
     chunks.connections.set(5, peer)
     chunks.deletion.delete_on(5, [(1, 1)])
     assert [type(request) for request in peer.posted] == [chunk.DeleteChunks]

@@ -296,7 +296,7 @@ class Model:
         if not self.is_exact:
             return
         live = {handle for _, _, handle in tables.chunks.map.all()}
-        assert {one for one, _ in self.state.all_chunks()} == live | self.in_snapshots()
+        assert {one for one, _ in self.state.tables.chunks.all()} == live | self.in_snapshots()
         assert {*self.disks} == live | self.in_snapshots()
         expected, newest = Counter(), {}
         for number, (_, _, tree) in self.snapshots.items():

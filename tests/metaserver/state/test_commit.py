@@ -12,6 +12,7 @@ from tidefs.fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
+from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.effects import ChunksDropped, Orphaned
 from tidefs.metaserver.state.entries import DoubtChunks, GrantChunk, Reap, ReserveHandles
 from tidefs.metaserver.state.records import ChunkRecord, FileChunk
@@ -118,7 +119,7 @@ def test_an_inline_file_becomes_chunked(cluster, file):
     assert cluster.state.chunk(7) == ChunkRecord(file, 0, 40, -1, 0)
     assert cluster.state.totals.chunks == 1
     assert cluster.state.totals.stored_bytes == 10 * MIB
-    assert list(cluster.state.all_chunks()) == [(7, ChunkRecord(file, 0, 40, -1, 0))]
+    assert list(cluster.state.tables.chunks.all()) == [(7, ChunkRecord(file, 0, 40, -1, 0))]
 
 
 def test_outdated_base_is_refused(cluster, file):
@@ -317,7 +318,7 @@ def test_chunks_are_deleted_with_their_file(cluster, file):
     assert cluster.effects == [ChunksDropped([1, 2])]
     totals = cluster.state.totals
     assert (totals.chunks, totals.stored_bytes, totals.inodes) == (0, 0, 1)
-    assert list(cluster.state.tables.chunks.all_dropped()) == []
+    assert list(cluster.state.tables.kv.scan(keys.DROPPED)) == []
 
 
 # --- grants

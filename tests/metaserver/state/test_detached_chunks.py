@@ -149,7 +149,7 @@ def test_truncated_chunks_cannot_be_found_or_committed_again(cluster, long, swep
     if swept:
         sweep(cluster)
     assert cluster.state.chunk(late.handle) is None
-    assert late.handle not in dict(cluster.state.all_chunks())
+    assert late.handle not in dict(cluster.state.tables.chunks.all())
     assert cluster.state.dropped_handle(long, 7) == late.handle
     assert cluster.refused(GrantChunk(late.handle, 9, -1)) is Code.NO_CHUNK
     cluster.do(DoubtChunks([late.handle]))
@@ -308,7 +308,7 @@ class Twins:
         sizes = [(found.size, found.stored_bytes) for found in map(state.attributes, self.files)]
         records = [state.chunk(handle) for handle in range(1, self.next_handle)]
         totals = state.totals.chunks, state.totals.stored_bytes, state.totals.inodes
-        return known, sizes, records, dict(state.all_chunks()), totals
+        return known, sizes, records, dict(state.tables.chunks.all()), totals
 
 
 def test_incremental_deletion_is_indistinguishable_from_immediate_deletion(

@@ -210,7 +210,7 @@ def test_many_snapshots_are_deleted_with_their_volume_in_steps(monkeypatch, clus
     for number in range(7):
         cluster.do(CreateSnapshot(volume, b"%d" % number))
     cluster.do(RemoveVolume(volume, force=True))
-    assert len(cluster.state.snapshots()) == 5
+    assert len(cluster.state.tables.history.snapshots) == 5
     settle(cluster)
     assert not cluster.state.tables.history.epochs
     assert not [*cluster.state.tables.kv.scan(keys.ENDING_SNAPSHOTS)]

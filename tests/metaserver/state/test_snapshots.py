@@ -278,7 +278,7 @@ def test_a_chunk_stays_as_long_as_a_snapshot_has_it(cluster):
     cluster.do(Reap([inode]))
     assert cluster.effects == []
     assert cluster.state.chunk(handle).version == 1
-    assert [one for one, _ in cluster.state.all_chunks()] == [handle]
+    assert [one for one, _ in cluster.state.tables.chunks.all()] == [handle]
     cluster.do(RemoveSnapshot(1, b"one"))
     cluster.do(Reap([]))
     assert cluster.effects == [ChunksDropped([handle])]
@@ -339,7 +339,7 @@ def test_snapshots_are_deleted_with_their_volume(cluster):
     cluster.do(CreateSnapshot(volume, b"one"))
     cluster.do(CreateSnapshot(1, b"one"))
     cluster.do(RemoveVolume(volume, force=True))
-    assert [one.directory for one in cluster.state.snapshots()] == [1]
+    assert [one.directory for one in cluster.state.tables.history.snapshots] == [1]
 
 
 def test_schedules(cluster):
