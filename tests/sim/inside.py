@@ -151,7 +151,7 @@ def what_is_left(cluster: Cluster) -> str:
     locks = [*state.tables.locks.all_held(), *state.tables.locks.all_waiting()]
     if locks or cluster.watch.locks.ledger.held or cluster.watch.locks.ledger.waiting:
         return f"locks that nobody can have any more: {locks[:5]}"
-    known = {handle for handle, _ in state.all_chunks()}
+    known = {handle for handle, _ in state.tables.chunks.all()}
     for other in cluster.chunkservers:
         garbage = other.chunks() - known
         if garbage:

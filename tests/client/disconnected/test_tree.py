@@ -12,6 +12,7 @@ from tidefs.fs.messages import meta
 from tidefs.fs.messages.leases import Confirm, Nodes
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.entries import Entry, FormatCluster, RaiseVersion, Reap
+from tidefs.metaserver.state.keys import LISTING
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.read_requests import READS
@@ -163,7 +164,7 @@ def check_index(tree):
         listed = dict(tree.names(directory))
         assert listed[name] == dentry.inode
         assert tree.kv.get(keys.paired(b"R", dentry.inode, directory) + name) is not None
-    assert sum(1 for _ in tree.tables.names.all_listed()) == sum(1 for _ in tree.tables.names.all())
+    assert len([*tree.tables.kv.scan(LISTING)]) == len([*tree.tables.names.all()])
 
 
 @pytest.mark.parametrize("late", [0, 3])
