@@ -28,18 +28,18 @@ async def assemble_chunk(
 ) -> None:
     """Create the chunk durably on this ``server``. Raises LAYOUT_CHANGED if the sources do not have
     the expected data, and otherwise the errors of ``clone_chunk``."""
-    _check(request)
+    _check_parts(request)
     check_version(store, request.handle, request.version)
     space_bytes = sum(part.length for part in request.parts)
     sources = [
         readers(store, peers, server, source.handle, source.version, source.replicas)
         for source in request.sources
     ]
-    fill = partial(_fill, request, sources)
+    fill = partial(_fill_parts, request, sources)
     await create_chunk(store, request.handle, request.version, space_bytes, fill, committing)
 
 
-def _check(request: AssembleChunk) -> None:
+def _check_parts(request: AssembleChunk) -> None:
     check_new_chunk(request.handle, request.version)
     check_sources(request.sources)
     if len(request.parts) > ASSEMBLED_PARTS_MAX:
@@ -62,7 +62,9 @@ def _check(request: AssembleChunk) -> None:
         end = part.offset + part.length
 
 
-async def _fill(request: AssembleChunk, sources: list[list[Read]], staged: StagedChunk) -> None:
+async def _fill_parts(
+    request: AssembleChunk, sources: list[list[Read]], staged: StagedChunk
+) -> None:
     size = CONTAINER_PIECE_BYTES
     digest = new_digest(request.seed)
     piece, piece_start = bytearray(), 0
@@ -81,7 +83,9 @@ async def _fill(request: AssembleChunk, sources: list[list[Read]], staged: Stage
                 piece_start += size
                 continue
             length = min(end, piece_start + size) - at
-            data = await _read(sources[part.source], part.source_offset + at - part.offset, length)
+            data = await _read_part(
+                sources[part.source], part.source_offset + at - part.offset, length
+            )
             digest.update(data)
             piece += bytes(at - piece_start - len(piece))
             piece += data
@@ -91,7 +95,7 @@ async def _fill(request: AssembleChunk, sources: list[list[Read]], staged: Stage
     add_piece()
 
 
-async def _read(replicas: list[Read], offset: int, length: int) -> Buffer:
+async def _read_part(replicas: list[Read], offset: int, length: int) -> Buffer:
     """Read from the first replica that answers, and remove failed replicas from the list."""
     while True:
         try:

@@ -20,7 +20,7 @@ from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
 from .peers import PeerPool
 
-PIECE_BYTES = 256 * KIB
+AHEAD_PIECE_BYTES = 256 * KIB
 """Small enough that a piece does not delay other requests noticeably."""
 SYNC_BYTES = 4 * MIB
 RETENTION_S = 60
@@ -57,16 +57,16 @@ class FetchedAhead:
         self, copy: StagedChunk, handle: ChunkHandle, source: ServerAddress, bytes_per_s: int
     ) -> None:
         began = trio.current_time()
-        for offset in range(0, CHUNK_BYTES, PIECE_BYTES):
-            request = ReadChunk(handle, NO_VERSION, offset, PIECE_BYTES)
+        for offset in range(0, CHUNK_BYTES, AHEAD_PIECE_BYTES):
+            request = ReadChunk(handle, NO_VERSION, offset, AHEAD_PIECE_BYTES)
             reply, data = await self._peers.exchange(source, request)
             copy.add(data)
             copy.lost = max(copy.lost, reply.lost)
-            if len(data) < PIECE_BYTES:
+            if len(data) < AHEAD_PIECE_BYTES:
                 break
-            if (offset + PIECE_BYTES) % SYNC_BYTES == 0:
+            if (offset + AHEAD_PIECE_BYTES) % SYNC_BYTES == 0:
                 await copy.sync()  # in small steps, because other requests sync this disk too
-            await trio.sleep_until(began + (offset + PIECE_BYTES) / bytes_per_s)
+            await trio.sleep_until(began + (offset + AHEAD_PIECE_BYTES) / bytes_per_s)
         await copy.sync()
 
     async def complete(

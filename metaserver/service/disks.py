@@ -23,8 +23,8 @@ from ...fs.messages.disks import (
 )
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.ports.network import Principal
+from ..chunks import locations
 from ..chunks.last_replicas import files_only_on
-from ..chunks.locations import Chunkserver
 from ..state.read_requests import Answer
 from .leader import Leader
 from .server_list import inode_list
@@ -105,7 +105,7 @@ class DiskRequests:
                 " chunkserver, or one with a metaserver",
             )
 
-    async def _check_no_loss(self, server: Chunkserver, path: str) -> None:
+    async def _check_no_loss(self, server: locations.Chunkserver, path: str) -> None:
         """Refuse to remove a failed disk that may hold the last replica of a chunk, which would
         then count as lost."""
         disks = (await self._connections.call(server.server, GetDisks(), LIST_TIMEOUT_MS)).disks

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator
 
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.process.quantities import format_size
-from ..chunks.locations import Chunkserver
+from ..chunks import locations
 from .leader import Leader
 from .server_list import server_title
 
@@ -38,7 +38,7 @@ def obstacle(leader: Leader, leaving: Collection[int]) -> str:
     return ""
 
 
-def _stored_bytes(leader: Leader, server: Chunkserver) -> int:
+def _stored_bytes(leader: Leader, server: locations.Chunkserver) -> int:
     lengths = [
         leader.state.length_of_chunk(handle)
         for handle, _ in zip(server.replicas.handles, range(SAMPLE), strict=False)
@@ -63,5 +63,5 @@ def notes(leader: Leader) -> Iterator[str]:
         yield f"chunks are being moved from {_name(full)} to {_name(empty)}, which has more space"
 
 
-def _name(server: Chunkserver) -> str:
+def _name(server: locations.Chunkserver) -> str:
     return server_title(CHUNKSERVER, server.server, server.address.host)

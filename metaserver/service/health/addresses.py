@@ -13,7 +13,7 @@ _REMEDY = (
 )
 
 
-def check(leader: Leader) -> Iterator[Alert]:
+def check_addresses(leader: Leader) -> Iterator[Alert]:
     """One finding for each server that fails the leader's probes."""
     members, planned = group_of(leader).members(), leader.windows.remaining_ms()
     for target in live_addresses(leader):

@@ -18,7 +18,7 @@ _START = (
 )
 
 
-def check(leader: Leader) -> Iterator[Alert]:
+def check_chunkservers(leader: Leader) -> Iterator[Alert]:
     """The findings about the chunkservers."""
     yield from _availability(leader)
     yield from _duplicates(leader)

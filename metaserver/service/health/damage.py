@@ -12,7 +12,7 @@ INCIDENTS_LISTED = 20
 """The most incidents that the status lists. One more alert gives the number of the others."""
 
 
-def check(leader: Leader) -> Iterator[Alert]:
+def check_damage(leader: Leader) -> Iterator[Alert]:
     """The findings about bad blocks."""
     # A chunk that cannot be repaired is read repeatedly, and its damage is reported each time.
     incidents = leader.incidents.recent(leader.clock.now_ns())

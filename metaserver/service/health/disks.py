@@ -13,14 +13,14 @@ NEARLY_FULL_PARTS = 20
 """A disk is nearly full when less than 1/NEARLY_FULL_PARTS of it is free."""
 
 
-def check(leader: Leader) -> Iterator[Alert]:
+def check_disks(leader: Leader) -> Iterator[Alert]:
     """DISK_FAILED, DISK_DRAINING, DISK_DRAIN_STALLED and DISK_NEARLY_FULL."""
     for server in leader.chunks.servers.up():
         for disk in server.disks:
-            yield from _check(server, disk)
+            yield from _of_disk(server, disk)
 
 
-def _check(server: Chunkserver, disk: DiskStatus) -> Iterator[Alert]:
+def _of_disk(server: Chunkserver, disk: DiskStatus) -> Iterator[Alert]:
     name = server_name(ServerId(server.server))
     subject = (
         f"on {server.address.host or 'an unnamed host'}, disk {disk.path} of chunkserver {name}"

@@ -9,7 +9,7 @@ from ..leader import Leader
 from ..server_list import server_title
 
 
-def check(leader: Leader) -> Iterator[Alert]:
+def check_internal_errors(leader: Leader) -> Iterator[Alert]:
     """One finding for each process that has had an internal error."""
     of_members = {**leader.driver.member_errors, leader.config.server: internal_errors()}
     for member in leader.driver.core.configuration.places:

@@ -8,7 +8,7 @@ from ..leader import Leader
 from ..server_list import all_servers, server_title
 
 
-def check(leader: Leader) -> Iterator[Alert]:
+def check_maintenance(leader: Leader) -> Iterator[Alert]:
     """One notice for each server in maintenance."""
     remaining_ms = leader.windows.remaining_ms()
     for one in all_servers(leader) if remaining_ms else ():

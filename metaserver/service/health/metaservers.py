@@ -7,7 +7,7 @@ from ..leader import Leader
 from ..server_list import group_of
 
 
-def check(leader: Leader) -> Iterator[Alert]:
+def check_metaservers(leader: Leader) -> Iterator[Alert]:
     """The findings about the metaservers."""
     yield from group_of(leader).alerts()
     for sentence in leader.migration.problems():

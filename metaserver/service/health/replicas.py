@@ -12,7 +12,7 @@ from ..server_list import inode_list
 from .chunkservers import down_chunkservers
 
 
-def check(leader: Leader) -> Iterator[Alert]:
+def check_replicas(leader: Leader) -> Iterator[Alert]:
     """The findings about replicas."""
     yield from _missing(leader)
     yield from _count(leader)

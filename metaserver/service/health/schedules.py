@@ -6,16 +6,16 @@ from ....fs.messages.health import WARNING, Alert, from_sentence
 from ..leader import Leader
 
 
-def check(leader: Leader) -> Iterator[Alert]:
+def check_schedules(leader: Leader) -> Iterator[Alert]:
     """Report the schedules that fail or are stalled."""
-    return _alerts(leader, with_paths=True)
+    return _of_schedules(leader, with_paths=True)
 
 
-def check_without_paths(leader: Leader) -> Iterator[Alert]:
+def count_schedules(leader: Leader) -> Iterator[Alert]:
     """Report only the number of schedules that fail or are stalled."""
-    return _alerts(leader, with_paths=False)
+    return _of_schedules(leader, with_paths=False)
 
 
-def _alerts(leader: Leader, *, with_paths: bool) -> Iterator[Alert]:
+def _of_schedules(leader: Leader, *, with_paths: bool) -> Iterator[Alert]:
     for sentence in leader.snapshot_scheduler.problems(with_paths=with_paths):
         yield from_sentence("SCHEDULE_STALLED", WARNING, sentence, separator="; ")

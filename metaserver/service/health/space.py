@@ -20,7 +20,7 @@ _UNPINNED = {
 }
 
 
-def check(leader: Leader) -> Iterator[Alert]:
+def check_space(leader: Leader) -> Iterator[Alert]:
     """The findings about free space."""
     yield from _chunk_space(leader)
     yield from _metadata_space(leader)

@@ -18,10 +18,10 @@ def check_volumes(tables: Tables) -> Iterator[Finding]:
     """Yield all findings."""
     for volume in tables.volumes.all():
         if volume.root != ROOT:
-            yield from _check(tables, volume)
+            yield from _check_volume(tables, volume)
 
 
-def _check(tables: Tables, volume: VolumeRecord) -> Iterator[Finding]:
+def _check_volume(tables: Tables, volume: VolumeRecord) -> Iterator[Finding]:
     what, root = f"volume {volume.name}", tables.inodes.get(volume.root)
     if root is None:
         if not volume.removed or not volume.inodes:
