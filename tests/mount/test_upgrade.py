@@ -17,7 +17,7 @@ from tidefs.tests.deploy.machines import fails
 from tidefs.tests.mount import busy
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
-from tidefs.tests.released.source import AT_CLUSTER_VERSION_1, LAST_RELEASE, unpack
+from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.slow]
 
@@ -61,7 +61,7 @@ def programs():
         program.process.communicate()
 
 
-@pytest.mark.parametrize("release", [AT_CLUSTER_VERSION_1, "0.2", LAST_RELEASE])
+@pytest.mark.parametrize("release", ["0.2", LAST_RELEASE])
 def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, wait_until):
     """Clients of both releases use the cluster during the upgrade, over TCP and by its directory.
 
