@@ -30,8 +30,8 @@ from ..fs.messages.chunk import (
 from ..fs.messages.hello import CLIENT
 from ..fs.ports.network import Principal
 from ..fs.rpc.peer import Incoming
+from .fences import in_snapshot
 from .validation import check_sources
-from .write_floor import in_snapshot
 
 Handler = Callable[[Incoming], Awaitable[None] | None]
 

@@ -1,5 +1,7 @@
 """Runs one chunkserver on the given ports: opens the disks, wires the components, listens."""
 
+from __future__ import annotations
+
 import logging
 from collections.abc import Callable
 
@@ -9,27 +11,28 @@ from ..fs.access.guard import Guard
 from ..fs.access.identity_network import IdentityNetwork
 from ..fs.access.renewer import Renewer
 from ..fs.errors import TideError, first_error
+from ..fs.ids import ServerId, server_name
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.messages.locations import ServerAddress
-from ..fs.metrics.endpoint import serve_readiness
+from ..fs.messages.monitoring import Sample
+from ..fs.metrics.catalog import labelled, process_info
+from ..fs.metrics.endpoint import serve_metrics, serve_readiness
 from ..fs.metrics.request_meter import RequestMeter
 from ..fs.ports import Ports
 from ..fs.ports.directories import Directories
+from ..fs.ports.disk import DiskSpace
 from ..fs.ports.network import Listener
 from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer, serve
 from .capabilities import CapabilityCheck
 from .config import ChunkserverConfig
-from .damage import PendingReports
 from .disks.administration import DiskAdministration
 from .disks.disk_set import DiskSet, DiskSetup, Observer
-from .leader_fence import load_term_fence
-from .monitor import export_metrics
-from .registration import Reporter
+from .fences import load_term_fence, load_write_floor
+from .registration import PendingReports, Reporter
 from .replication.peers import PeerPool
 from .requests import Service
 from .storage.store import OPEN_FILES_MAX, RunBlocking, Settings, run_inline
-from .write_floor import load_write_floor
 
 log = logging.getLogger(__name__)
 
@@ -148,3 +151,21 @@ async def _serve(
     finally:
         for listener in listeners:
             listener.close()
+
+
+async def export_metrics(
+    config: ChunkserverConfig, ports: Ports, meter: RequestMeter, space: Callable[[], DiskSpace]
+) -> None:
+    """Serve the metrics until cancelled."""
+
+    async def collect() -> list[Sample]:
+        total_bytes, free_bytes = space()
+        samples = [
+            process_info(CHUNKSERVER, host=config.host),
+            Sample("disk_size_bytes", total_bytes),
+            Sample("disk_free_bytes", free_bytes),
+            *meter.samples(),
+        ]
+        return labelled(samples, server=server_name(ServerId(config.server)))
+
+    await serve_metrics(ports.network, config.metrics, collect)

@@ -8,14 +8,16 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext
 from functools import partial
+from itertools import groupby
 from typing import Any
 
 import trio
 
+from ..fs.chunk_blocks import BLOCK_BYTES
 from ..fs.errors import Code, TideError
-from ..fs.fingerprints import pack_segments
+from ..fs.fingerprints import SEED_END, Segment, pack_segments, split_segments
 from ..fs.ids import ChunkHandle, ChunkVersion
-from ..fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
+from ..fs.limits import CHUNK_BYTES, FINGERPRINTED_MAX_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ..fs.messages.base import Done, Message, Request
 from ..fs.messages.chunk import (
     AssembleChunk,
@@ -25,6 +27,7 @@ from ..fs.messages.chunk import (
     ChunkFile,
     ChunkRanges,
     ChunkReceipts,
+    ChunksRead,
     CloneChunk,
     Cloned,
     CopyChunk,
@@ -52,23 +55,17 @@ from ..fs.messages.locations import ServerAddress
 from ..fs.metrics.request_meter import RequestMeter
 from ..fs.rpc.peer import Incoming
 from .capabilities import CapabilityCheck
-from .chunk_summaries import fingerprints, stored_ranges
 from .disks.administration import DiskAdministration
-from .disks.read_all import read_all
 from .disks.stores import Stores
-from .leader_fence import TermFence
-from .replication.assemble_chunk import assemble_chunk
-from .replication.clone_chunk import Committing, clone_chunk
-from .replication.copy_chunk import copy_chunk
-from .replication.fetch_ahead import FetchedAhead
+from .fences import TermFence, WriteFloor
+from .replication.clone_chunk import Committing, assemble_chunk, clone_chunk
+from .replication.copy_chunk import FetchedAhead, copy_chunk
 from .replication.peers import PeerPool
 from .replication.write_chain import WriteChain
 from .replication.write_order import WriteOrder
 from .storage.chunk_format import DATA_START, digest_of
+from .storage.scrub import damaged_blocks
 from .storage.store import stale_version
-from .write_floor import WriteFloor
-
-log = logging.getLogger(__name__)
 
 _Handler = Callable[[Incoming, Any], Awaitable[None] | None]
 _LeaderHandler = Callable[[Any], Awaitable[Message | None]]
@@ -79,6 +76,8 @@ _Source = tuple[ServerAddress, set[Receipt]]
 COPIES_MAX = 4
 CLONES_MAX = 4
 FINGERPRINTINGS_MAX = 4
+
+log = logging.getLogger(__name__)
 
 
 class Service:
@@ -372,3 +371,70 @@ def _handles_of(request: Request[Any]) -> Iterable[int]:
     if isinstance(request, AssembleChunk):
         return request.handle, *(source.handle for source in request.sources)
     return (getattr(request, "handle", 0),)
+
+
+# --- summaries that let a client skip data in a transfer -----------------------------------------
+
+
+async def fingerprints(store: Stores, request: GetFingerprints) -> list[Segment]:
+    """Return the segments of the range, up to the chunk's end. Raises INVALID or NOT_SUPPORTED."""
+    offset, length = request.offset, request.length
+    if not (0 <= length <= FINGERPRINTED_MAX_BYTES and 0 <= offset <= CHUNK_BYTES - length):
+        raise TideError(Code.INVALID, f"fingerprints of {length} bytes at {offset} of a chunk")
+    if not 0 <= request.seed < SEED_END:
+        raise TideError(Code.INVALID, f"seed {request.seed} is out of range")
+    return await split_segments(
+        partial(store.read, request.handle), offset, offset + length, request.seed
+    )
+
+
+async def stored_ranges(store: Stores, handle: int) -> list[tuple[int, int]]:
+    """Return the (start, end) of each run of blocks that are not holes."""
+    # Once the lock is held, all writes at older versions are complete.
+    async with store.loaded(handle) as chunk, chunk.lock:
+        sums = list(chunk.sums)
+    found, start = [], 0
+    for is_stored, run in groupby(sums, key=bool):
+        end = start + len(list(run)) * BLOCK_BYTES
+        if is_stored:
+            found.append((start, end))
+        start = end
+    return found
+
+
+# --- ReadAll: verification at full disk speed ----------------------------------------------------
+
+READ_S = 1.0
+"""A request starts no further chunk after this time."""
+
+
+async def read_all(stores: Stores, request: ReadAll) -> ChunksRead:
+    """Verify the next batch of replicas: see ``ReadAll``."""
+    for disk in stores.disks:
+        await disk.store.inventory.complete.wait()
+    until = trio.current_time() + READ_S
+    after, some = request.after, request.only or stores.handles()
+    handles = sorted(handle for handle in some if handle > after)
+    damaged: list[tuple[int, int, int]] = []
+    unread: list[tuple[int, str]] = []
+    count = read_bytes = 0
+    for handle in handles:
+        entry = stores.entry(handle)
+        if entry is not None:
+            try:
+                async with stores.using(handle) as store:
+                    found = await damaged_blocks(store, handle)
+            except TideError as error:
+                if error.code is not Code.NO_CHUNK:  # NO_CHUNK: deleted meanwhile
+                    unread.append((handle, str(error)))
+            else:
+                damaged += [(handle, entry.version, offset) for offset in found]
+                read_bytes += entry.stored_bytes
+        count += 1
+        after = handle
+        if trio.current_time() >= until:
+            break
+    stored_bytes = sum(disk.store.table.stored_bytes for disk in stores.disks)
+    return ChunksRead(
+        after, count, read_bytes, stored_bytes, damaged, unread, count == len(handles)
+    )

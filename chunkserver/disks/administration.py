@@ -5,8 +5,9 @@ Each change is checked before anything is written, and can be repeated after a c
 
 import logging
 import posixpath
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
+from pathlib import PurePosixPath
 
 import trio
 
@@ -17,6 +18,7 @@ from ...fs.messages.disks import (
     DISKS_MAX,
     DRAIN,
     ONLY_DISK,
+    PATH_MAX_BYTES,
     REMOVE,
     UNDO_DRAIN,
     ApplyToDisk,
@@ -33,15 +35,14 @@ from ..storage.format import check_vacant, format_directory
 from ..storage.journal_format import JOURNAL
 from ..storage.receipts import RECEIPTS
 from ..storage.recovery import BOOT
-from .candidates import check_not_nested, check_path
 from .disk_set import DiskSet
-from .label import Label, new_label, read_label
 from .open_disk import OpenDisk
 from .server_files import FLOOR, TERM, read_number
-from .space import combined
-from .table import FIRST_ID, FIRST_PATH, TABLE, UNOPENED, DiskRecord
+from .stores import combined
+from .table import FIRST_ID, FIRST_PATH, TABLE, UNOPENED, DiskRecord, Label, new_label, read_label
 
 CLOSE_TIMEOUT_S = 10.0
+
 
 log = logging.getLogger(__name__)
 
@@ -362,3 +363,35 @@ async def _fence_on(disk: Disk, name: str) -> int:
     except TideError as error:
         log.warning("a copy of %s cannot be read: %s", name, error)
         return 0
+
+
+# --- whether a directory can become a disk -------------------------------------------------------
+
+
+def check_path(path: str) -> None:
+    """Raise INVALID unless the path is absolute, printable and within the length limit."""
+    if not (path.startswith("/") and path.isprintable() and len(path.encode()) <= PATH_MAX_BYTES):
+        raise TideError(
+            Code.INVALID,
+            f"{path[:100]!r}: the path of a disk must be absolute, printable UTF-8, and at most"
+            f" {PATH_MAX_BYTES} bytes long",
+        )
+
+
+def check_not_nested(directories: Directories, path: str, others: Iterable[str]) -> None:
+    """Raise FOREIGN_FOLDER if the directory contains one of ``others``, or is inside one of them or
+    inside the data directory of any server."""
+    own = PurePosixPath(directories.resolve(path))
+    for other in others:
+        resolved = PurePosixPath(directories.resolve(other))
+        if own.is_relative_to(resolved) or resolved.is_relative_to(own):
+            raise TideError(
+                Code.FOREIGN_FOLDER, f"{path} overlaps the disk {other}: use another directory"
+            )
+    for parent in own.parents:
+        above = directories.disk(str(parent))
+        if above.exists(IDENTITY) and above.exists(LOCK):
+            raise TideError(
+                Code.FOREIGN_FOLDER,
+                f"{path} is inside {parent}, the data directory of a server: use another directory",
+            )

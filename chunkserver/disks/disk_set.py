@@ -1,4 +1,9 @@
-"""Manages the disks of one chunkserver: opens them, retires failed ones, stores the disk table."""
+"""Manages the disks of one chunkserver: opens them, retires failed ones, stores the disk table.
+
+When a disk enters service, the worse of two replicas of one chunk is deleted. Such duplicates
+remain after an interrupted move, and when a failed disk returns after its chunks were copied to the
+other disks. Replicas with equal versions have equal synced data.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +15,7 @@ from typing import NamedTuple
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.ids import ChunkHandle
 from ...fs.messages.disks import DRAINING, FAILED, OK, DiskStatus
 from ...fs.ports import Ports
 from ...fs.ports.directories import Directories, DirectoryLock
@@ -18,16 +24,15 @@ from ...fs.ports.replace_file import replace_file
 from ...fs.process.identity import read_identity
 from ...fs.rpc.handshake import Identity
 from ..storage.chunk import DamagedError
+from ..storage.chunk_table import Entry
 from ..storage.format import is_blank, missing_disk_message, open_directory
 from ..storage.recovery import BOOT
 from ..storage.store import RunBlocking, Settings, Store
-from .duplicates import remove_duplicates
-from .label import Label, read_label
 from .mover import Mover
 from .open_disk import OpenDisk
 from .server_files import ServerFiles
 from .stores import Stores
-from .table import FIRST_PATH, TABLE, UNOPENED, DiskRecord, DiskTable, read_table
+from .table import FIRST_PATH, TABLE, UNOPENED, DiskRecord, DiskTable, Label, read_label, read_table
 
 log = logging.getLogger(__name__)
 
@@ -363,3 +368,42 @@ class DiskSet:
 
     def _request_move(self, handle: int, length: int) -> bool:
         return self._mover.request(handle, length)
+
+
+# --- duplicates ----------------------------------------------------------------------------------
+
+CHUNKS_PER_TURN = 1_000
+
+
+async def remove_duplicates(stores: Stores, new: OpenDisk) -> None:
+    """Resolve the duplicates between the joining disk ``new`` and the disks in service."""
+    if not stores.disks:
+        return
+    await stores.wait_unstaged(new)
+    handles = new.handles()
+    for start in range(0, len(handles), CHUNKS_PER_TURN):
+        some = handles[start : start + CHUNKS_PER_TURN]
+        await _resolve(stores, new, [h for h in some if stores.find(h) or stores.is_unindexed(h)])
+        await trio.lowlevel.checkpoint()
+
+
+async def _resolve(stores: Stores, new: OpenDisk, handles: Sequence[int]) -> None:
+    worse: list[tuple[int, int]] = []
+    for handle in handles:
+        await stores.index(handle)
+        await new.store.inventory.load(ChunkHandle(handle))
+        async with stores.exclusively(handle):
+            joining, existing = new.store.entry(handle), stores.entry(handle)
+            if joining is None or existing is None:
+                continue
+            if _rank(joining) > _rank(existing):
+                await stores.discard(stores.of(handle), [(handle, existing.version)])
+            else:
+                worse.append((handle, joining.version))
+    if worse:
+        log.info("disk %s: deleting %d duplicate replicas", new.path, len(worse))
+        await stores.discard(new, worse)
+
+
+def _rank(entry: Entry) -> tuple[int, bool]:
+    return entry.version, not entry.suspect

@@ -12,8 +12,7 @@ from ...fs.process.process import locked
 from ...fs.rpc.handshake import Identity
 from ..storage.format import check_vacant, format_directory
 from ..storage.store import Settings
-from .label import new_label
-from .table import FIRST_ID, FIRST_PATH, DiskRecord, DiskTable, read_table
+from .table import FIRST_ID, FIRST_PATH, DiskRecord, DiskTable, new_label, read_table
 
 
 async def format_data(

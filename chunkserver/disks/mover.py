@@ -2,7 +2,7 @@
 
 A chunk is first copied while it stays writable. Then its requests are blocked, the source is
 synced, the changed blocks are copied again, the copy is committed, and the source is deleted. A
-crash leaves one replica, or two equal replicas (``duplicates.py``).
+crash leaves one replica, or two equal replicas (``remove_duplicates``).
 """
 
 from __future__ import annotations
@@ -19,8 +19,7 @@ from ...fs.ids import ChunkHandle
 from ...fs.limits import CHUNK_BYTES, MIB
 from ..storage.staged_chunk import StagedChunk
 from .open_disk import OpenDisk
-from .space import choose
-from .stores import Stores
+from .stores import Stores, choose
 
 SCAN_INTERVAL_S = 1.0
 RETRY_AFTER_S = 5.0

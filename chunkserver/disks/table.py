@@ -1,4 +1,4 @@
-"""The disk table, which lists the disks of a chunkserver.
+"""The disk table, which lists the disks of a chunkserver, and the label of each disk.
 
 Each disk has a copy. A further copy is beside the configuration file, so that the server finds its
 other disks when the first is absent. The copy with the highest generation is authoritative. A
@@ -7,11 +7,14 @@ data directory was formatted.
 """
 
 import logging
+from typing import NamedTuple
 
 import msgspec
 
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
+from ...fs.ports.randomness import Randomness
+from ...fs.process.identity import ADOPTED_BY, IDENTITY, read_identity, toml_value
 from ...fs.rpc.handshake import Identity
 from .server_files import read_file
 
@@ -22,6 +25,7 @@ FIRST_ID = "0" * 16
 """The id of a chunkserver's first disk, whose identity file contains no disk id."""
 UNOPENED = "the disk was not opened after it was added"
 """The ``failure`` of a new disk until it is in service."""
+
 
 log = logging.getLogger(__name__)
 
@@ -64,3 +68,36 @@ async def read_table(disk: Disk, name: str, identity: Identity) -> DiskTable | N
     if table is None or (table.cluster, table.server) != (identity.cluster, identity.server):
         return None
     return table
+
+
+class Label(NamedTuple):
+    """``creator``: the chunkserver that formatted the disk, whose id is in all journal records,
+    even after an adoption. ``owner``: the only chunkserver that may open the disk."""
+
+    id: str
+    creator: int
+    owner: int
+
+    def lines(self) -> list[str]:
+        """The additional lines for the identity file of the creator."""
+        adoption = [f"{ADOPTED_BY} = {self.owner}"] if self.owner != self.creator else []
+        return [f"disk = {toml_value(self.id)}", *adoption]
+
+
+def new_label(randomness: Randomness, server: int) -> Label:
+    """The label for an empty disk."""
+    return Label(f"{1 + randomness.below((1 << 63) - 1):016x}", server, server)
+
+
+async def read_label(
+    disk: Disk, identity: Identity, path: str, *, any_server: bool = False
+) -> Label:
+    """Like ``read_identity``, but raises NO_ENTRY if there is no identity file."""
+    found = await read_identity(disk, identity, path, any_server=any_server)
+    if found is None:
+        raise TideError(Code.NO_ENTRY, "no identity file: the disk is unmounted, or emptied")
+    creator = found.get("server")
+    owner = found.get(ADOPTED_BY, creator)
+    if not (isinstance(creator, int) and isinstance(owner, int)):
+        raise TideError(Code.CORRUPT, f"{path}/{IDENTITY} names no server")
+    return Label(str(found.get("disk", FIRST_ID)), creator, owner)

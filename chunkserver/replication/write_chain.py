@@ -1,7 +1,7 @@
 """WriteChunk: chain replication, with one order of writes per chunk.
 
 A write passes from replica to replica. A small synchronous write instead goes from the primary to
-all other replicas (``routes.py``), or arrives from the client with a serial number and no chain.
+all other replicas (``Routes``), or arrives from the client with a serial number and no chain.
 
 On arrival, the server checks without waiting whether the write is a retransmission, is in order,
 and fits on the disk. It then forwards the write and applies it locally, before any later write. The
@@ -29,8 +29,7 @@ from ..disks.stores import Stores
 from ..storage.store import Store, stale_version
 from ..validation import check_locations, check_new_chunk
 from .peers import PeerPool
-from .routes import Routes
-from .write_order import ReplyCache, WriteOrder
+from .write_order import ReplyCache, Routes, WriteOrder
 
 Extent: TypeAlias = tuple[int, memoryview]
 """An offset in the chunk, and the data to write there."""

@@ -1,4 +1,4 @@
-"""The order of writes to each chunk, and a reply cache for retransmitted requests. Pure.
+"""The order and the route of writes to each chunk, and a reply cache for retransmissions. Pure.
 
 Within one chunk version the primary numbers the writes from 1, and every replica accepts them in
 that order without gaps (GFS, section 3.1: serial numbers in lease order). A replica that has
@@ -9,6 +9,12 @@ A write may carry the fencing token of the lock under which its client writes. I
 write with a higher token (Chubby, section 2.4). Tokens are compared within one version only. The
 primary has seen every write at that version, so no replica refuses a write that its primary
 accepted. A write at an older version is always refused; its token only selects the error.
+
+In a chain each server sends the data once, which suits large writes (GFS, section 3.2). The primary
+sends a small synchronous write directly to all other replicas, which avoids two hops in series.
+
+All replicas apply writes in the same order, and a write on one route could overtake an earlier
+write on the other. The route of a chunk therefore changes only while no write to it is in flight.
 """
 
 from collections import OrderedDict
@@ -137,3 +143,32 @@ class ReplyCache(Generic[T]):
         self._replies[key] = answer
         if len(self._replies) > self._count_max:
             self._replies.popitem(last=False)
+
+
+class _Route:
+    __slots__ = ("count", "direct")
+
+    def __init__(self, direct: bool) -> None:
+        self.direct = direct
+        self.count = 0
+
+
+class Routes:
+    """The routes of all chunks with writes that other replicas have not answered yet."""
+
+    def __init__(self) -> None:
+        self._routes: dict[int, _Route] = {}
+
+    def begin(self, handle: int, *, direct: bool) -> bool:
+        """Register a write whose preferred route is ``direct``. Return whether it is sent
+        directly."""
+        route = self._routes.setdefault(handle, _Route(direct))
+        route.count += 1
+        return route.direct
+
+    def end(self, handle: int) -> None:
+        """Unregister a write after all replicas have answered or failed."""
+        route = self._routes[handle]
+        route.count -= 1
+        if not route.count:
+            del self._routes[handle]

@@ -4,12 +4,17 @@ A *sync* makes written data durable: a small amount through a journal record, a 
 a sync of the chunk file. A *checkpoint* writes the header of the chunk file, which makes the
 chunk's journal records obsolete. The header is journaled first, because a crash could tear it while
 it is written in place. It is then written in place, and one sync makes header and data durable.
+
+An abandoned request (its connection breaks, or the server stops listening) must not interrupt the
+steps of a durable change, so they run as a *job*. Only stopping the store interrupts them, with the
+effect of a kill.
 """
 
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Any, Generic, TypeVar
 
 import trio
 
@@ -25,9 +30,6 @@ from .chunk_format import DATA_START, chunk_directory
 from .chunk_table import ChunkTable
 from .journal import Journal
 from .journal_format import Kind, sync_body, write_body
-from .uncancelled import Jobs
-
-log = logging.getLogger(__name__)
 
 FLUSH_S = 5.0
 APPLY_AFTER_S = 0.5
@@ -42,6 +44,8 @@ APPLY_BYTES_PER_TURN = 4 * MIB
 WORKERS = 4
 
 Work = Callable[[Chunk], Awaitable[None]]
+
+log = logging.getLogger(__name__)
 
 
 class Checkpointer:
@@ -390,3 +394,69 @@ def _check(chunk: Chunk) -> None:
         raise TideError(Code.NO_CHUNK, f"chunk {chunk.handle:016x} was deleted")
     if chunk.failure is not None:
         raise chunk.failure
+
+
+# --- jobs ----------------------------------------------------------------------------------------
+
+T = TypeVar("T")
+
+
+class _Job(Generic[T]):
+    def __init__(self, work: Callable[[], Awaitable[T]]) -> None:
+        self._work = work
+        self._ended = trio.Event()
+        self._outcome: list[T] = []
+        self._error: TideError = TideError(Code.UNAVAILABLE, "the chunkserver is shutting down")
+
+    async def run(self) -> None:
+        try:
+            self._outcome.append(await self._work())
+        except TideError as error:
+            self._error = error
+        finally:
+            self._ended.set()
+
+    def abort(self, error: TideError) -> None:
+        self._error = error
+        self._ended.set()
+
+    async def wait(self) -> T:
+        await self._ended.wait()
+        if not self._outcome:
+            raise self._error
+        return self._outcome[0]
+
+
+class Jobs:
+    """Runs jobs in the nursery of the store."""
+
+    def __init__(self) -> None:
+        self.nursery: trio.Nursery | None = None
+        self._waited_for: dict[_Job[Any], None] = {}
+        self._failure: TideError | None = None
+
+    def abort(self, error: TideError) -> None:
+        """Fail all current and future jobs, without waiting for jobs that hang."""
+        self._failure = error
+        for job in self._waited_for:
+            job.abort(error)
+
+    @property
+    def is_aborted(self) -> bool:
+        return self._failure is not None
+
+    async def run(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Run ``work`` to completion, and return its result or raise its TideError."""
+        assert self.nursery is not None, "the store is running"
+        if self._failure is not None:
+            raise self._failure
+        job = _Job(work)
+        try:
+            self.nursery.start_soon(job.run)
+        except RuntimeError:  # the nursery has closed, and ``abort`` is about to be called
+            raise TideError(Code.UNAVAILABLE, "the store has stopped") from None
+        self._waited_for[job] = None
+        try:
+            return await job.wait()
+        finally:
+            del self._waited_for[job]

@@ -39,7 +39,6 @@ from .chunk_format import (
 )
 from .chunk_table import ChunkTable, Entry
 from .durability import Checkpointer
-from .inventory import Inventory
 from .journal import Journal
 from .journal_format import (
     JOURNAL,
@@ -51,6 +50,7 @@ from .journal_format import (
     write_body,
 )
 from .receipts import Receipts
+from .recovery import Inventory
 from .staged_chunk import StagedChunk
 
 log = logging.getLogger(__name__)

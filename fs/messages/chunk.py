@@ -369,7 +369,7 @@ class ReadAll(Request[ChunksRead]):
 
 @method(0x0230)
 class SetWriteFloor(Request[Done]):
-    """Refuse all writes at or below this chunk version: see `chunkserver/write_floor.py`."""
+    """Refuse all writes at or below this chunk version: see `chunkserver/fences.py`."""
 
     version: int
 

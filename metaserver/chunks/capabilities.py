@@ -17,7 +17,7 @@ from ...fs.messages.locations import ChunkLocation
 from ...fs.ports.clock import Clock
 from ...fs.ports.randomness import Randomness
 from ..state.machine import State
-from .connections import ChunkserverConnections
+from .replicas import ChunkserverConnections
 
 ROTATION_INTERVAL_S = 3_600
 RETIRED_MAX = 8

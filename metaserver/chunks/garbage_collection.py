@@ -1,7 +1,7 @@
 """Decides which replicas are garbage: unreferenced, unusable or surplus (GFS section 4.4).
 
 The chunks of a deleted file are deleted immediately (``chunk_manager.py``). This module finds the
-leftovers, and ``garbage_sweeper.py`` has them deleted.
+leftovers, and ``maintenance.py`` has them deleted.
 
 Pure: the functions take the leader's knowledge and return what to delete.
 """
@@ -12,8 +12,8 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from ..state.records import ChunkRecord
-from .domains import Spread, spread_of
 from .locations import Chunkserver, Chunkservers
+from .placement import Spread, spread_of
 
 
 class ChunkView(NamedTuple):

@@ -13,9 +13,8 @@ from ...fs.messages.chunk import ChunkReport
 from ...fs.messages.disks import FAILED, OK, DiskStatus
 from ...fs.messages.health import InternalErrors
 from ...fs.messages.locations import ServerAddress
-from .domains import Site
 from .handle_sets import HandleSet
-from .placement import Candidate
+from .placement import Candidate, Site
 from .replica_table import HeldReplicas, Replica, ReplicaTable
 
 __all__ = ["Chunkserver", "Chunkservers", "Damage", "Replica"]

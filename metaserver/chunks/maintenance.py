@@ -2,30 +2,44 @@
 
 ``locations.py`` records each chunk whose replicas change, and only those chunks are examined.
 Missing replicas are created (``rereplicator.py``), surplus replicas are deleted
-(``garbage_sweeper.py``), and misplaced replicas are moved (``replica_mover.py``). All chunks are
+(``GarbageSweeper``), and misplaced replicas are moved (``replica_mover.py``). All chunks are
 scanned when a term begins, when a replica count changes, and once a day.
+
+Chunks whose replicas may differ get *settled*. These are the chunks in doubt, and those whose
+replicas are all unclean, as after a power loss of all chunkservers. Each such replica has all
+synced data, but can have lost other writes.
+
+Replicas written in the history that a recovery has lost are newer than the state, and count as
+good. A replica that missed those writes also counts as good, but has different contents. So the
+leader logs the newest version, which makes the other replicas stale.
 """
 
-from collections.abc import Callable
+import logging
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from itertools import islice
 from typing import NamedTuple
 
 import trio
 
+from ...fs.errors import TideError
+from ...fs.ids import version_of
 from ...fs.ports.randomness import Randomness
 from ..config import MetaserverConfig
 from ..replication.driver import Driver
 from ..replication.pause_aware_clock import PauseAwareClock
+from ..state.entries import GrantChunk
 from ..state.machine import State
 from ..state.records import ChunkRecord
+from ..state.tables.chunks import NO_CUT
 from .chunk_manager import ChunkManager
-from .garbage_sweeper import GarbageSweeper
+from .garbage_collection import ChunkView, Garbage, GarbageCollector
 from .handle_sets import HandleSet
-from .locations import Chunkserver
-from .newer_replicas import NewerReplicas
+from .locations import Chunkserver, Chunkservers
 from .replica_mover import ReplicaMover
 from .rereplication import need_of
 from .rereplicator import Rereplicator
-from .unsettled_chunks import UnsettledChunks
+from .write_grants import Grants
 
 IDLE_INTERVAL_MS = 10_000
 """The interval between passes while nothing changes."""
@@ -35,6 +49,8 @@ FULL_SCAN_INTERVAL_MS = 24 * 3_600_000
 SEARCHED_AT_ONCE = 20
 CHUNKS_PER_SLICE = 100
 """The number of chunks to process before yielding to other tasks."""
+
+log = logging.getLogger(__name__)
 
 
 class ReplicationSummary(NamedTuple):
@@ -230,3 +246,224 @@ class Maintenance:
 
 def _never(server: Chunkserver) -> bool:
     return False
+
+
+# --- garbage sweeper -----------------------------------------------------------------------------
+
+
+class GarbageSweeper:
+    """Examines chunks that may have garbage replicas, until they have none."""
+
+    def __init__(
+        self,
+        state: State,
+        driver: Driver,
+        chunks: ChunkManager,
+        clock: PauseAwareClock,
+        reservations_known: Callable[[], bool],
+        grace_ns: int,
+        pause_ns: int,
+    ) -> None:
+        """``reservations_known`` returns whether all sessions have reported their reserved chunks.
+        ``pause_ns`` is the interval at which replicas that are not yet garbage are examined
+        again."""
+        self._state = state
+        self._driver = driver
+        self._chunks = chunks
+        self._clock = clock
+        self._reservations_known = reservations_known
+        self._garbage = GarbageCollector(grace_ns)
+        self._pause_ns = pause_ns
+        self._suspects = HandleSet()
+        self._later = HandleSet()
+        """Examined chunks whose replicas may become garbage later."""
+        self._later_ns = 0
+        self.held = HandleSet()
+        """Chunks without a file, retained until a recovery is accepted."""
+
+    def suspect(self, handle: int) -> None:
+        """Queue a chunk for examination."""
+        self._suspects.add(handle)
+
+    def suspect_all(self, handles: HandleSet) -> None:
+        """Queue several chunks for examination."""
+        self._suspects.update(handles)
+
+    async def collect(self) -> bool:
+        """Delete garbage replicas, and return whether there were any. Each call deletes at most one
+        surplus replica of a chunk, so more may remain."""
+        if not self._reservations_known():
+            return False
+        if self._clock.now_ns() >= self._later_ns:
+            self._suspects.update(self._later)
+            self._later.clear()
+            self._later_ns = self._clock.now_ns() + self._pause_ns
+        if self.held and not self._state.tables.recoveries.holds(self.held.first()):
+            self._suspects.update(self.held)
+            self.held.clear()
+        if not self._suspects:
+            return False
+        try:
+            await self._driver.confirm()
+        except TideError as error:
+            log.info("garbage collection waits: %s", error)
+            return False
+        found_any = False
+        while some := self._suspects.take(CHUNKS_PER_SLICE):
+            found_any |= self._collect_some(some)
+            await trio.lowlevel.checkpoint()
+        if found_any:
+            self._later_ns = 0
+        return found_any
+
+    def _collect_some(self, handles: list[int]) -> bool:
+        servers, now_ns = self._chunks.servers, self._clock.now_ns()
+        chunks = {handle: self._state.chunk(handle) for handle in handles}
+        view = ChunkView(
+            servers,
+            chunks.get,
+            self._chunks.reservations.__contains__,
+            self._in_use,
+            lambda chunk: self._state.replica_count_of(chunk.volume),
+        )
+        garbage: dict[int, list[Garbage]] = {}
+        for handle in handles:
+            if chunks[handle] is None and self._state.tables.recoveries.holds(handle):
+                self.held.add(handle)
+                continue
+            up = [server for server in servers.holders(handle) if server.connected]
+            for server in up:
+                if found := self._garbage.garbage_on(server, [handle], view, now_ns):
+                    garbage.setdefault(server.server, []).extend(found)
+            if self._may_become_garbage(handle, chunks[handle], len(up)):
+                self._later.add(handle)
+        for number, unused in garbage.items():
+            self._delete(number, unused)
+        return bool(garbage)
+
+    def _may_become_garbage(
+        self, handle: int, chunk: ChunkRecord | None, replica_count: int
+    ) -> bool:
+        """Whether the chunk must be examined again even if nothing changes. ``replica_count`` is
+        the number of its replicas on servers that are up; none is garbage unless they exceed the
+        replica count."""
+        if chunk is None:
+            return replica_count > 0 and handle not in self._chunks.reservations
+        return replica_count > self._state.replica_count_of(chunk.volume)
+
+    def _in_use(self, handle: int) -> Collection[int]:
+        """The servers whose replica must stay, because a grant names it, or because a grant or a
+        copy is in progress."""
+        grants = self._chunks.grants
+        grant = grants.known(handle)
+        if grant is not None and len(grant.servers) <= grants.wanted(handle):
+            return grant.servers
+        grants.forget(handle)  # the replica count was lowered: the next grant names fewer servers
+        if grants.is_busy(handle):
+            return [holder.server for holder in self._chunks.servers.holders(handle)]
+        return ()
+
+    def _delete(self, server: int, garbage: list[Garbage]) -> None:
+        log.info("deleting %d unused replicas on chunkserver %016x", len(garbage), server)
+        for handle, _ in garbage:
+            self._garbage.deleted(server, handle)
+        unused = [(found.handle, found.version_max) for found in garbage]
+        self._chunks.deletion.delete_on(server, unused)
+
+
+# --- unsettled chunks ----------------------------------------------------------------------------
+
+CHUNKS_PER_PASS = 100
+
+
+class UnsettledChunks:
+    """The unsettled chunks that one leader knows."""
+
+    def __init__(self, grants: Grants) -> None:
+        self._grants = grants
+        self._handles: dict[int, None] = {}
+
+    def examine(self, handle: int, chunk: ChunkRecord) -> None:
+        """Note a chunk that is in doubt or not fully replicated."""
+        if self._grants.is_unsettled(handle, chunk):
+            self._handles[handle] = None
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether ``settle`` has work. The replica of a server that is down would become stale,
+        and may be the only clean one."""
+        return bool(self._handles) and self._grants.have_all_reported()
+
+    async def settle(self) -> None:
+        """Settle some of the chunks. A chunk that fails goes to the end of the queue."""
+        for handle in list(islice(self._handles, CHUNKS_PER_PASS)):
+            if not self.is_busy:
+                return
+            self._handles[handle] = self._handles.pop(handle)
+            with suppress(TideError):
+                await self._grants.settle(handle)
+                del self._handles[handle]
+
+
+# --- newer replicas ------------------------------------------------------------------------------
+
+LOGGED_AT_ONCE = 100
+
+
+def rewritten_files(
+    state: State, servers: Chunkservers, chunks: Iterable[tuple[int, ChunkRecord]]
+) -> tuple[int, ...]:
+    """During the recovery hold, the inodes of the chunks that have a version from the lost history,
+    either on a replica or, once adopted, in the state."""
+    recoveries = state.tables.recoveries
+    if not (lost := recoveries.lost_versions):
+        return ()
+    inodes = {
+        chunk.inode
+        for handle, chunk in chunks
+        if chunk.version in lost
+        or recoveries.was_rewritten(handle)
+        or any(holder.replicas[handle].version in lost for holder in servers.holders(handle))
+    }
+    return tuple(sorted(inodes - {0}))
+
+
+class NewerReplicas:
+    """The chunks with versions from the lost history that one leader has found."""
+
+    def __init__(self, state: State, driver: Driver, servers: Chunkservers) -> None:
+        self._state = state
+        self._driver = driver
+        self._servers = servers
+        self._found = HandleSet()
+
+    def examine(self, handle: int, chunk: ChunkRecord) -> None:
+        """Queue the chunk if a replica has a version from the lost history."""
+        if self._lost_version(handle, chunk):
+            self._found.add(handle)
+
+    async def adopt(self) -> bool:
+        """Log the versions of the queued chunks. Return whether any was logged."""
+        adopted = HandleSet()
+        while some := self._found.take(LOGGED_AT_ONCE):
+            async with trio.open_nursery() as nursery:
+                for handle in some:
+                    nursery.start_soon(self._adopt, handle, adopted)
+        self._servers.changed.update(adopted)
+        return bool(adopted)
+
+    async def _adopt(self, handle: int, adopted: HandleSet) -> None:
+        chunk = self._state.chunk(handle)
+        if chunk is not None and (version := self._lost_version(handle, chunk)):
+            with suppress(TideError):  # the chunk was deleted or granted meanwhile
+                await self._driver.perform(GrantChunk(handle, version, NO_CUT))
+                adopted.add(handle)
+
+    def _lost_version(self, handle: int, chunk: ChunkRecord) -> int:
+        """The newest version of an intact replica, if the lost history has granted it; else 0."""
+        recovery = self._state.tables.recoveries.last
+        if recovery is None or chunk.in_doubt:  # the next grant compares the replicas
+            return 0
+        intact = self._servers.intact(handle, chunk.version + 1)
+        newest = max((holder.replicas[handle].version for holder in intact), default=0)
+        return newest if newest < version_of(recovery.term, 0) else 0

@@ -1,17 +1,42 @@
-"""Chooses servers for new replicas.
+"""Chooses servers for new replicas, across failure domains. Pure.
 
 The choice is random, weighted by free space, and prefers distinct failure domains and hosts.
 Randomness keeps concurrent clients from all filling the emptiest server (GFS section 4.2: equal
 utilisation, few recent creations on each server).
 
 The write grant determines which replica is the primary (``write_grants.py``).
+
+Servers with the same value of one label, by default ``rack``, form a domain. A server without that
+label counts as a domain of its own. Replicas are spread across domains first, then across hosts.
 """
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from ...fs.limits import CHUNK_BYTES
-from .domains import Site, Spread, spread_of
+
+
+class Site(NamedTuple):
+    """The domain and host of a replica or a candidate server. An empty domain is unknown."""
+
+    domain: str
+    host: str
+
+
+class Spread(NamedTuple):
+    """How well replicas are separated. Greater is better, and domains are compared first."""
+
+    domains: int
+    hosts: int
+
+
+def spread_of(sites: Iterable[Site]) -> Spread:
+    """Count the distinct domains and hosts of these sites."""
+    all_sites = list(sites)
+    known = {site.domain for site in all_sites if site.domain}
+    unknown = sum(not site.domain for site in all_sites)
+    return Spread(len(known) + unknown, len({site.host for site in all_sites}))
+
 
 SPACE_PARTS = 20
 """A disk accepts new chunks while 1/SPACE_PARTS of it, or the size of one chunk, is free."""

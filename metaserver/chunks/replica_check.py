@@ -1,8 +1,12 @@
-"""Answers CheckCopies, a read-only check for chunks with missing or surplus replicas.
+"""Read-only checks of replicas: missing and surplus ones, and the last ones on given servers.
 
-The reply reflects what the leader knows at this moment. Writes, copies and deletions in progress
-cause transient findings, so the caller must repeat the request to confirm a finding.
+The reply to CheckCopies reflects what the leader knows at this moment. Writes, copies and deletions
+in progress cause transient findings, so the caller must repeat the request to confirm a finding.
 """
+
+from collections.abc import Iterable, Iterator
+
+import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.check import CheckCopies, ChunkReplicas, ReplicasChecked
@@ -11,7 +15,8 @@ from ..state.machine import State
 from ..state.records import ChunkRecord
 from .chunk_manager import ChunkManager
 from .handle_sets import HandleSet
-from .newer_replicas import rewritten_files
+from .locations import Chunkservers
+from .maintenance import rewritten_files
 
 CHUNKS_AT_ONCE = 500
 """Checking this many chunks takes about 5 ms."""
@@ -78,3 +83,38 @@ def _check_chunk(
     return ChunkReplicas(
         handle, chunk.inode, chunk.index, wanted, len(good), len(offline), unusable
     )
+
+
+CHUNKS_PER_SLICE = 500
+"""The number of chunks to process before yielding to other tasks."""
+
+
+async def files_only_on(state: State, servers: Chunkservers, leaving: Iterable[int]) -> list[int]:
+    """The inodes of files with a chunk that is available on no server outside ``leaving``. A server
+    that has not reported to this leader may hold any chunk."""
+    leaving_ids = set(leaving)
+    found: set[int] = set()
+    for count, handle in enumerate(_suspects(state, servers, leaving_ids)):
+        chunk = state.chunk(handle)
+        if chunk is not None and all(
+            holder.server in leaving_ids for holder in servers.good(handle, chunk.version)
+        ):
+            found.add(chunk.inode)
+        if count % CHUNKS_PER_SLICE == 0:
+            await trio.lowlevel.checkpoint()
+    return sorted(found)
+
+
+def _suspects(state: State, servers: Chunkservers, leaving_ids: set[int]) -> Iterator[int]:
+    """The chunks that these servers hold or may hold. Chunks added meanwhile are not on them."""
+    known = [servers.get(number) for number in leaving_ids]
+    if all(server is not None and server.reported for server in known):
+        for server in known:
+            assert server is not None
+            yield from server.replicas.handles.copy()
+        return
+    last, is_over = 0, False
+    while not is_over:
+        some, last = state.tables.chunks.some(last, CHUNKS_PER_SLICE)
+        yield from (handle for handle, _ in some)
+        is_over = not last

@@ -4,12 +4,17 @@ A move copies the chunk and then deletes the source replica, so the number of re
 If a move is interrupted, garbage collection deletes the surplus replica. Most of the chunk is
 copied while it is still writable.
 
-``moves.py`` decides which replicas to move. Re-replication has priority: no move starts while
-``rereplicator.py`` is active. While a chunkserver is in maintenance, only drains continue.
+Re-replication has priority: no move starts while ``rereplicator.py`` is active. While a chunkserver
+is in maintenance, only drains continue.
+
+A replica is moved off a draining server; out of a failure domain or host that holds another
+replica, if an unused one exists; and from a full server to an emptier one. No move reduces the
+spread of the replicas.
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
 
 import trio
 
@@ -18,17 +23,105 @@ from ...fs.ports.randomness import Randomness
 from ..replication.driver import Driver
 from ..state.machine import State
 from .chunk_manager import ChunkManager
+from .garbage_collection import choose_surplus
+from .handle_sets import RankedChunks
 from .locations import Chunkserver
-from .moves import Move, host_rank_of, improves_balance, move_apart, rank_of, uneven_pairs
-from .ranked_chunks import RankedChunks
+from .placement import Candidate, place, spread_of
+
+UTILISATION_DIFFERENCE = 0.05
+"""Servers whose utilisation differs by less than this fraction are not rebalanced."""
+
+log = logging.getLogger(__name__)
+
+
+class Move(NamedTuple):
+    """Copy a chunk to ``target``, then delete it on ``source``."""
+
+    handle: int
+    source: int
+    target: int
+
+
+def rank_of(holders: Sequence[Chunkserver]) -> int | None:
+    """The urgency of a move: 0 if a holder is draining, otherwise the number of domains if it is
+    lower than the number of replicas. None if the placement is good."""
+    if any(holder.draining for holder in holders):
+        return 0
+    domains = spread_of(holder.site for holder in holders).domains
+    return domains if domains < len(holders) else None
+
+
+def host_rank_of(holders: Sequence[Chunkserver]) -> int | None:
+    """The number of hosts, if it is lower than the number of replicas; otherwise None."""
+    hosts = len({holder.address.host for holder in holders})
+    return hosts if hosts < len(holders) else None
+
+
+def move_apart(
+    handle: int,
+    holders: Sequence[Chunkserver],
+    candidates: Sequence[Candidate],
+    below: Callable[[int], int],
+) -> Move | None:
+    """Choose the move for a misplaced chunk; None if no better server is available now."""
+    first = choose_surplus(holders, holders)
+    sources = [first] if first.draining else sorted(holders, key=lambda one: one is not first)
+    moves = (_move_from(source, handle, holders, candidates, below) for source in sources)
+    return next(filter(None, moves), None)
+
+
+def _move_from(
+    source: Chunkserver,
+    handle: int,
+    holders: Sequence[Chunkserver],
+    candidates: Sequence[Candidate],
+    below: Callable[[int], int],
+) -> Move | None:
+    others = [holder.site for holder in holders if holder is not source]
+    existing = {holder.server for holder in holders}
+    free = [candidate for candidate in candidates if candidate.server not in existing]
+    chosen = place(free, 1, below, beside=others)
+    if not chosen:
+        return None
+    site = next(candidate.site for candidate in free if candidate.server == chosen[0])
+    before = spread_of(holder.site for holder in holders)
+    if not source.draining and spread_of([*others, site]) <= before:
+        return None
+    return Move(handle, source.server, chosen[0])
+
+
+def uneven_pairs(servers: Sequence[Chunkserver]) -> Iterator[tuple[Chunkserver, Chunkserver]]:
+    """The (source, target) pairs to rebalance, the largest difference in utilisation first."""
+    found = [
+        (full, empty)
+        for full in servers
+        for empty in servers
+        if full.utilisation - empty.utilisation >= UTILISATION_DIFFERENCE
+    ]
+    yield from sorted(found, key=lambda pair: pair[1].utilisation - pair[0].utilisation)
+
+
+def improves_balance(
+    length: int, holders: Sequence[Chunkserver], source: Chunkserver, target: Chunkserver
+) -> bool:
+    """Whether moving a chunk of this length brings the utilisation of two servers closer without
+    reducing the spread of its replicas."""
+    if source not in holders or target in holders or not source.total_bytes:
+        return False
+    after = source.utilisation - length / source.total_bytes
+    if after < target.utilisation + length / target.total_bytes:
+        return False
+    others = [holder.site for holder in holders if holder is not source]
+    return spread_of([*others, target.site]) >= spread_of([*others, source.site])
+
+
+# --- replica mover -------------------------------------------------------------------------------
 
 MOVES_AT_ONCE = 4
 LENGTH_MIN = MIB // 4
 """The minimum length charged against the rate limit: syncs dominate the cost of a short chunk."""
 CHUNKS_PER_SLICE = 200
 """The number of chunks to examine before yielding, or before giving up on a pair of servers."""
-
-log = logging.getLogger(__name__)
 
 
 class ReplicaMover:
@@ -45,9 +138,9 @@ class ReplicaMover:
     ) -> None:
         """``bytes_per_s``: the combined rate of all moves; 0 disables moves."""
         self.misplaced = RankedChunks()
-        """Chunks on draining servers or in too few domains, ranked by ``moves.rank_of``."""
+        """Chunks on draining servers or in too few domains, ranked by ``rank_of``."""
         self._sharing_hosts = RankedChunks()
-        """Chunks with several replicas on one host, ranked by ``moves.host_rank_of``."""
+        """Chunks with several replicas on one host, ranked by ``host_rank_of``."""
         self.rebalancing: tuple[Chunkserver, Chunkserver] | None = None
         """The source and target that are being rebalanced."""
         self._state = state

@@ -1,16 +1,24 @@
-"""The leader's requests to chunkservers about the replicas of one chunk.
+"""The leader's requests to chunkservers about replicas, and the connections that carry them.
 
 Each reply updates the location table immediately.
+
+Deleting files can free very many chunks at once, each on several servers. They are processed in
+batches, one per iteration of the event loop, so that other tasks are not delayed.
 """
 
 import contextlib
 import logging
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
+
+import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkVersion, ServerId, server_name
 from ...fs.limits import CHUNK_BYTES
+from ...fs.messages.base import Message, Request
 from ...fs.messages.chunk import (
     ChunkDigest,
     CopyChunk,
@@ -19,16 +27,75 @@ from ...fs.messages.chunk import (
     FetchAhead,
     SetVersion,
 )
+from ...fs.rpc.peer import Peer
+from ..replication.driver import Driver
 from ..state.tables.chunks import NO_CUT
-from .connections import ChunkserverConnections
+from .handle_sets import HandleSet
 from .locations import Chunkservers, Replica
+
+R = TypeVar("R", bound=Message)
+
+log = logging.getLogger(__name__)
+
+
+class ChunkserverConnections:
+    """For each chunkserver that is up, the connection on which it registered."""
+
+    def __init__(self) -> None:
+        self._peers: dict[int, Peer] = {}
+
+    def set(self, server: int, peer: Peer) -> Peer | None:
+        """Use this connection for the server. Return the connection that it replaces, if any."""
+        before = self._peers.get(server)
+        self._peers[server] = peer
+        return before if before is not peer else None
+
+    def drop(self, server: int, peer: Peer) -> bool:
+        """Remove a closed connection. Return whether it was still in use."""
+        if self._peers.get(server) is not peer:
+            return False
+        del self._peers[server]
+        return True
+
+    def servers(self) -> list[int]:
+        """The ids of all connected chunkservers."""
+        return list(self._peers)
+
+    def get(self, server: int) -> Peer | None:
+        return self._peers.get(server)
+
+    async def call(self, server: int, request: Request[R], timeout_ms: int) -> R:
+        """Send a request and return the reply. Raises DISCONNECTED if the server is down."""
+        peer = self._peers.get(server)
+        if peer is None:
+            name = server_name(ServerId(server))
+            raise TideError(Code.DISCONNECTED, f"chunkserver {name} is down")
+        return await peer.call(request, timeout_ms=timeout_ms)
+
+    async def call_all(
+        self, servers: Sequence[int], request: Request[Any], timeout_ms: int
+    ) -> dict[int, Message | TideError]:
+        """Send a request to several servers concurrently. Return the reply or error of each."""
+        outcomes: dict[int, Message | TideError] = {}
+
+        async def one(server: int) -> None:
+            try:
+                outcomes[server] = await self.call(server, request, timeout_ms)
+            except TideError as error:
+                outcomes[server] = error
+
+        async with trio.open_nursery() as nursery:
+            for server in servers:
+                nursery.start_soon(one, server)
+        return outcomes
+
+
+# --- replicas ------------------------------------------------------------------------------------
 
 REQUEST_TIMEOUT_MS = 3_000
 COPY_TIMEOUT_MS = 60_000
 REFUSALS = frozenset({Code.NO_CHUNK, Code.STALE_VERSION})
 """The errors that prove that a server has not accepted a version."""
-
-log = logging.getLogger(__name__)
 
 
 class VersionOutcome(NamedTuple):
@@ -208,3 +275,96 @@ def name_of(handle: int) -> str:
 
 def _server(server: int) -> str:
     return server_name(ServerId(server))
+
+
+# --- deletion ------------------------------------------------------------------------------------
+
+VERSION_MAX = (1 << 63) - 1
+DELETE_TIMEOUT_MS = 10_000
+DELETED_AT_ONCE = 250
+"""The number of chunks in one message. Processing a request or its reply blocks the receiver."""
+
+
+class Deletion:
+    """The deletions of one term. Garbage collection finds those that are unfinished at its end."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        term: int,
+        servers: Chunkservers,
+        connections: ChunkserverConnections,
+    ) -> None:
+        self._driver = driver
+        self._term = term
+        self._servers = servers
+        self._connections = connections
+        self._pieces: deque[Callable[[], None]] = deque()
+        self._work = trio.Event()
+
+    async def run(self) -> None:
+        """Process the batches that ``delete`` has queued, until cancelled."""
+        while True:
+            await self._work.wait()
+            self._work = trio.Event()
+            while self._pieces:
+                self._pieces.popleft()()
+                await trio.lowlevel.checkpoint()
+
+    def delete(self, handles: Iterable[int]) -> None:
+        """Queue the deletion of chunks that belong to no file. Replicas on chunkservers that are
+        down are left to garbage collection."""
+        deleted_handles = list(handles)
+        for start in range(0, len(deleted_handles), DELETED_AT_ONCE):
+            self._add(
+                partial(self._delete_everywhere, deleted_handles[start : start + DELETED_AT_ONCE])
+            )
+
+    def delete_on(self, server: int, chunks: list[tuple[int, int]]) -> None:
+        """Send (handle, version_max) deletions to a chunkserver now, without waiting for the
+        reply."""
+        for start in range(0, len(chunks), DELETED_AT_ONCE):
+            some = chunks[start : start + DELETED_AT_ONCE]
+            self._post(server, some, partial(self._deleted, server, some))
+
+    def _add(self, piece: Callable[[], None]) -> None:
+        self._pieces.append(piece)
+        self._work.set()
+
+    def _delete_everywhere(self, deleted_handles: list[int]) -> None:
+        self._servers.changed.update(HandleSet(deleted_handles))
+        for server, held in self._servers.held_by_each(deleted_handles).items():
+            chunks = [(handle, VERSION_MAX) for handle in held]
+            # These handles are never reused, so processing the reply can be queued as well.
+            drop = partial(self._servers.drops_all, server, held)
+            self._post(server, chunks, partial(self._add, drop))
+
+    def _post(
+        self, server: int, chunks: list[tuple[int, int]], deleted: Callable[[], None]
+    ) -> None:
+        """Send a deletion only while the leader lease holds. Garbage collection finds the rest."""
+        peer = self._connections.get(server)
+        if peer is None or not self._driver.has_lease(self._term):
+            return
+
+        def done(outcome: Message | TideError, payload: memoryview) -> None:
+            if isinstance(outcome, TideError):
+                name = server_name(ServerId(server))
+                log.warning(
+                    "chunkserver %s did not delete %d chunks: %s", name, len(chunks), outcome
+                )
+            else:
+                deleted()
+
+        peer.post(DeleteChunks(chunks), timeout_ms=DELETE_TIMEOUT_MS, done=done)
+
+    def _deleted(self, server: int, chunks: list[tuple[int, int]]) -> None:
+        found = self._servers.get(server)
+        assert found is not None, "it was connected, and no server is forgotten"
+        held = found.replicas
+        deleted_handles = [
+            handle
+            for handle, version_max in chunks
+            if (replica := held.get(handle)) is not None and replica.version <= version_max
+        ]
+        self._servers.drops_all(server, deleted_handles)

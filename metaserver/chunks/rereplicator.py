@@ -9,8 +9,7 @@ from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
 from .chunk_manager import ChunkManager
 from .locations import Chunkserver
-from .rereplication import CopyOrder, UnderReplicated, due_need, next_copies
-from .under_replicated import UnderReplicatedChunks
+from .rereplication import CopyOrder, UnderReplicated, UnderReplicatedChunks, due_need, next_copies
 
 COPIES_AT_ONCE = 4
 COPIES_AT_ONCE_PER_SERVER = 2

@@ -25,15 +25,12 @@ from ..replication.driver import Driver
 from ..state.entries import AddWriter, CutTail, EndPins, GrantChunk
 from ..state.machine import State
 from ..state.records import ChunkRecord
-from ..state.tables.backup_pins import FOR_SPACE
-from ..state.tables.chunk_writers import FAULT
-from ..state.tables.chunks import NO_CUT
-from .connections import ChunkserverConnections
-from .handles import VersionCounter
+from ..state.tables.chunks import FAULT, NO_CUT
+from ..state.tables.recovery import FOR_SPACE
 from .locations import Chunkservers, Replica
 from .placement import place
-from .replicas import Replicas, VersionOutcome, name_of
-from .reservations import Reservation, Reservations
+from .replicas import ChunkserverConnections, Replicas, VersionOutcome, name_of
+from .reservations import Reservation, Reservations, VersionCounter
 
 GRANTS_REMEMBERED = 100_000
 ATTEMPTS = 3

@@ -39,9 +39,8 @@ from ..replication.peers.transport import Transport
 from ..state.entries import RecordKey, SecureCluster, UseToken
 from ..state.operations.access import check_no_replacement
 from ..state.versions import ACCESS, AUTHORITY_REPLACEMENT
-from .holders import trust_in
 from .renewals import Renewals
-from .replacement import AuthorityReplacement
+from .replacement import AuthorityReplacement, trust_in
 
 log = logging.getLogger(__name__)
 

@@ -1,15 +1,16 @@
-"""Answers the requests to list, drain and forget chunkservers.
+"""Answers the requests to list, drain and forget chunkservers, and to change their disks.
 
 A drain that cannot finish is refused before it starts. The state records each drain, so that the
 next leader continues it.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
+from ...fs.messages.access import OWNER
 from ...fs.messages.base import Done
 from ...fs.messages.chunkservers import (
     DOWN,
@@ -21,14 +22,34 @@ from ...fs.messages.chunkservers import (
     ForgetChunkservers,
     ListChunkservers,
 )
+from ...fs.messages.disks import (
+    ADD,
+    ADOPT,
+    DISKS_MAX,
+    FAILED,
+    ONLY_DISK,
+    PATH_MAX_BYTES,
+    REMOVE,
+    ApplyToDisk,
+    ChangeDisk,
+    ClusterDisks,
+    Disks,
+    DisksReported,
+    GetDisks,
+    ListDisks,
+    ReportDisks,
+    ServerDisks,
+)
+from ...fs.messages.hello import CHUNKSERVER
+from ...fs.ports.network import Principal
+from ...fs.process.quantities import format_size
 from ..chunks import locations
-from ..chunks.last_replicas import files_only_on
+from ..chunks.replica_check import files_only_on
 from ..state.entries import DrainServers, ForgetServers
 from ..state.read_requests import Answer
 from ..state.versions import DRAINING
-from .draining import obstacle
 from .leader import Leader
-from .server_list import inode_list
+from .server_list import inode_list, server_title
 
 
 class ChunkserverAdministration:
@@ -125,3 +146,162 @@ def _described(server: locations.Chunkserver) -> Chunkserver:
 
 def _names(servers: Sequence[int]) -> str:
     return ", ".join(f"chunkserver {server_name(ServerId(server))}" for server in servers)
+
+
+# --- draining ------------------------------------------------------------------------------------
+
+SAMPLE = 200
+"""The number of chunk lengths that are sampled to estimate how much data a server stores."""
+
+
+def obstacle(leader: Leader, leaving: Collection[int]) -> str:
+    """Why ``leaving`` and the servers already draining cannot be drained; empty if they can."""
+    servers, state = leader.chunks.servers, leader.state
+    departing = [one for one in servers.all() if one.draining or one.server in leaving]
+    if not leaving and not any(one.replicas for one in departing):
+        return ""
+    remaining = [one for one in servers.not_draining() if one not in departing]
+    wanted = max(state.replica_count_of(volume.root) for volume in state.volumes())
+    if not leader.config.move_rate:
+        return "the metaservers are configured with `move_rate = 0`, so nothing is moved"
+    if len(remaining) < wanted:
+        return (
+            f"{len(remaining)} chunkservers that are up would be left for {wanted} replicas; add"
+            " others first, with `tidefs chunkserver add`"
+        )
+    needed_bytes = sum(_stored_bytes(leader, one) for one in departing)
+    candidates = [one.candidate for one in remaining]
+    free_bytes = sum(one.free_bytes for one in candidates if one.has_space)
+    if needed_bytes > free_bytes:
+        return (
+            f"{format_size(needed_bytes)} must be moved, and the others have"
+            f" {format_size(free_bytes)} free; add others first, with `tidefs chunkserver add`"
+        )
+    return ""
+
+
+def _stored_bytes(leader: Leader, server: locations.Chunkserver) -> int:
+    lengths = [
+        leader.state.length_of_chunk(handle)
+        for handle, _ in zip(server.replicas.handles, range(SAMPLE), strict=False)
+    ]
+    return sum(lengths) * len(server.replicas) // max(1, len(lengths))
+
+
+def notes(leader: Leader) -> Iterator[str]:
+    """Status notes on the replicas that are being moved, with the reasons."""
+    moving = leader.maintenance.moving
+    for server in leader.chunks.servers.all():
+        if server.draining and server.connected:
+            left = f"being drained: {len(server.replicas):,} chunks are left"
+            is_empty = not (server.replicas or server.is_report_incomplete)
+            yield f"{_name(server)} is {'empty, and can be removed' if is_empty else left}"
+    if count := moving.sharing_domain:
+        label = leader.config.domain_label
+        when = "will be" if leader.chunks.servers.in_maintenance else "are being"
+        yield f"{count:,} chunks have replicas with the same {label}: they {when} moved apart"
+    if moving.rebalancing is not None:
+        full, empty = moving.rebalancing
+        yield f"chunks are being moved from {_name(full)} to {_name(empty)}, which has more space"
+
+
+def _name(server: locations.Chunkserver) -> str:
+    return server_title(CHUNKSERVER, server.server, server.address.host)
+
+
+# --- disks ---------------------------------------------------------------------------------------
+
+LIST_TIMEOUT_MS = 3_000
+CHANGE_TIMEOUT_MS = 55_000
+NO_SERVER = 0
+
+
+class DiskRequests:
+    """Disk administration under one leader."""
+
+    def __init__(self, leader: Leader) -> None:
+        self._leader = leader
+        self._servers = leader.chunks.servers
+        self._connections = leader.chunks.connections
+
+    def report(self, server: int, request: ReportDisks) -> Answer:
+        """Answer a ``ReportDisks``."""
+        if len(request.disks) > DISKS_MAX:
+            raise TideError(Code.TOO_LARGE, f"a chunkserver has at most {DISKS_MAX} disks")
+        chunks = self._leader.chunks
+        if self._servers.set_disks(server, request.disks):
+            chunks.changed()
+        return Answer(DisksReported(chunks.versions.next() if request.after_loss else 0))
+
+    async def list_all(self, request: ListDisks) -> Answer:
+        """Answer a ``ListDisks``."""
+        hosts = {one.server: one.address.host for one in self._leader.chunks.all_servers()}
+        wanted = [server for server in sorted(hosts) if request.server in (0, server)]
+        outcomes = await self._connections.call_all(wanted, GetDisks(), LIST_TIMEOUT_MS)
+        found = []
+        for server in wanted:
+            outcome, known = outcomes[server], self._servers.get(server)
+            is_up, error = self._servers.is_up(server), ""
+            disks = [] if known is None else list(known.disks)
+            if isinstance(outcome, Disks):
+                disks = outcome.disks
+            elif isinstance(outcome, TideError) and is_up:
+                error = str(outcome)
+            found.append(ServerDisks(server, hosts[server], is_up, error, disks))
+        return Answer(ClusterDisks(found))
+
+    async def change(self, request: ChangeDisk, principal: Principal | None) -> Answer:
+        """Answer a ``ChangeDisk``."""
+        if len(request.path) > PATH_MAX_BYTES or len(request.action) > PATH_MAX_BYTES:
+            raise TideError(Code.INVALID, f"the path of a disk has at most {PATH_MAX_BYTES} bytes")
+        if request.action in (ADD, ADOPT):
+            self._check_may_add(request.server, principal)
+        server = self._servers.get(request.server)
+        name = f"chunkserver {server_name(ServerId(request.server))}"
+        if server is None or not server.connected:
+            raise TideError(Code.UNAVAILABLE, f"{name} is down: start it first")
+        if request.action == REMOVE and not request.accept_loss:
+            await self._check_no_loss(server, request.path)
+        in_service = await self._in_service() if request.action == ADOPT else ()
+        order = ApplyToDisk(request.action, request.path, in_service)
+        return Answer(await self._connections.call(server.server, order, CHANGE_TIMEOUT_MS))
+
+    async def _in_service(self) -> tuple[tuple[int, str], ...]:
+        await self._leader.chunks.wait_settled()
+        up = self._servers.up()
+        return (
+            *((one.server, ONLY_DISK) for one in up if not one.disks),
+            *((one.server, disk.id) for one in up for disk in one.disks if disk.state != FAILED),
+        )
+
+    def _check_may_add(self, server: int, principal: Principal | None) -> None:
+        """Check who adds a disk: access to files does not permit writing to another machine's
+        directories."""
+        if principal is None or principal.number == OWNER:
+            return
+        access = self._leader.state.access(principal.number)
+        if access is None or not (access.is_owner or (CHUNKSERVER, server) in access.servers):
+            raise TideError(
+                Code.ACCESS_DENIED,
+                "this machine may not add a disk to that chunkserver: use the machine of the"
+                " chunkserver, or one with a metaserver",
+            )
+
+    async def _check_no_loss(self, server: locations.Chunkserver, path: str) -> None:
+        """Refuse to remove a failed disk that may hold the last replica of a chunk, which would
+        then count as lost."""
+        disks = (await self._connections.call(server.server, GetDisks(), LIST_TIMEOUT_MS)).disks
+        failed = {one.id for one in disks if one.state == FAILED and one.id}
+        if not failed or any(one.path == path and one.id not in failed for one in disks):
+            return
+        await self._leader.chunks.wait_settled()
+        if any(one.is_report_incomplete for one in self._servers.up()) or not failed <= {
+            d.id for d in server.disks if d.state == FAILED
+        }:
+            raise TideError(Code.BUSY, "a chunkserver is reporting its replicas", delay_ms=200)
+        if files := await files_only_on(self._leader.state, self._servers, [NO_SERVER]):
+            shown = inode_list(files)
+            raise TideError(
+                Code.WOULD_BLOCK,
+                f"{path} may have the last replica of {len(files):,} files (inode {shown})",
+            )

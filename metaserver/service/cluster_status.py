@@ -12,7 +12,7 @@ from ..state.quota_reads import free_bytes_of_owners, owner_notes
 from ..state.read_requests import Answer
 from ..state.snapshot_reads import live_inode_for
 from ..state.snapshots.held_space import TOTAL
-from . import draining
+from . import chunkservers
 from .health.checks import alerts
 from .leader import Leader
 from .server_list import all_servers
@@ -100,7 +100,7 @@ def _notes(leader: Leader) -> Iterator[str]:
     """Informational notes, which are not problems."""
     if stored_bytes := leader.state.tables.trash.stored_bytes():
         yield f"deleted files take {format_size(stored_bytes)} in the trash, until space is needed"
-    yield from draining.notes(leader)
+    yield from chunkservers.notes(leader)
     yield from leader.migration.notes()
     if note := leader.view.storage_note():
         yield note

@@ -11,7 +11,7 @@ from ...fs.limits import FEED_ANNOUNCE_TIMEOUT_MS, FEED_EVENTS_MAX, FEED_RETENTI
 from ...fs.messages.feed import AnnounceFeeds, FeedGrew, FileIsIn
 from ...fs.rpc.peer import Peer
 from ..replication.driver import Driver
-from ..sessions.connections import SessionConnections
+from ..sessions.session_manager import SessionConnections
 from ..state.entries import KeepFeed, Noop, TrimFeed
 from ..state.machine import State
 from ..state.operations.feeds import has_expired_event, must_stop

@@ -21,10 +21,9 @@ from ..replication.pause_aware_clock import HEARTBEATS_PER_GAP, PauseAwareClock
 from ..sessions.arbiter import Arbiter
 from ..sessions.budget_recalls import BudgetRecalls
 from ..sessions.coherence import Coherence
-from ..sessions.connections import SessionConnections
 from ..sessions.failed_writers import FailedWriters
 from ..sessions.recalls import Recalls
-from ..sessions.session_manager import SessionManager
+from ..sessions.session_manager import SessionConnections, SessionManager
 from ..state.effects import (
     AccessChanged,
     ChunksDoubted,
@@ -40,7 +39,6 @@ from ..state.effects import (
     SessionStarted,
 )
 from ..state.entries import FormatCluster
-from .corrections import Corrections
 from .feeds import FeedKeeper
 from .incidents import IncidentLog
 from .maintenance_windows import MaintenanceWindows
@@ -50,6 +48,7 @@ from .mutations import Mutations
 from .reachability import Reachability
 from .snapshot_schedule import SnapshotScheduler
 from .snapshots import SnapshotCreator
+from .state_check import Corrections
 from .trash_purger import TrashPurger
 from .volume_removal import VolumeRemover
 

@@ -15,7 +15,7 @@ from ...fs.messages.maintenance import (
     StopMaintenance,
     Windows,
 )
-from ..chunks.last_replicas import files_only_on
+from ..chunks.replica_check import files_only_on
 from ..state.entries import SetWindows
 from ..state.read_requests import Answer
 from .leader import Leader

@@ -15,9 +15,9 @@ from ...fs.log import WarningLimiter
 from ..chunks.chunk_manager import ChunkManager
 from ..replication.driver import Driver
 from ..replication.pause_aware_clock import PauseAwareClock
-from ..state.cluster_settings import maintenance_windows
 from ..state.entries import SetWindows
 from ..state.machine import State
+from ..state.tables.servers import maintenance_windows
 
 LOG_EVERY_MS = 5_000
 _MS = 10**6

@@ -12,9 +12,9 @@ from ...fs.errors import Code, TideError
 from ...fs.messages import meta
 from ...fs.messages.access import Access
 from ...fs.snapshot_inodes import TRASH, TRASH_NAME, inode_in, split
+from ..sessions.coherence import perform_own
 from ..state.rights import Rights
 from .leader import Leader
-from .own_changes import perform_own
 
 _DIRECTORY_FIELD: dict[type, str] = {
     meta.Create: "parent",

@@ -36,9 +36,9 @@ from ...fs.tls.signatures import ParsedCertificate, examine, has_signed, sign
 from ..replication.driver import Driver
 from ..replication.peers.transport import Transport
 from ..state.entries import RecordKey
-from ..state.tables.key_records import Rotation
+from ..state.tables.accesses import Rotation
 from ..state.versions import AUTHORITY_REPLACEMENT
-from .holders import members_of, trust_in
+from .replacement import members_of, trust_in
 
 POLL_S = 0.25
 FORWARD_REFUSAL_S = 1.0

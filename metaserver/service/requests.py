@@ -46,18 +46,16 @@ from ..state.quota_reads import list_quotas, scope_of
 from ..state.read_requests import READS, Answer, content
 from ..state.tables.sessions import nonce_of
 from .authorization import Authorization
-from .chunkservers import ChunkserverAdministration
-from .clients import ClientAdministration
+from .chunkservers import ChunkserverAdministration, DiskRequests
+from .clients import ClientAdministration, check_history, get_reply
 from .cluster_status import answer_space, status
 from .compound import Execution, parse
-from .disks import DiskRequests
 from .incidents import Incident
 from .leader import Leader
 from .maintenance_mode import MaintenanceMode
 from .own_trash import is_in_virtual_trash, redirected
 from .prefetch import Prefetches
 from .replica_count import set_replica_count
-from .returning_clients import check_history, get_reply
 from .snapshot_owners import SnapshotOwners
 from .validation import check_files, validate
 from .watchers import Watchers

@@ -35,8 +35,14 @@ from ..state.operations.snapshots import described
 from ..state.read_requests import Answer
 from ..state.tables.inode import Inode
 from .leader import Leader
-from .snapshot_retention import DAILY, HOURLY
-from .snapshot_schedule import all_scheduled, schedule_of, scheduled_after, scheduled_names
+from .snapshot_schedule import (
+    DAILY,
+    HOURLY,
+    all_scheduled,
+    schedule_of,
+    scheduled_after,
+    scheduled_names,
+)
 
 FIRST_RUN_TIMEOUT_S = 6
 """How long ``SetOwnSchedule`` waits for the first run. It is less than the timeout of a call."""

@@ -4,7 +4,7 @@ Clients may have unsent changes under write leases, so all write leases end firs
 granted meanwhile. Then the chunkservers are told to refuse writes at the versions that clients
 have, and no new version is granted until the snapshot is logged. From then on, a write to one of
 its chunks needs copy-on-write. Pending truncations that a file has grown past are applied
-beforehand (`metaserver/chunks/pending_truncations.py`).
+beforehand (`metaserver/chunks/copy_on_write.py`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from ..chunks.chunk_manager import ChunkManager
 from ..replication.driver import Driver
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..sessions.coherence import Coherence
-from ..sessions.counted_marks import NO_SESSION
+from ..sessions.leases import NO_SESSION
 from ..state.entries import PinChunks
 from ..state.machine import State
 

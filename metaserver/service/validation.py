@@ -32,7 +32,7 @@ from ...fs.replicated_limits import GUARDS_MAX
 from ..state.machine import State
 from ..state.operations.checks import TIME_END, check_not_in_trash, writes_to_trash
 from ..state.operations.feeds import check_closes
-from ..state.operations.replace import check_available
+from ..state.operations.link import check_available
 from ..state.versions import CHANGE_FEEDS, TRANSACTIONS, UNCHANGED_IN_TRASH
 
 SIGNED = frozenset({(ListDamage, "number"), (Access, "volume"), (BatchedChange, "base")})

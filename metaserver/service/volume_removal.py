@@ -17,9 +17,8 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.meta import Change, DirectoryEntry, RemoveDirectory, Unlink
 from ...fs.messages.volumes import MountVolume, RemoveVolume
 from ..replication.driver import Driver
-from ..sessions.coherence import Coherence
+from ..sessions.coherence import Coherence, perform_own
 from ..state.machine import State
-from .own_changes import perform_own
 
 NAMES_AT_ONCE = 64
 """The number of removals proposed at once, limited so that other requests are still served."""

@@ -24,11 +24,10 @@ from ..replication.driver import Driver
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.entries import ReleaseBudgets
 from ..state.machine import State
-from ..state.tables.budgets import Selection
-from ..state.tables.quotas import ReservedError
+from ..state.tables.quotas import ReservedError, Selection
 from .coherence import Coherence
-from .connections import SessionConnections
 from .session_leases import SessionLeases
+from .session_manager import SessionConnections
 
 WITHHELD_MS = 2 * BACKOFF_MAX_MS
 """How long an owner gets no budget after a change has had to wait for its budgets."""

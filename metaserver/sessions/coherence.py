@@ -10,6 +10,14 @@ the state shows their current targets. So the change waits for logged changes th
 names.
 
 ``arbiter.py`` decides what a request waits for. `docs/design/leases.md` has the order of all waits.
+
+The end of file that the holder of an append lock knows is protected too. A holder with leases
+appends under a write lease, so a recall tells it of every change. A holder without leases relies on
+the size in its grant. Until that holder releases the lock, other sessions can neither change the
+size nor get a write lease, under which they could change it locally.
+
+A request for the append lock waits for the requests that were already waiting, so appenders cannot
+starve them. The holder itself waits for none of these requests.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
@@ -23,19 +31,26 @@ from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.limits import WRITE_LEASE_TIMEOUT_MS
 from ...fs.messages.base import Request
-from ...fs.messages.locks import LockKind
-from ...fs.messages.meta import Change, ReadDirectory, Rename, Unlink
+from ...fs.messages.locks import LockKind, SetLock
+from ...fs.messages.meta import (
+    Change,
+    Commit,
+    Publish,
+    Punch,
+    ReadDirectory,
+    Rename,
+    SetAttributes,
+    Unlink,
+)
 from ...fs.messages.quotas import SetQuota
 from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
 from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume
+from ..replication.driver import Driver
 from ..state.entries import PinChunks
 from ..state.machine import State
 from ..state.read_requests import Answer
-from .append_holders import AppendHolders
-from .arbiter import Arbiter, Obstacle
-from .counted_marks import NO_SESSION, CountedMarks
-from .grace_period import GracePeriod
-from .leases import Leases
+from .arbiter import Arbiter, GracePeriod, Obstacle
+from .leases import NO_SESSION, CountedMarks, Leases
 from .read_write_sets import (
     Inodes,
     Names,
@@ -449,3 +464,84 @@ class Coherence:
             if locks.count_held(inode, kind)
             for lock in (*locks.held(inode, kind), *locks.waiting(inode, kind))
         )
+
+
+# --- append holders ------------------------------------------------------------------------------
+
+
+class AppendHolders:
+    """The append locks of sessions without leases. A ``ticket`` identifies a request until
+    ``end``."""
+
+    def __init__(self, state: State, leases: Leases) -> None:
+        self._state = state
+        self._leases = leases
+        self._logged: dict[object, tuple[int, int]] = {}
+        """The inode and the session of each lock request that is logged, but not applied."""
+        self._waiting: dict[object, int] = {}
+        """The inode of each request that has had to wait for a holder."""
+        self._ahead: dict[object, list[object]] = {}
+        """For each lock request, the requests that were waiting when it arrived."""
+
+    def delays(self, ticket: object, session: int, change: Change[Any]) -> bool:
+        """Whether a change must wait."""
+        if isinstance(change, SetLock) and self._is_append_without_leases(session, change):
+            waiting = [one for one, inode in self._waiting.items() if inode == change.inode]
+            ahead = self._ahead.setdefault(ticket, waiting)
+            is_behind = any(one in self._waiting for one in ahead)
+            return is_behind and session not in self._holders(change.inode)
+        if isinstance(change, SetAttributes | Commit | Publish | Punch) and change.size is not None:
+            return self.excludes(ticket, session, change.inode)
+        return False
+
+    def excludes(self, ticket: object, session: int, inode: int) -> bool:
+        """Whether another session relies on the size of the file. A session that got the lock from
+        the queue learns the size only after the recall of a write lease."""
+        holders = self._holders(inode)
+        if not holders or holders[0] == session:
+            return False
+        if self._leases.is_exclusive_elsewhere(holders[0], (inode,)):
+            return False
+        self._waiting[ticket] = inode
+        return True
+
+    def is_requested(self, inode: int) -> bool:
+        """Whether a logged request may be about to grant the lock."""
+        return any(locked == inode for locked, _ in self._logged.values())
+
+    def proposed(self, ticket: object, session: int, change: Change[Any]) -> None:
+        """Record that a change is logged."""
+        if isinstance(change, SetLock) and self._is_append_without_leases(session, change):
+            self._logged[ticket] = change.inode, session
+
+    def end(self, ticket: object) -> None:
+        """Forget a request whose outcome is known."""
+        for table in (self._logged, self._waiting, self._ahead):
+            table.pop(ticket, None)
+
+    def _holders(self, inode: int) -> list[int]:
+        """The holder, followed by the sessions that may be about to get the lock."""
+        locks = self._state.tables.locks
+        is_held = locks.count_held(inode, LockKind.APPEND)
+        held = [one.session for one in locks.held(inode, LockKind.APPEND)] if is_held else []
+        logged = [session for locked, session in self._logged.values() if locked == inode]
+        return [*filter(self._has_no_leases, held), *logged]
+
+    def _is_append_without_leases(self, session: int, request: SetLock) -> bool:
+        return request.kind is LockKind.APPEND and self._has_no_leases(session)
+
+    def _has_no_leases(self, session: int) -> bool:
+        record = self._state.session(session)
+        return record is not None and not record.leases
+
+
+# --- the leader's own changes --------------------------------------------------------------------
+
+
+async def perform_own(driver: Driver, coherence: Coherence, change: Change[Any]) -> None:
+    """Recall the leases that a change affects, then apply it. Raises TideError if it is refused."""
+    with coherence.changing(NO_SESSION, change) as pending:
+        await coherence.wait_free(pending)
+        driver.state.precheck(change)  # members of earlier releases may not know the entry
+        coherence.proposed(pending)  # no other task runs between this and ``perform``
+        await driver.perform(change)

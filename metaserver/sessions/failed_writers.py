@@ -1,4 +1,4 @@
-"""Ends the records of chunk writers (`metaserver/state/tables/chunk_writers.py`).
+"""Ends the records of chunk writers (`metaserver/state/tables/chunks.py`).
 
 If the writer has failed, its chunks become in doubt, so that they are settled before their next
 use, and the cached data of their files becomes invalid.
@@ -14,10 +14,9 @@ from ...fs.replicated_limits import WRITERS_DROPPED_MAX
 from ..replication.driver import Driver
 from ..state.entries import AddWriter, DoubtChunks, DropWriter
 from ..state.machine import State
-from ..state.tables.chunk_writers import FAULT
+from ..state.tables.chunks import FAULT
 from .coherence import Coherence
-from .counted_marks import NO_SESSION
-from .leases import Leases
+from .leases import NO_SESSION, Leases
 
 INODES_PER_SLICE = 100
 """The number of inodes to look up before yielding to other tasks."""

@@ -7,7 +7,7 @@ it.
 
 from collections.abc import Iterable
 
-from .grace_period import GracePeriod
+from .arbiter import GracePeriod
 
 
 class OpenFiles:

@@ -3,7 +3,7 @@
 After a failover no orphan is deleted until the open files are known. Only *leftovers* are deleted
 immediately, because no session can have them open: the chunks truncated from long files, and the
 contents of removed snapshots. The staging file of an interrupted upload is retained for a limited
-time (`retained_uploads.py`).
+time, so that the upload can resume. That is recorded in memory only.
 """
 
 import logging
@@ -13,12 +13,12 @@ from itertools import islice
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.limits import UPLOAD_RETENTION_MS, UPLOADS_RETAINED_MAX
 from ..replication.driver import Driver
 from ..state.entries import Reap
 from ..state.machine import State
 from .leases import Leases
 from .open_files import OpenFiles
-from .retained_uploads import RetainedUploads
 
 REAPED_AT_ONCE = 100
 """The most inodes in one entry. With snapshots, each takes about 0.15 ms of CPU."""
@@ -28,6 +28,7 @@ RETRY_MS = 1_000
 REAP_TIMEOUT_MS = 3_000
 """How long a new orphan is expected to release its space. A client reports a close after some 100
 ms, or later under load."""
+
 
 log = logging.getLogger(__name__)
 
@@ -153,3 +154,47 @@ class OrphanReaper:
             # An inode in the trash may be restored, and its holders still rely on their leases.
             inodes = self._state.tables.inodes
             self._leases.forget([one for one in unused if inodes.get(one) is None])
+
+
+NS_PER_MS = 1_000_000
+
+
+class RetainedUploads:
+    """The retained staging files of each machine, identified by its access number. Methods that
+    change the table return the inodes that they release."""
+
+    def __init__(self) -> None:
+        self._machines: dict[int, int] = {}
+        """The machine of each inode."""
+        self._until_ns: dict[int, dict[int, int]] = {}
+        """The expiry times by machine and inode, the earliest first."""
+
+    def machine_of(self, inode: int) -> int | None:
+        """The machine for which an inode is retained, or None."""
+        return self._machines.get(inode)
+
+    def retain(self, machine: int, inode: int, now_ns: int) -> list[int]:
+        """Retain an inode from now on. If the machine has too many, its oldest is released."""
+        self.discard(inode)
+        self._machines[inode] = machine
+        own = self._until_ns.setdefault(machine, {})
+        own[inode] = now_ns + UPLOAD_RETENTION_MS * NS_PER_MS
+        return self.discard(next(iter(own))) if len(own) > UPLOADS_RETAINED_MAX else []
+
+    def discard(self, inode: int) -> list[int]:
+        """Release an inode."""
+        machine = self._machines.pop(inode, None)
+        if machine is None:
+            return []
+        del self._until_ns[machine][inode]
+        if not self._until_ns[machine]:
+            del self._until_ns[machine]
+        return [inode]
+
+    def expire(self, now_ns: int) -> list[int]:
+        """Release the inodes whose retention has expired."""
+        expired: list[int] = []
+        for own in list(self._until_ns.values()):
+            while own and own[oldest := next(iter(own))] <= now_ns:
+                expired += self.discard(oldest)
+        return expired

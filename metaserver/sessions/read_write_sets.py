@@ -31,7 +31,7 @@ from ..state import entries, keys
 from ..state.ancestry import DEPTH_MAX
 from ..state.machine import State
 from ..state.operations.correct import LOST_FOUND
-from ..state.operations.restore import next_entries, source_of
+from ..state.operations.trash import next_entries, source_of
 
 Inodes: TypeAlias = tuple[int, ...]
 Names: TypeAlias = tuple[tuple[int, bytes], ...]

@@ -28,10 +28,9 @@ from ...fs.rpc.peer import Peer
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
 from .arbiter import Arbiter
-from .connections import SessionConnections
 from .leases import Leases, PendingRecall
 from .read_write_sets import reply_set
-from .session_manager import SessionManager
+from .session_manager import SessionConnections, SessionManager
 
 _MS = 10**6
 DELAYS_LOGGED_AT = 3

@@ -78,7 +78,7 @@ class StartSession(Request[SessionOpened]):
 
 @method(0x0390)
 class NameTerm(Request[Done]):
-    """Give the current term a random name, unless it has one: see `tables/terms.py`."""
+    """Give the current term a random name, unless it has one: see `tables/recovery.py`."""
 
     name: bytes
 

@@ -24,9 +24,8 @@ from . import keys
 from .kv import KeyValue
 from .records import Totals
 from .snapshots.held_space import HeldSpace
-from .snapshots.preserved import Version, Versions
+from .snapshots.preserved import SnapshotList, SnapshotRecord, Version, Versions, newest_of
 from .snapshots.reach import Reach
-from .snapshots.snapshot_list import SnapshotList, SnapshotRecord, newest_of
 
 __all__ = ["History", "Past", "SnapshotRecord"]
 

@@ -39,11 +39,11 @@ From cluster version 3 on:
 | key                             | value (codec.pack)                                  |
 |---------------------------------|-----------------------------------------------------|
 | 0x80 inode, directory, cookie   | the name, raw: see ``back_references.py``           |
-| 0x81 directory                  | TreeSize and its reported part: ``tree_sizes.py``   |
+| 0x81 directory                  | TreeSize, its reported part: ``usage_counting.py``  |
 | 0x82 directory                  | nothing: its size is not reported to its parent yet |
-| 0x83 volume, kind, id           | (stored bytes, inodes): see ``owner_usage.py``      |
+| 0x83 volume, kind, id           | (stored bytes, inodes): see ``usage_counting.py``   |
 | 0x88 volume, kind, id           | (byte limit, inode limit): see ``quotas.py``        |
-| 0x89 session                    | its budgets: see ``budgets.py``                     |
+| 0x89 session                    | its budgets: see ``quotas.py``                      |
 | 0x90 to 0x94                    | the trash: see ``trash_records.py``                 |
 | 0x98 key, 0, epoch              | 1, or empty: see ``snapshots/preserved.py``         |
 | 0x99 handle or 0, inode, epoch  | a length: see ``snapshots/held_space.py``           |
@@ -54,7 +54,7 @@ From cluster version 3 on:
 | 0xa5                            | (server, remaining ms) of each maintenance window   |
 | 0xa8                            | RecoveryRecord: see ``tables/recovery.py``          |
 | 0xa9                            | wall-clock time of the last backup, in nanoseconds  |
-| 0xae                            | Rotation: see ``key_records.py``                    |
+| 0xae                            | Rotation: see ``accesses.py``                       |
 | 0xaf role, number               | KeyRecord                                           |
 | 0xb2 to 0xb5                    | change feeds: see ``tables/feeds.py``               |
 
@@ -62,12 +62,12 @@ From cluster version 4 on:
 
 | key                             | value (codec.pack)                                  |
 |---------------------------------|-----------------------------------------------------|
-| 0xbc handle, session            | the inode: see ``tables/chunk_writers.py``          |
+| 0xbc handle, session            | the inode: see ``tables/chunks.py``                 |
 | 0xbd session, inode, handle     | nothing: the same record, by session                |
 | 0xc8 session                    | (machine, index of its end): ``tables/sessions.py`` |
-| 0xc9 term                       | (name, last index): see ``tables/terms.py``         |
+| 0xc9 term                       | (name, last index): see ``tables/recovery.py``      |
 | 0xca handle                     | nothing: rewritten in a lost history                |
-| 0xd0                            | the pins of backups: see ``tables/backup_pins.py``  |
+| 0xd0                            | the pins of backups: see ``tables/recovery.py``     |
 | 0xd1 index of a pin, handle     | the length of a chunk that only this pin holds      |
 
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).

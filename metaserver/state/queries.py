@@ -32,8 +32,7 @@ from .records import (
     VolumeRecord,
 )
 from .tables.catalog import Tables
-from .tables.chunk_writers import ChunkWriters
-from .tables.chunks import INDEX_END, NO_CUT
+from .tables.chunks import INDEX_END, NO_CUT, ChunkWriters
 from .tables.inode import Inode, decoded
 from .tables.quotas import ReservedError
 from .tables.volumes import described

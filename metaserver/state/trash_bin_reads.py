@@ -17,7 +17,6 @@ from ...fs.limits import READDIR_ENTRIES_MAX
 from ...fs.messages import meta
 from ...fs.messages.base import Message, Request
 from ...fs.snapshot_inodes import split
-from .hour_names import hour_name
 from .keys import NUMBER_MAX
 from .machine import State
 from .operations.trash import bin_with
@@ -25,6 +24,7 @@ from .tables.catalog import Tables
 from .tables.dentries import FIRST_COOKIE, printable
 from .tables.inode import Inode
 from .tables.trash_bins import Bin, shown_in_bin
+from .tables.trash_records import hour_name
 from .trash_view import of_top
 
 

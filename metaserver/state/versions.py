@@ -65,7 +65,7 @@ PROTOCOL_2_FIELDS = 4
 """Entries and cached replies keep the message fields that are marked ``Since2``. Below this version
 the leader logs a request without these fields, so that every member applies their defaults."""
 CHUNK_WRITERS = 4
-"""The state records which sessions may have written each chunk (``tables/chunk_writers.py``)."""
+"""The state records which sessions may have written each chunk (``tables/chunks.py``)."""
 STATED_ANCESTORS = 4
 """The trash grants no more access than the ancestors that a buffered deletion states."""
 APPENDS_CONFLICT = 4
@@ -76,8 +76,8 @@ WRITE_TIMES = 4
 CONTENT_VERSIONS = 4
 """A file records the data version of the last change of its contents."""
 NAMED_TERMS = 4
-"""A leader can give its term a random name (``tables/terms.py``)."""
+"""A leader can give its term a random name (``tables/recovery.py``)."""
 TRANSACTIONS = 4
 """A batch with guards applies all of its changes or none, and a log can be durable."""
 BACKUP_PINS = 4
-"""A metadata backup pins its chunks (``tables/backup_pins.py``)."""
+"""A metadata backup pins its chunks (``tables/recovery.py``)."""

@@ -6,9 +6,8 @@ from contextlib import asynccontextmanager
 import trio
 from tidefs.chunkserver.disks.administration import DiskAdministration
 from tidefs.chunkserver.disks.disk_set import DiskSet, DiskSetup, Observer
-from tidefs.chunkserver.leader_fence import load_term_fence
+from tidefs.chunkserver.fences import load_term_fence, load_write_floor
 from tidefs.chunkserver.storage.store import Settings, run_inline
-from tidefs.chunkserver.write_floor import load_write_floor
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.disks import ApplyToDisk

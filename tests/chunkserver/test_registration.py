@@ -3,7 +3,7 @@
 import pytest
 import trio
 from tidefs.chunkserver.storage import store as store_module
-from tidefs.chunkserver.storage.inventory import Inventory
+from tidefs.chunkserver.storage.recovery import Inventory
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.chunk import Echo, Heartbeat, ReadChunk, SetVersion, SyncChunk, WriteChunk

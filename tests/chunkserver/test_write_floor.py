@@ -2,7 +2,7 @@
 
 import pytest
 import trio
-from tidefs.chunkserver import write_floor
+from tidefs.chunkserver import fences
 from tidefs.chunkserver.disks.server_files import FLOOR, ServerFiles
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import SESSION_LEASE_MS
@@ -16,7 +16,7 @@ class Holder:
 
 
 def load_write_floor(disk):
-    return write_floor.load_write_floor(ServerFiles(lambda: [Holder(disk)]))
+    return fences.load_write_floor(ServerFiles(lambda: [Holder(disk)]))
 
 
 def refused(floor, version):

@@ -101,7 +101,7 @@ async def test_a_former_member_is_named_with_its_host_for_a_while(tmp_path, nurs
     client = await server.client()
     status = await client.call(meta.GetStatus())
     assert any(one.name == "FORMER_MEMBER" and " on beta" in one.cause for one in status.alerts)
-    monkeypatch.setattr("tidefs.metaserver.service.health.recovery.FORMER_MEMBER_SHOWN_S", 0)
+    monkeypatch.setattr("tidefs.metaserver.service.health.data.FORMER_MEMBER_SHOWN_S", 0)
     assert "FORMER_MEMBER" not in await alerts(client.peer)
 
 

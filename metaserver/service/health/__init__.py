@@ -1,1 +1,1 @@
-"""The leader's health checks. Each module checks one subject; ``checks.py`` lists them."""
+"""The leader's health checks. ``checks.py`` lists them."""

@@ -7,8 +7,8 @@ import trio
 from ....fs.limits import RENEW_WAIT_MS
 from ....fs.messages.authority import Phase
 from ....fs.messages.health import NOTICE, WARNING, Alert
-from ..holders import machines_of, replacement_in
 from ..leader import Leader
+from ..replacement import machines_of, replacement_in
 
 COMMAND = "`tidefs access replace-authority SOURCE`"
 REFUSAL_SHOWN_S = 2 * RENEW_WAIT_MS / 1000

@@ -6,38 +6,26 @@ from collections.abc import Callable, Iterable, Iterator
 
 from ....fs.messages.health import Alert
 from ..leader import Leader
-from . import (
-    addresses,
-    chunkservers,
-    damage,
-    disks,
-    internal_errors,
-    maintenance,
-    metaservers,
-    recovery,
-    replicas,
-    schedules,
-    space,
-)
+from . import data, servers
 from .authority import check_authority
 
 Check = Callable[[Leader], Iterable[Alert]]
 
 CHECKS: tuple[Check, ...] = (
-    metaservers.check_metaservers,
-    chunkservers.check_chunkservers,
-    addresses.check_addresses,
-    disks.check_disks,
-    replicas.check_replicas,
-    replicas.check_lost,
-    damage.check_damage,
-    internal_errors.check_internal_errors,
-    space.check_space,
-    schedules.check_schedules,
-    maintenance.check_maintenance,
-    recovery.backup_old,
-    recovery.recovery_hold,
-    recovery.former_members,
+    servers.check_metaservers,
+    servers.check_chunkservers,
+    servers.check_addresses,
+    servers.check_disks,
+    data.check_replicas,
+    data.check_lost,
+    data.check_damage,
+    servers.check_internal_errors,
+    data.check_space,
+    data.check_schedules,
+    servers.check_maintenance,
+    data.backup_old,
+    data.recovery_hold,
+    data.former_members,
     check_authority,
 )
 
@@ -54,20 +42,20 @@ def _names_only(check: Check) -> Check:
 
 
 FOR_LIMITED: dict[Check, Check] = {
-    metaservers.check_metaservers: metaservers.check_metaservers,
-    chunkservers.check_chunkservers: chunkservers.check_chunkservers,
-    addresses.check_addresses: addresses.check_addresses,
-    disks.check_disks: _names_only(disks.check_disks),
-    replicas.check_replicas: replicas.check_replicas,
-    replicas.check_lost: _names_only(replicas.check_lost),
-    damage.check_damage: damage.check_damage,
-    internal_errors.check_internal_errors: _names_only(internal_errors.check_internal_errors),
-    space.check_space: space.check_space,
-    schedules.check_schedules: schedules.count_schedules,
-    maintenance.check_maintenance: maintenance.check_maintenance,
-    recovery.backup_old: recovery.backup_old,
-    recovery.recovery_hold: recovery.recovery_hold,
-    recovery.former_members: _names_only(recovery.former_members),
+    servers.check_metaservers: servers.check_metaservers,
+    servers.check_chunkservers: servers.check_chunkservers,
+    servers.check_addresses: servers.check_addresses,
+    servers.check_disks: _names_only(servers.check_disks),
+    data.check_replicas: data.check_replicas,
+    data.check_lost: _names_only(data.check_lost),
+    data.check_damage: data.check_damage,
+    servers.check_internal_errors: _names_only(servers.check_internal_errors),
+    data.check_space: data.check_space,
+    data.check_schedules: data.count_schedules,
+    servers.check_maintenance: servers.check_maintenance,
+    data.backup_old: data.backup_old,
+    data.recovery_hold: data.recovery_hold,
+    data.former_members: _names_only(data.former_members),
 }
 """The form of each check for a machine with limited access. Checks that are not listed are hidden:
 even the name of a finding about the authority would reveal that a retired key is still valid."""

@@ -1,7 +1,10 @@
 """Serves the metrics of one metaserver over HTTP, and answers ``GetSamples`` and
 ``GetActivity``."""
 
+from collections import Counter
+from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice
 
 import trio
 
@@ -9,18 +12,26 @@ from ....fs.codec import pack
 from ....fs.errors import TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.base import Done, Message
+from ....fs.messages.chunkservers import DOWN
+from ....fs.messages.disks import DRAINING, FAILED
+from ....fs.messages.health import ERROR, NOTICE, WARNING
 from ....fs.messages.hello import METASERVER
 from ....fs.messages.monitoring import Sample
+from ....fs.messages.quotas import OwnerKind
 from ....fs.metrics.catalog import labelled, process_info
 from ....fs.metrics.request_meter import RequestMeter
 from ....fs.ports import Ports
 from ....fs.rpc.peer import Incoming
 from ...config import MetaserverConfig
 from ...replication.driver import Driver
+from ...state.snapshots.held_space import TOTAL
+from ..chunkservers import listed
+from ..health.checks import alerts
+from ..leader import Leader
 from ..member_status import MemberView
+from ..server_list import all_servers
 from ..term import Term
 from .activity import Measurement
-from .cluster_samples import cluster_samples
 
 CONFIRM_TIMEOUT_S = 1
 
@@ -103,3 +114,121 @@ class Monitor:
 
     def _end_measurement(self) -> None:
         self._measurement = self.requests.observer = None
+
+
+QUOTAS_MAX = 1_000
+"""The most quotas that get time series. Those of the oldest volumes come first."""
+SAMPLES_PER_SLICE = 500
+
+
+async def cluster_samples(leader: Leader) -> list[Sample]:
+    """Collect all cluster metrics. Other tasks run meanwhile, so no subject may yield samples from
+    within a scan of the state."""
+    samples: list[Sample] = []
+    for subject in (_health, _totals, _chunkservers, _disks, _maintenance, _volumes, _quotas):
+        for sample in subject(leader):
+            samples.append(sample)
+            if len(samples) % SAMPLES_PER_SLICE == 0:
+                await trio.lowlevel.checkpoint()
+        await trio.lowlevel.checkpoint()
+    return samples
+
+
+def _health(leader: Leader) -> Iterator[Sample]:
+    found = alerts(leader)
+    for (name, severity), count in Counter((one.name, one.severity) for one in found).items():
+        yield Sample("health_check", count, {"name": name, "severity": severity})
+    for severity in (ERROR, WARNING, NOTICE):
+        count = sum(one.severity == severity for one in found)
+        yield Sample("health_findings", count, {"severity": severity})
+
+
+def _totals(leader: Leader) -> Iterator[Sample]:
+    totals, tables = leader.state.totals, leader.state.tables
+    replication = leader.maintenance.summary
+    trash_bytes, trash_inodes = tables.trash.stored_bytes(), tables.trash.inodes()
+    yield Sample("stored_bytes", totals.stored_bytes - trash_bytes)
+    yield Sample("inodes", totals.inodes - trash_inodes)
+    yield Sample("sessions", len(leader.state.sessions()))
+    yield Sample("replicas_wanted", totals.replicas)
+    yield Sample("chunks", totals.chunks)
+    yield Sample("chunks_under_replicated", replication.chunks)
+    yield Sample("chunks_unavailable", replication.unavailable)
+    yield Sample("chunks_lost", replication.lost)
+    yield Sample("snapshots", len(tables.history.list.live))
+    yield Sample("snapshot_bytes", tables.history.space.of(TOTAL))
+    yield Sample("trash_bytes", trash_bytes)
+    yield Sample("trash_inodes", trash_inodes)
+    yield Sample("last_backup_timestamp_seconds", tables.recoveries.last_backup_ns() // 10**9)
+
+
+def _chunkservers(leader: Leader) -> Iterator[Sample]:
+    servers = listed(leader)
+    yield Sample("space_size_bytes", sum(one.total_bytes for one in servers))
+    yield Sample("space_free_bytes", sum(one.free_bytes for one in servers if one.state != DOWN))
+    for one in servers:
+        labels = {"chunkserver": server_name(ServerId(one.server)), "host": one.host}
+        yield Sample("chunkserver_up", int(one.state != DOWN), labels)
+        yield Sample("chunkserver_draining", int(one.draining), labels)
+        yield Sample("chunkserver_size_bytes", one.total_bytes, labels)
+        yield Sample("chunkserver_free_bytes", one.free_bytes, labels)
+        yield Sample("chunkserver_replicas", one.chunks, labels)
+
+
+def _disks(leader: Leader) -> Iterator[Sample]:
+    for server in list(leader.chunks.servers.up()):
+        name = server_name(ServerId(server.server))
+        # A repeated path would repeat a series.
+        for path, disk in {disk.path: disk for disk in server.disks}.items():
+            labels = {"chunkserver": name, "host": server.address.host, "path": path}
+            yield Sample("chunkserver_disk_up", int(disk.state != FAILED), labels)
+            yield Sample("chunkserver_disk_draining", int(disk.state == DRAINING), labels)
+            yield Sample("chunkserver_disk_size_bytes", disk.total_bytes, labels)
+            yield Sample("chunkserver_disk_free_bytes", disk.free_bytes, labels)
+            yield Sample("chunkserver_disk_replicas", disk.chunks, labels)
+
+
+def _maintenance(leader: Leader) -> Iterator[Sample]:
+    remaining_ms = leader.windows.remaining_ms()
+    for one in all_servers(leader):
+        # The label "server" would mark the series as one of the reporting metaserver.
+        labels = {"id": server_name(ServerId(one.server)), "role": one.role, "host": one.host}
+        seconds = remaining_ms.get(one.server, 0) / 1000
+        yield Sample("maintenance_remaining_seconds", seconds, labels)
+
+
+def _volumes(leader: Leader) -> Iterator[Sample]:
+    tables = leader.state.tables
+    # A volume that is being removed may have the name of a new one.
+    live = [(one, tables.trash.of(one.root)) for one in tables.volumes.all() if not one.removed]
+    for volume, trash in live:
+        labels = {"volume": volume.name}
+        yield Sample("volume_stored_bytes", volume.stored_bytes - trash.stored_bytes, labels)
+        yield Sample("volume_inodes", volume.inodes - trash.inodes, labels)
+        yield Sample("volume_trash_bytes", trash.stored_bytes, labels)
+        yield Sample("volume_snapshots", len(tables.history.list.of_volume(volume.root)), labels)
+        yield Sample("volume_replicas_wanted", leader.state.replica_count_of(volume.root), labels)
+        if volume.bytes_max:
+            yield Sample("volume_limit_bytes", volume.bytes_max, labels)
+        if volume.inodes_max:
+            yield Sample("volume_limit_inodes", volume.inodes_max, labels)
+
+
+def _quotas(leader: Leader) -> Iterator[Sample]:
+    tables, quotas = leader.state.tables, leader.state.tables.quotas
+    yield Sample("quotas_omitted", max(0, quotas.count - QUOTAS_MAX))
+    limits = (
+        (name, owner, limit)
+        for root in quotas.volumes()
+        for name in [tables.volumes.get(root).name]
+        for owner, limit in quotas.limits_in(root).items()
+    )
+    for name, owner, limit in list(islice(limits, QUOTAS_MAX)):
+        labels = {"volume": name, "kind": OwnerKind(owner.kind).name.lower(), "id": str(owner.id)}
+        used = quotas.used(owner)
+        if limit.stored_bytes:
+            yield Sample("quota_used_bytes", used.stored_bytes, labels)
+            yield Sample("quota_limit_bytes", limit.stored_bytes, labels)
+        if limit.inodes:
+            yield Sample("quota_used_inodes", used.inodes, labels)
+            yield Sample("quota_limit_inodes", limit.inodes, labels)

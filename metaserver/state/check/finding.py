@@ -1,9 +1,17 @@
 """Findings of the state check, and the changes that repair them."""
 
+from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from ....fs.messages.meta import Change
-from ..entries import CorrectRecords, RecordChange
+from ..entries import (
+    CorrectCounts,
+    CorrectRecords,
+    CorrectUsage,
+    RaiseNumbers,
+    Reconnect,
+    RecordChange,
+)
 
 MANUAL_REMEDY = (
     "No command repairs this. If it is a file, copy it, and delete the original. Report it, with"
@@ -33,3 +41,17 @@ def found(thing: str, reason: str, *changes: RecordChange) -> Finding:
 def unchanged(key: bytes, packed: bytes | None) -> RecordChange:
     """Return a precondition for a repair: the record must still have this value."""
     return RecordChange(key, packed, packed)
+
+
+_ORDER = (RaiseNumbers, CorrectRecords, Reconnect, CorrectCounts, CorrectUsage)
+"""Reachability and usage can be determined only after the records are corrected."""
+
+
+def next_repairs(findings: Iterable[Finding]) -> list[Change[Any]]:
+    """Return the repairs to apply next. Check again afterwards, until no repairs remain."""
+    repairs = [change for finding in findings for change in finding.repair]
+    for kind in _ORDER:
+        some: list[Change[Any]] = [change for change in repairs if isinstance(change, kind)]
+        if some:
+            return some
+    return []

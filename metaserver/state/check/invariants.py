@@ -10,18 +10,12 @@ from ....fs.ids import ROOT
 from ..queries import Queries
 from ..tables.catalog import Tables
 from .chunks import check_chunks
-from .derived import check_derived
-from .feeds import check_feeds
 from .files import Files
 from .finding import Finding, found
-from .links import check_links
-from .locks import lock_findings
-from .sessions import check_sessions
-from .snapshots import check_snapshots
-from .tally import Tally
-from .trash import check_trash
-from .usage import Usage
-from .volumes import check_volumes
+from .history import check_feeds, check_snapshots, check_trash
+from .links import Tally, check_links
+from .sessions import check_sessions, lock_findings
+from .usage import Usage, check_derived, check_volumes
 
 
 def check(state: Queries) -> list[str]:

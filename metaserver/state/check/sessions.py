@@ -1,7 +1,16 @@
-"""Checks sessions, their budgets and their write-back logs. Pure."""
+"""Checks sessions, with their budgets, write-back logs and locks. Pure.
 
+No ended session holds a lock, no two held locks conflict, and no waiting lock could be granted.
+"""
+
+from collections import Counter
 from collections.abc import Iterator
+from itertools import combinations
 
+from ....fs.limits import LOCK_END
+from .. import keys
+from ..locks.ranges import LockRecord, Owner, conflict, overlap
+from ..locks.wait_queue import Arbiter, Resource, resource_of
 from ..tables.catalog import Tables
 from .finding import Finding, found
 
@@ -34,3 +43,90 @@ def _write_back_logs(tables: Tables) -> Iterator[Finding]:
         yield found(
             "write-back logs", f"they reserve inodes up to {taken}, which were never issued"
         )
+
+
+def lock_findings(tables: Tables) -> Iterator[str]:
+    """Yield a message for each finding."""
+    held, waiting = [*tables.locks.all_held()], [*tables.locks.all_waiting()]
+    for lock in held + waiting:
+        yield from _check_lock(tables, lock)
+    resources: dict[Resource, list[LockRecord]] = {}
+    for lock in held:
+        resources.setdefault(resource_of(lock), []).append(lock)
+    for locks in resources.values():
+        yield from _check_conflicts(locks)
+    arbiter = Arbiter(tables.locks)
+    for lock in waiting:
+        if arbiter.may_be_granted(lock):
+            yield f"{_describe(lock)}: nothing blocks it, but it still waits"
+    for inode in tables.locks.all_lost():
+        if tables.inodes.get(inode) is None:
+            yield f"an exclusive lock expired on inode {inode}, which is missing"
+    yield from _indices(tables, held, waiting)
+
+
+def _check_lock(tables: Tables, lock: LockRecord) -> Iterator[str]:
+    if tables.inodes.get(lock.inode) is None:
+        yield f"{_describe(lock)}: the inode is missing"
+    if tables.sessions.get(lock.session) is None:
+        yield f"{_describe(lock)}: the session has ended"
+    if not 0 <= lock.start < lock.end <= LOCK_END:
+        yield f"{_describe(lock)}: the range is invalid"
+    if max(lock.token, lock.ticket) > tables.totals.applied_index:
+        yield f"{_describe(lock)}: its token or ticket is beyond the applied index"
+
+
+def _check_conflicts(locks: list[LockRecord]) -> Iterator[str]:
+    """Report locks that must not be held together. There may be thousands, so they are compared in
+    pairs only if there is a conflict."""
+    if _may_be_held(locks):
+        return
+    for one, other in combinations(locks, 2):
+        if conflict(one, other) or (one.owner_key == other.owner_key and overlap(one, other)):
+            yield (
+                f"{_describe(one)}: it overlaps a lock of session {other.session}"
+                f" from {other.start}"
+            )
+
+
+def _may_be_held(locks: list[LockRecord]) -> bool:
+    """Whether no exclusive lock overlaps another lock, and no two locks of one owner overlap. Each
+    lock is compared with the highest end of the locks that start before it."""
+    end = exclusive_end = 0
+    own_ends: dict[Owner, int] = {}
+    for lock in sorted(locks, key=lambda lock: lock.start):
+        before = max(end if lock.exclusive else exclusive_end, own_ends.get(lock.owner_key, 0))
+        if lock.start < before:
+            return False
+        end = max(end, lock.end)
+        exclusive_end = max(exclusive_end, lock.end if lock.exclusive else 0)
+        own_ends[lock.owner_key] = lock.end
+    return True
+
+
+def _indices(tables: Tables, held: list[LockRecord], waiting: list[LockRecord]) -> Iterator[str]:
+    """Check the indexes and counts that are derived from the locks."""
+    wanted: Counter[bytes] = Counter()
+    for lock in held:
+        wanted[keys.tripled(keys.LOCKED_BY, lock.session, lock.owner, lock.inode)] += 1
+        wanted[keys.paired(keys.HELD_COUNT, lock.inode, lock.kind)] += 1
+    for lock in waiting:
+        key = keys.tripled(keys.WAITS_OF, lock.session, lock.owner, lock.ticket)
+        wanted[key] = lock.inode
+    for lock in held + waiting:
+        wanted[keys.numbered(keys.LOCK_COUNT, lock.session)] += 1
+    found = dict(tables.locks.indices())
+    for key in sorted(found.keys() | wanted.keys()):
+        if found.get(key, 0) != wanted[key]:
+            yield f"locks by {key!r}: {found.get(key, 0)} instead of {wanted[key]}"
+    counts = tables.totals.locks_held, tables.totals.locks_waiting
+    if counts != (len(held), len(waiting)):
+        yield f"the totals of locks are {counts} instead of {(len(held), len(waiting))}"
+
+
+def _describe(lock: LockRecord) -> str:
+    state = "held" if lock.token else "waited for"
+    return (
+        f"{lock.kind.name} lock {state} by session {lock.session} on inode {lock.inode} from"
+        f" {lock.start} to {lock.end}"
+    )

@@ -10,9 +10,9 @@
 | ``j`` inode, kind                                    | number of held locks                      |
 | ``a`` inode                                          | nothing: an exclusive lock expired there  |
 
-``u``, ``k``, ``q`` and ``j`` are derived from the others (``check/locks.py`` compares them). "who"
-is a session and an owner, mode is 1 for exclusive, size is the number of bits of a lock's length.
-So locks that overlap a range are found among thousands by a few short scans, one for each existing
+``u``, ``k``, ``q`` and ``j`` are derived from the others (the state check compares them). "who" is
+a session and an owner, mode is 1 for exclusive, size is the number of bits of a lock's length. So
+locks that overlap a range are found among thousands by a few short scans, one for each existing
 size.
 """
 

@@ -1,24 +1,31 @@
-"""Operations on the cluster itself: its format, servers, members and version."""
+"""Operations on the cluster itself: its format, servers, members, settings and version."""
 
 from ....fs.attributes import Kind
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.base import Done, Message
-from ..effects import Context
+from ....fs.messages.hello import CHUNKSERVER
+from ..effects import ChunkserversChanged, Context
 from ..entries import (
     AdmitServer,
+    ChooseReplicaCount,
+    DrainServers,
+    ForgetServers,
     FormatCluster,
     NameTerm,
     Noop,
     RaiseVersion,
     SetMembers,
     SetSessionLease,
+    SetWindows,
 )
 from ..records import ServerRecord
 from ..tables.catalog import Tables, check_version
 from ..tables.dentries import FIRST_COOKIE
-from .checks import check_mode, check_owner, check_replica_count
+from ..tables.servers import mark_replica_count_chosen, put_maintenance_windows
+from ..versions import CLUSTER_SETTINGS, DRAINING
+from .checks import check_mode, check_owner, check_replica_count, check_supported
 from .migration import continue_migration
 from .registry import Perform, operation, unconditional
 
@@ -102,3 +109,70 @@ def name_term(tables: Tables, request: NameTerm, context: Context) -> None:
 def noop(tables: Tables, request: Noop, payload: Buffer) -> Perform:
     """Do nothing."""
     return lambda context: Done()
+
+
+@operation(ChooseReplicaCount)
+def choose_replica_count(tables: Tables, request: ChooseReplicaCount, payload: Buffer) -> Perform:
+    """Apply ``ChooseReplicaCount``."""
+    check_supported(tables, CLUSTER_SETTINGS)
+    check_replica_count(request.replicas)
+
+    def perform(context: Context) -> Message:
+        tables.totals.replicas = request.replicas
+        mark_replica_count_chosen(tables.kv)
+        context.effects.append(ChunkserversChanged())
+        return Done()
+
+    return perform
+
+
+@operation(SetWindows)
+def set_windows(tables: Tables, request: SetWindows, payload: Buffer) -> Perform:
+    """Apply ``SetWindows``."""
+    check_supported(tables, CLUSTER_SETTINGS)
+
+    def perform(context: Context) -> Message:
+        put_maintenance_windows(tables.kv, dict(request.windows))
+        return Done()
+
+    return perform
+
+
+@operation(DrainServers)
+def drain_servers(tables: Tables, request: DrainServers, payload: Buffer) -> Perform:
+    """Apply ``DrainServers``. NO_ENTRY if one of the servers is not a chunkserver."""
+    _check_draining(tables)
+    known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
+    for server in request.servers:
+        if server not in known:
+            raise TideError(Code.NO_ENTRY, f"chunkserver {server:016x}")
+
+    def perform(context: Context) -> Message:
+        for server in request.servers:
+            tables.servers.drain(server, draining=request.draining)
+        context.effects.append(ChunkserversChanged())
+        return Done()
+
+    return perform
+
+
+@operation(ForgetServers)
+def forget_servers(tables: Tables, request: ForgetServers, payload: Buffer) -> Perform:
+    """Apply ``ForgetServers``. Unknown servers are ignored."""
+    _check_draining(tables)
+    known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
+    removed = [server for server in request.servers if server in known]
+
+    def perform(context: Context) -> Message:
+        for server in removed:
+            tables.servers.forget(server)
+        context.effects.append(ChunkserversChanged())
+        return Done()
+
+    return perform
+
+
+def _check_draining(tables: Tables) -> None:
+    """Check the cluster version. The leader checks it first, so no such entry is logged early."""
+    if tables.totals.version < DRAINING:
+        raise TideError(Code.UNAVAILABLE, "not all metaservers run the new release yet")

@@ -4,13 +4,14 @@ from ....fs.attributes import Kind
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
+from ....fs.messages.quotas import Owner
 from .. import keys
 from ..effects import Context
 from ..entries import CorrectCounts, CorrectRecords, CorrectUsage, RaiseNumbers, Reconnect
 from ..tables.catalog import Tables, check_migrated
 from ..tables.dentries import FIRST_COOKIE, printable
 from ..tables.inode import Inode
-from ..tables.owner_usage import Owner, key_of
+from ..tables.usage_counting import key_of
 from ..versions import CORRECTIONS
 from .checks import check_supported
 from .registry import Perform, operation

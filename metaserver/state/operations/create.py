@@ -1,16 +1,25 @@
-"""Create: a new file, fifo, socket or device, or an existing file if the request allows that."""
+"""The operations that create an inode: Create, CreateUnnamed, MakeDirectory and MakeSymlink."""
 
+from ....fs import acl
 from ....fs.attributes import Kind
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
-from ....fs.messages.meta import Create, Entry
+from ....fs.messages.meta import Create, CreateUnnamed, Entry, MakeDirectory, MakeSymlink, Node
+from ....fs.replicated_limits import SYMLINK_MAX_BYTES
 from ..effects import Context
 from ..tables.catalog import Tables
-from ..tables.dentries import printable
+from ..tables.dentries import FIRST_COOKIE, printable
 from ..tables.inode import Inode
-from .checks import already_exists, check_device, check_mode, check_name, check_owner
-from .new_inode import add_entry, check_quotas, make_inode
+from .attributes import default_acl, store_initial_acls
+from .checks import (
+    already_exists,
+    check_device,
+    check_link_limit,
+    check_mode,
+    check_name,
+    check_owner,
+)
 from .registry import Perform, operation
 
 _DEVICES = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
@@ -63,3 +72,144 @@ def _existing_file(tables: Tables, request: Create, directory: Inode, number: in
     if found.kind is not Kind.FILE:
         raise already_exists(directory, request.name)
     return found
+
+
+@operation(CreateUnnamed)
+def create_unnamed(tables: Tables, request: CreateUnnamed, payload: Buffer) -> Perform:
+    """Create an orphan. The directory or file beside which it is created does not change."""
+    check_mode(request.mode)
+    check_mode(request.umask)
+    uid, gid, mode, umask = request.uid, request.gid, request.mode, request.umask
+    check_owner(uid, gid)
+    directory = tables.inodes.require(request.parent)
+    if directory.kind is not Kind.FILE:
+        directory = tables.inodes.linked_directory(request.parent)
+    check_quotas(tables, directory, uid, gid)
+
+    def perform(context: Context) -> Message:
+        inode = make_inode(tables, directory, Kind.FILE, mode, uid, gid, context, umask)
+        inode.links = 0
+        tables.inodes.begin_unnamed(inode, linkable=request.linkable)
+        tables.inodes.put(inode)
+        return Node(inode.attributes())
+
+    return perform
+
+
+@operation(MakeDirectory)
+def make_directory(tables: Tables, request: MakeDirectory, payload: Buffer) -> Perform:
+    """Create a directory. Its ``..`` is another link to its parent."""
+    uid, gid, mode, umask = request.uid, request.gid, request.mode, request.umask
+    check_mode(umask)
+    directory = check_new_entry(tables, request.parent, request.name, mode, uid, gid)
+    check_link_limit(directory)
+
+    def perform(context: Context) -> Message:
+        inode = make_inode(tables, directory, Kind.DIRECTORY, mode, uid, gid, context, umask)
+        return add_entry(tables, directory, request.name, inode, context)
+
+    return perform
+
+
+_MODE = 0o777  # symlink(7): the permissions of a link are never used
+
+
+@operation(MakeSymlink)
+def make_symlink(tables: Tables, request: MakeSymlink, payload: Buffer) -> Perform:
+    """Create a symbolic link. Its size is the length of its target (POSIX lstat)."""
+    target = request.target
+    if len(target) > SYMLINK_MAX_BYTES:
+        raise TideError(
+            Code.NAME_TOO_LONG,
+            f"a link's target has at most {SYMLINK_MAX_BYTES} bytes, not {len(target)}",
+        )
+    if not target or b"\0" in target:
+        raise TideError(Code.INVALID, "a link's target is not empty and has no NUL")
+    uid, gid = request.uid, request.gid
+    directory = check_new_entry(
+        tables, request.parent, request.name, _MODE, uid, gid, stored_bytes=len(target)
+    )
+
+    def perform(context: Context) -> Message:
+        inode = make_inode(tables, directory, Kind.SYMLINK, _MODE, uid, gid, context)
+        inode.size = len(target)
+        tables.inline.set(inode, target)
+        return add_entry(tables, directory, request.name, inode, context)
+
+    return perform
+
+
+def check_new_entry(
+    tables: Tables,
+    parent: int,
+    name: bytes,
+    mode: int,
+    uid: int,
+    gid: int,
+    stored_bytes: int = 0,
+) -> Inode:
+    """Check that ``name`` can be created for an inode of ``stored_bytes``; return the directory."""
+    check_name(name)
+    check_mode(mode)
+    check_owner(uid, gid)
+    directory = tables.inodes.linked_directory(parent)
+    if tables.names.find(directory, name) is not None:
+        raise already_exists(directory, name)
+    check_quotas(tables, directory, uid, gid, stored_bytes)
+    return directory
+
+
+def check_quotas(
+    tables: Tables, directory: Inode, uid: int, gid: int, stored_bytes: int = 0
+) -> None:
+    """Raise OVER_QUOTA if a quota does not allow the inode that ``make_inode`` would create."""
+    gid = directory.gid if directory.mode & acl.SET_GROUP_ID else gid
+    tables.quotas.check(directory.volume, uid, gid, inodes=1, stored_bytes=stored_bytes)
+
+
+def make_inode(
+    tables: Tables,
+    directory: Inode,
+    kind: Kind,
+    mode: int,
+    uid: int,
+    gid: int,
+    context: Context,
+    umask: int = 0,
+) -> Inode:
+    """Create an inode in the volume of ``directory``. It has no name yet; the caller stores it.
+
+    In a set-group-id directory the inode inherits the group, and a subdirectory also inherits the
+    bit (mount(8), "grpid"). The kernel decides whether the caller may set that bit on a file,
+    because the server does not know the caller's groups. The inode inherits the default ACL of the
+    directory; a symbolic link has no permissions of its own.
+    """
+    if directory.mode & acl.SET_GROUP_ID:
+        gid = directory.gid
+        if kind is Kind.DIRECTORY:
+            mode |= acl.SET_GROUP_ID
+    if kind is Kind.SYMLINK:
+        initial = acl.InitialPermissions(mode, None, None)
+    else:
+        default = default_acl(tables.xattrs, directory)
+        initial = acl.initial_permissions(mode, umask, default, is_directory=kind is Kind.DIRECTORY)
+    inode = tables.inodes.new(
+        kind, initial.mode, uid, gid, context.time_ns, context.inode, directory.volume
+    )
+    store_initial_acls(tables.xattrs, inode, initial)
+    if kind is Kind.DIRECTORY:
+        inode.links = 2
+        inode.next_cookie = FIRST_COOKIE
+    else:
+        inode.links = 1
+    return inode
+
+
+def add_entry(
+    tables: Tables, directory: Inode, name: bytes, inode: Inode, context: Context
+) -> Entry:
+    """Link an inode into a directory, store both inodes, and return their attributes."""
+    tables.names.add(directory, name, inode, context.time_ns)
+    tables.inodes.put(inode)
+    tables.inodes.put(directory)
+    return Entry(inode.attributes(), directory.attributes())

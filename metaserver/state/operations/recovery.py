@@ -7,8 +7,8 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
 from ..effects import Context
 from ..entries import EndHold, EndPins, NoteBackup, PinChunks
-from ..tables.backup_pins import NOT_PINNED, Pin
 from ..tables.catalog import Tables
+from ..tables.recovery import NOT_PINNED, Pin
 from ..versions import BACKUP_PINS, RECOVERY
 from .checks import check_supported
 from .registry import Perform, operation

@@ -19,7 +19,7 @@ from .checks import (
     check_no_snapshots,
     check_same_volume,
 )
-from .new_inode import check_quotas
+from .create import check_quotas
 from .registry import Perform, operation
 
 _FLAGS = int(RenameFlags.NOREPLACE | RenameFlags.EXCHANGE | RenameFlags.WHITEOUT)

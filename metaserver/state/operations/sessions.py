@@ -8,7 +8,7 @@ from ....fs.messages.meta import SessionOpened
 from ....fs.replicated_limits import SESSION_SLOTS
 from ..effects import Context, SessionEnded, SessionStarted
 from ..entries import EndSession, StartSession
-from ..locks.session_end import end_locks
+from ..locks.wait_queue import end_locks
 from ..records import SessionRecord
 from ..tables.catalog import Tables
 from ..tables.sessions import MACHINE_BYTES, NONCE_BYTES, check_nonce

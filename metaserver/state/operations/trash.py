@@ -1,22 +1,30 @@
-"""The trash: SetTrash, EmptyBin, PurgeHour, and the removal of names from it."""
+"""The trash: its retention, its purges, and the names that are removed or restored from it."""
+
+from collections.abc import Iterator
+from itertools import takewhile
 
 from msgspec.structs import replace
 
+from ....fs.attributes import Kind
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
-from ....fs.messages.meta import Removed
+from ....fs.messages.meta import Removed, RenameFlags
 from ....fs.messages.snapshots import SetTrash
-from ....fs.snapshot_inodes import TRASH, split
+from ....fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEntries
+from ....fs.replicated_limits import RESTORED_AT_ONCE
+from ....fs.snapshot_inodes import TRASH, is_in_trash, split
 from .. import trash_view
 from ..effects import Context
 from ..entries import EmptyBin, PurgeHour
-from ..tables.catalog import Tables
-from ..tables.dentries import printable
+from ..tables.catalog import Tables, check_migrated
+from ..tables.dentries import FIRST_COOKIE, printable
+from ..tables.inode import Inode
 from ..tables.trash import DEFAULT
 from ..tables.trash_bins import Bin, in_bin
+from ..tables.trash_records import TrashDirectory, TrashEntry
 from ..versions import SNAPSHOTS
-from .checks import check_supported
+from .checks import already_exists, check_link_limit, check_name, check_supported
 from .registry import Perform, operation, unconditional
 
 RETENTION_MAX_S = 60 * 24 * 3_600
@@ -115,3 +123,165 @@ def _discard_in_bin(tables: Tables, parent: int, name: bytes) -> Perform:
         return Removed(in_bin(found.attributes(), where), in_bin(above.attributes(), where))
 
     return perform
+
+
+# --- restore -------------------------------------------------------------------------------------
+
+
+@operation(Restore)
+def restore(tables: Tables, request: Restore, payload: Buffer) -> Perform:
+    """Apply ``Restore``."""
+    source = source_of(tables, request.parent)
+    check_name(request.new_name)
+    if request.flags & ~int(RenameFlags.NOREPLACE):
+        raise TideError(Code.INVALID, f"rename flags {request.flags:#x} in the trash")
+    entry = tables.trash.tree.find(source, request.name)
+    if entry is None:
+        raise TideError(Code.NO_ENTRY, f"{printable(request.name)} in the trash")
+    directory = tables.inodes.linked_directory(request.new_parent)
+    if directory.volume != source.volume:
+        raise TideError(Code.CROSS_DEVICE, "the trash belongs to another volume")
+    dentry = tables.names.find(directory, request.new_name)
+    displaced = None if dentry is None else tables.inodes.require(dentry.inode)
+    if displaced is not None:
+        if request.flags:
+            raise already_exists(directory, request.new_name)
+        if (
+            entry.is_directory
+            or displaced.kind is Kind.DIRECTORY
+            or displaced.number == entry.target
+        ):
+            raise TideError(Code.CROSS_DEVICE, "a restore can only replace a file by a file")
+    _check_limits(tables, entry, directory)
+
+    def perform(context: Context) -> Message:
+        name = request.new_name
+        inode = _take_out(tables, source, request.name, entry, context)
+        tables.trash.tree.put(source)
+        if dentry is not None and displaced is not None:
+            tables.trash.record_removal(directory, name, dentry, context, is_replaced=True)
+            tables.names.replace(directory, name, dentry, inode, context.time_ns)
+            tables.inodes.lose_name(displaced, context)
+            tables.inodes.put(displaced)
+        else:
+            tables.names.add(directory, name, inode, context.time_ns)
+        tables.inodes.put(inode)
+        tables.inodes.put(directory)
+        replaced = None if displaced is None else displaced.attributes()
+        number = trash_view.number_of(entry)
+        return Restored(inode.attributes(), directory.attributes(), number, replaced)
+
+    return perform
+
+
+@operation(RestoreEntries)
+def restore_entries(tables: Tables, request: RestoreEntries, payload: Buffer) -> Perform:
+    """Apply ``RestoreEntries``. A batch ends before an entry that exceeds a limit; the next batch
+    then fails."""
+    source = source_of(tables, request.inode)
+    if not source.restored_as or not 0 <= request.cookie <= source.next_cookie:
+        raise TideError(Code.INVALID, "this directory in the trash is not being restored")
+    directory = tables.inodes.linked_directory(source.restored_as)
+    batch = [
+        (name, entry)
+        for name, entry in next_entries(tables, source, request.cookie)
+        if _is_latest(tables, source, entry) and tables.names.find(directory, name) is None
+    ]
+    for _, entry in batch[:1]:
+        _check_limits(tables, entry, directory)
+
+    def perform(context: Context) -> Message:
+        restored, below, cookie = [], [], request.cookie + RESTORED_AT_ONCE
+        for name, entry in batch:
+            try:
+                _check_limits(tables, entry, directory)
+            except TideError:
+                cookie = entry.cookie - 1
+                break
+            inode = _take_out(tables, source, name, entry, context)
+            tables.names.add(directory, name, inode, context.time_ns)
+            tables.inodes.put(inode)
+            restored.append(inode.attributes())
+            if entry.is_directory:
+                below.append((name, trash_view.number_of(entry)))
+        is_complete = cookie >= source.next_cookie - 1
+        if is_complete:
+            directory.mtime_ns = source.mtime_ns
+            directory.changed(context.time_ns)
+            source.restored_as = source.deleted_ns = 0
+        tables.inodes.put(directory)
+        tables.trash.tree.put(source)
+        return RestoredEntries(directory.attributes(), restored, below, cookie, is_complete)
+
+    return perform
+
+
+def source_of(tables: Tables, number: int) -> TrashDirectory:
+    """Return the directory from which names are restored. CROSS_DEVICE: they can only be copied."""
+    check_migrated(tables)
+    if not is_in_trash(number) or not trash_view.is_in_tree(tables, number):
+        raise TideError(Code.CROSS_DEVICE, "this part of the trash can only be copied")
+    return trash_view.directory_at(tables, number)
+
+
+def next_entries(
+    tables: Tables, source: TrashDirectory, cookie: int
+) -> Iterator[tuple[bytes, TrashEntry]]:
+    """The entries that one RestoreEntries visits. A range of cookies selects them, so removing an
+    entry does not pull in another whose leases were not recalled."""
+    last = cookie + RESTORED_AT_ONCE
+    return takewhile(lambda one: one[1].cookie <= last, tables.trash.tree.listing(source, cookie))
+
+
+def _is_latest(tables: Tables, source: TrashDirectory, entry: TrashEntry) -> bool:
+    """Whether an entry belongs to the last state of its directory. A directory that was removed
+    had neither replaced files nor subdirectories that were moved away."""
+    if entry.original:
+        return False
+    if not source.deleted_ns:
+        return True
+    below = tables.trash.tree.directory(entry.target) if entry.is_directory else None
+    return not entry.is_replaced if below is None else below.deleted_ns > 0
+
+
+def _check_limits(tables: Tables, entry: TrashEntry, directory: Inode) -> None:
+    """Check that an entry can be restored: OVER_QUOTA, TOO_MANY_LINKS. A file that is still open,
+    or has another name, is already charged to the quotas."""
+    if entry.is_directory:
+        saved = trash_view.directory_at(tables, trash_view.number_of(entry))
+        check_link_limit(directory)
+        tables.quotas.check(saved.volume, saved.uid, saved.gid, inodes=1)
+        return
+    inode = tables.inodes.require(entry.target)
+    check_link_limit(inode)
+    if tables.inodes.is_trashed(inode.number):
+        volume, uid, gid = inode.volume, inode.uid, inode.gid
+        tables.quotas.check(volume, uid, gid, inodes=1, stored_bytes=inode.stored_bytes)
+
+
+def _take_out(
+    tables: Tables, source: TrashDirectory, name: bytes, entry: TrashEntry, context: Context
+) -> Inode:
+    """Return the inode to be linked; the caller stores it and ``source``. A directory stays in the
+    trash with its entries."""
+    if entry.is_directory:
+        saved = trash_view.directory_at(tables, trash_view.number_of(entry))
+        return _new_directory(tables, saved, context)
+    inode = tables.inodes.require(entry.target)
+    tables.trash.release(inode)
+    tables.trash.tree.remove(source, name, entry, context)
+    tables.inodes.gain_name(inode, context.time_ns)
+    return inode
+
+
+def _new_directory(tables: Tables, saved: TrashDirectory, context: Context) -> Inode:
+    inode = tables.inodes.new(
+        Kind.DIRECTORY, saved.mode, saved.uid, saved.gid, context.time_ns, volume=saved.volume
+    )
+    inode.links, inode.next_cookie = 2, FIRST_COOKIE
+    inode.atime_ns, inode.mtime_ns, inode.caching = saved.atime_ns, saved.mtime_ns, saved.caching
+    for name, value in tables.trash.tree.xattrs(saved).items():
+        tables.xattrs.put(inode, name, value)
+    saved.restored_as = inode.number
+    tables.trash.tree.put(saved)
+    return inode

@@ -20,8 +20,7 @@ from ..kv import KeyValue
 from ..records import Totals
 from ..tables.chunk_map import is_mapped
 from ..tables.inode import Inode, decoded
-from .preserved import Version, Versions
-from .snapshot_list import SnapshotList, SnapshotRecord, newest_of
+from .preserved import SnapshotList, SnapshotRecord, Version, Versions, newest_of
 
 _CACHED_MAX = 4_096
 

@@ -10,27 +10,21 @@ from ..kv import KeyValue
 from ..locks.table import Locks
 from ..records import Totals
 from ..versions import BACK_REFERENCES, NEWEST
-from .accesses import Accesses
+from .accesses import Accesses, KeyRecords
 from .back_references import BackReferences
-from .backup_pins import BackupPins
-from .chunk_writers import ChunkWriters
-from .chunks import Chunks
+from .chunks import Chunks, ChunkWriters
 from .dentries import Names
 from .feeds import Feeds
 from .inline_data import InlineData
 from .inodes import Inodes
-from .key_records import KeyRecords
-from .owner_usage import OwnerUsage
 from .quotas import Quotas
-from .recovery import Recoveries
+from .recovery import BackupPins, Recoveries, Terms
 from .servers import Servers
 from .sessions import Sessions
-from .terms import Terms
 from .trash import Trash
 from .trash_bins import Bins
 from .trash_tree import TrashTree
-from .tree_sizes import TreeSizes
-from .usage_counting import UsageCounting
+from .usage_counting import OwnerUsage, TreeSizes, UsageCounting
 from .volumes import Volumes
 from .write_back_logs import WriteBackLogs
 from .xattrs import Xattrs

@@ -23,11 +23,11 @@ from ....fs.replicated_limits import NAME_MAX_BYTES
 from ....fs.snapshot_inodes import NUMBER_END, TRASH, inode_in
 from .. import keys
 from ..effects import Context, Orphaned
-from ..hour_names import HOUR_NS
 from ..kv import KeyValue
 from .dentries import Dentry, Listed, Names
 from .inode import Inode, decoded
 from .inodes import Inodes
+from .trash_records import HOUR_NS
 from .xattrs import Xattrs
 
 BINS_MAX = NUMBER_END - TRASH - 1

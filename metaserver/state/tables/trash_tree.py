@@ -22,14 +22,13 @@ from ....fs.messages.modlog import Ancestor
 from ....fs.replicated_limits import NAME_MAX_BYTES
 from .. import keys
 from ..effects import Context, Orphaned
-from ..hour_names import hour_name
 from ..kv import KeyValue
 from ..records import Totals
 from . import trash_records as records
 from .back_references import BackReferences
 from .inode import Inode
 from .inodes import Inodes
-from .trash_records import Deleted, Hour, Permissions, TrashDirectory, TrashEntry
+from .trash_records import Deleted, Hour, Permissions, TrashDirectory, TrashEntry, hour_name
 from .xattrs import Xattrs
 
 _STEM_MAX_BYTES = NAME_MAX_BYTES - len(b".~%d~" % keys.NUMBER_MAX)

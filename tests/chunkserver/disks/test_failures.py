@@ -2,11 +2,10 @@
 
 import pytest
 import trio
-from tidefs.chunkserver.disks.monitored import UNREADABLE_FILES_MAX
-from tidefs.chunkserver.disks.read_all import read_all
-from tidefs.chunkserver.leader_fence import load_term_fence
+from tidefs.chunkserver.disks.open_disk import UNREADABLE_FILES_MAX
+from tidefs.chunkserver.fences import load_term_fence, load_write_floor
+from tidefs.chunkserver.requests import read_all
 from tidefs.chunkserver.storage.chunk_format import chunk_path
-from tidefs.chunkserver.write_floor import load_write_floor
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.chunk import ReadAll

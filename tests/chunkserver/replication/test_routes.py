@@ -1,6 +1,6 @@
 """The route of a chunk changes only while no write to it is in flight."""
 
-from tidefs.chunkserver.replication.routes import Routes
+from tidefs.chunkserver.replication.write_order import Routes
 
 
 def test_a_write_chooses_its_route_when_none_is_in_flight():

@@ -6,11 +6,10 @@ from tidefs.fs.limits import GIB, MIB
 from tidefs.fs.messages.chunk import ChunkReport
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.garbage_collection import ChunkView, Garbage, GarbageCollector
-from tidefs.metaserver.chunks.handles import HandleAllocator, VersionCounter
 from tidefs.metaserver.chunks.locations import Chunkservers, Damage, Replica
 from tidefs.metaserver.chunks.placement import Candidate, place
 from tidefs.metaserver.chunks.rereplication import CopyOrder, need_of, next_copies
-from tidefs.metaserver.chunks.reservations import Reservations
+from tidefs.metaserver.chunks.reservations import HandleAllocator, Reservations, VersionCounter
 from tidefs.metaserver.state.records import ChunkRecord
 
 # --- handles -------------------------------------------------------------------------------------

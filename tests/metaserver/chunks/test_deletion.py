@@ -8,8 +8,8 @@ import trio.testing
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.locations import ServerAddress
-from tidefs.metaserver.chunks.deletion import DELETED_AT_ONCE, Deletion
 from tidefs.metaserver.chunks.locations import Chunkservers, Replica
+from tidefs.metaserver.chunks.replicas import DELETED_AT_ONCE, Deletion
 
 SERVERS = (1, 2)
 MANY = range(1, 3 * DELETED_AT_ONCE + 2)

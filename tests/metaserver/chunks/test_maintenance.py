@@ -13,8 +13,7 @@ from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.metaserver.chunks import maintenance
 from tidefs.metaserver.chunks.chunk_manager import ChunkManager
 from tidefs.metaserver.chunks.maintenance import Maintenance
-from tidefs.metaserver.chunks.rereplication import UnderReplicated
-from tidefs.metaserver.chunks.under_replicated import UnderReplicatedChunks
+from tidefs.metaserver.chunks.rereplication import UnderReplicated, UnderReplicatedChunks
 from tidefs.metaserver.replication.pause_aware_clock import PauseAwareClock
 from tidefs.metaserver.state.entries import AdmitServer, ReserveHandles
 

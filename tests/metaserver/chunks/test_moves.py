@@ -4,12 +4,16 @@ import random
 
 from tidefs.fs.limits import GIB, MIB
 from tidefs.fs.messages.locations import ServerAddress
-from tidefs.metaserver.chunks.domains import Site, spread_of
 from tidefs.metaserver.chunks.garbage_collection import choose_surplus
+from tidefs.metaserver.chunks.handle_sets import RankedChunks
 from tidefs.metaserver.chunks.locations import Chunkservers
-from tidefs.metaserver.chunks.moves import improves_balance, move_apart, rank_of, uneven_pairs
-from tidefs.metaserver.chunks.placement import place
-from tidefs.metaserver.chunks.ranked_chunks import RankedChunks
+from tidefs.metaserver.chunks.placement import Site, place, spread_of
+from tidefs.metaserver.chunks.replica_mover import (
+    improves_balance,
+    move_apart,
+    rank_of,
+    uneven_pairs,
+)
 
 SPACE = 100 * GIB
 

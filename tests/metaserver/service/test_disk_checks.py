@@ -8,7 +8,7 @@ from tidefs.fs.messages.disks import DRAINING, FAILED, OK, DiskStatus
 from tidefs.fs.messages.health import NOTICE, WARNING
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.locations import Chunkservers
-from tidefs.metaserver.service.health.disks import check_disks
+from tidefs.metaserver.service.health.servers import check_disks
 from tidefs.metaserver.service.trash_purger import TrashPurger
 
 

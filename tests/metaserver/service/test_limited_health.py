@@ -6,7 +6,7 @@ from tidefs.fs.messages.health import WARNING
 from tidefs.fs.messages.meta import GetStatus
 from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.metaserver.service.health import checks
-from tidefs.metaserver.state.tables.key_records import KeyRecords, Rotation
+from tidefs.metaserver.state.tables.accesses import KeyRecords, Rotation
 from tidefs.tests.metaserver.live import FakeChunkserver
 from tidefs.tests.metaserver.service.test_rights import server  # noqa: F401 - a fixture
 

@@ -4,7 +4,7 @@ from tidefs.fs.errors import Code
 from tidefs.fs.limits import UPLOADS_RETAINED_MAX
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.access import Access
-from tidefs.metaserver.sessions.retained_uploads import RetainedUploads
+from tidefs.metaserver.sessions.orphan_reaper import RetainedUploads
 from tidefs.tests.metaserver.live import Client
 from tidefs.tests.metaserver.service.test_path_authorization import (  # noqa: F401 - a fixture
     ANNA,

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 from tidefs.fs.messages.snapshots import Schedule
-from tidefs.metaserver.service.snapshot_retention import due
+from tidefs.metaserver.service.snapshot_schedule import due
 
 HOUR_NS = 3_600 * 10**9
 YEAR_H = 365 * 24

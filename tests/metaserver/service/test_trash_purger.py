@@ -8,7 +8,7 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.messages.meta import Commit, Create, Patch, Unlink
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
-from tidefs.metaserver.service import trash_purger, trash_shares
+from tidefs.metaserver.service import trash_purger
 from tidefs.metaserver.service.trash_purger import SETTLES_S, TICK_S, TrashPurger
 from tidefs.metaserver.state.entries import Noop, Reap
 
@@ -96,7 +96,7 @@ async def test_a_full_volume_loses_its_own_oldest_hours(leading, autojump_clock)
 async def test_churn_does_not_purge_the_trash_of_another_user(
     leading, autojump_clock, limit, days_between, monkeypatch
 ):
-    monkeypatch.setattr(trash_shares, "NAMES_AT_ONCE", 3)
+    monkeypatch.setattr(trash_purger, "NAMES_AT_ONCE", 3)
     cluster, size = leading.cluster, 9_000 if limit == "inodes" else 300
     leading.delete(leading.other, size, uid=7)
     cluster.pass_days(days_between)

@@ -5,9 +5,8 @@ import trio
 import trio.testing
 from tidefs.fs.attributes import Kind
 from tidefs.fs.messages import meta
-from tidefs.metaserver.sessions.arbiter import Arbiter
+from tidefs.metaserver.sessions.arbiter import Arbiter, GracePeriod
 from tidefs.metaserver.sessions.coherence import Coherence
-from tidefs.metaserver.sessions.grace_period import GracePeriod
 from tidefs.metaserver.sessions.leases import Leases
 
 ANN, BOB = 10, 20

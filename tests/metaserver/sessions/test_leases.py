@@ -9,8 +9,7 @@ from hypothesis.stateful import (
     rule,
     run_state_machine_as_test,
 )
-from tidefs.metaserver.sessions.counted_marks import NO_SESSION, CountedMarks
-from tidefs.metaserver.sessions.leases import SAME_AGE, Leases
+from tidefs.metaserver.sessions.leases import NO_SESSION, SAME_AGE, CountedMarks, Leases
 
 A, B, C = 10, 20, 30
 

@@ -2,7 +2,7 @@
 
 from hypothesis import given
 from hypothesis import strategies as st
-from tidefs.metaserver.sessions.grace_period import GracePeriod
+from tidefs.metaserver.sessions.arbiter import GracePeriod
 from tidefs.metaserver.sessions.open_files import OpenFiles
 from tidefs.metaserver.sessions.session_leases import SessionLeases
 from tidefs.metaserver.state.records import SessionRecord

@@ -13,7 +13,7 @@ from tidefs.metaserver.state.entries import (
     RecordKey,
     SecureCluster,
 )
-from tidefs.metaserver.state.tables.key_records import ROLES
+from tidefs.metaserver.state.tables.accesses import ROLES
 
 MEMBER = KeyRecord(METASERVER, 1, b"m" * 16)
 LAPTOP = KeyRecord(CLIENT, 7, b"l" * 16)

@@ -20,8 +20,8 @@ from tidefs.fs.messages.meta import (
 from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.metaserver.sessions.read_write_sets import write_set
 from tidefs.metaserver.state import keys
+from tidefs.metaserver.state.check.finding import next_repairs
 from tidefs.metaserver.state.check.invariants import check, findings
-from tidefs.metaserver.state.check.repair import next_repairs
 from tidefs.metaserver.state.entries import ReserveHandles
 from tidefs.metaserver.state.records import ChunkRecord
 from tidefs.metaserver.state.tables.dentries import Dentry

@@ -21,7 +21,7 @@ from tidefs.fs.snapshot_inodes import TRASH_NAME
 from tidefs.metaserver.state import entries, keys
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.feed import pages
-from tidefs.metaserver.state.feed.cursors import Position, cursor_text
+from tidefs.metaserver.state.feed.pages import Position, cursor_text
 from tidefs.metaserver.state.feed.recording import SUBJECTS
 from tidefs.metaserver.state.feed.view import Watcher
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue

@@ -5,8 +5,8 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.locks import LockKind, SetLock, Unlock
 from tidefs.fs.messages.meta import Unlink
-from tidefs.metaserver.state.check import locks
 from tidefs.metaserver.state.check.invariants import check
+from tidefs.metaserver.state.check.sessions import lock_findings
 from tidefs.metaserver.state.effects import LocksGranted, SessionEnded
 from tidefs.metaserver.state.entries import EndSession, Reap
 from tidefs.metaserver.state.locks.queries import list_locks, session_locks
@@ -442,7 +442,7 @@ def tables(cluster, inode, processes):
 
 
 def findings(tables):
-    return " / ".join(locks.lock_findings(tables))
+    return " / ".join(lock_findings(tables))
 
 
 def test_a_lost_wake_up_is_found(tables, inode, processes):

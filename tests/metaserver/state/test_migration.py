@@ -9,11 +9,11 @@ from tidefs.fs.messages import meta
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.fs.messages.trash import Restore
 from tidefs.metaserver.state import keys
+from tidefs.metaserver.state.check.finding import next_repairs
 from tidefs.metaserver.state.check.invariants import check, findings
-from tidefs.metaserver.state.check.repair import next_repairs
 from tidefs.metaserver.state.entries import Migrate, PropagateSizes, RaiseVersion, Reap
 from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.state.tables.tree_sizes import TreeSize, size_of
+from tidefs.metaserver.state.tables.usage_counting import TreeSize, size_of
 from tidefs.tests.depth import deep
 
 

@@ -8,7 +8,7 @@ from tidefs.fs.codec import unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import GetReply, Position, Publish, Punch, SetAttributes, StoredReply
-from tidefs.metaserver.service.returning_clients import get_reply
+from tidefs.metaserver.service.clients import get_reply
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import (

@@ -3,14 +3,14 @@
 import random
 
 import pytest
-from tidefs.metaserver.state.check import tally
-from tidefs.metaserver.state.check.tally import Tally
+from tidefs.metaserver.state.check import links
+from tidefs.metaserver.state.check.links import Tally
 
 
 @pytest.mark.parametrize("ranges_max", [4, 1 << 16])
 def test_differences_are_found(ranges_max, monkeypatch):
     """This includes errors that cancel each other out."""
-    monkeypatch.setattr(tally, "RANGES_MAX", ranges_max)
+    monkeypatch.setattr(links, "RANGES_MAX", ranges_max)
     chance = random.Random(7)
     for _ in range(200):
         end = chance.randrange(10, 1_000)

@@ -21,7 +21,7 @@ from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import ChunksDropped
 from tidefs.metaserver.state.entries import PurgeHour, RaiseVersion, Reap, ReserveHandles
-from tidefs.metaserver.state.hour_names import hour_name
+from tidefs.metaserver.state.tables.trash_records import hour_name
 from tidefs.tests.depth import deep
 from tidefs.tests.metaserver.state.test_trash_bins import ask, grow, look, remove_all
 from tidefs.tests.mount.posix import a_list

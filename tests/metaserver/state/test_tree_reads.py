@@ -9,7 +9,7 @@ from tidefs.fs.messages.snapshots import CreateSnapshot
 from tidefs.fs.messages.tree_size import GetTreeSize, TreeTotals
 from tidefs.fs.replicated_limits import MIGRATED_AT_ONCE
 from tidefs.fs.snapshot_inodes import inode_in
-from tidefs.metaserver.state import ancestry, tree_reads
+from tidefs.metaserver.state import ancestry, read_requests
 from tidefs.metaserver.state.ancestry import Ancestry, Reach
 from tidefs.metaserver.state.entries import Migrate, PropagateSizes, RaiseVersion, SecureCluster
 from tidefs.metaserver.state.path_rights import PathRights
@@ -45,7 +45,7 @@ def test_sizes_are_exact_before_and_after_they_are_propagated(cluster):
 
 
 def test_sizes_are_marked_when_too_many_directories_have_changed(cluster, monkeypatch):
-    monkeypatch.setattr(tree_reads, "UNREPORTED_MAX", 2)
+    monkeypatch.setattr(read_requests, "UNREPORTED_MAX", 2)
     for name in (b"a", b"b", b"c"):
         cluster.file(parent=cluster.directory(name))
     assert not ask(cluster, GetTreeSize(1)).exact

@@ -1,0 +1,205 @@
+"""Health checks of the servers: availability, addresses, disks, internal errors, maintenance."""
+
+from collections.abc import Iterator
+
+from ....fs.ids import ServerId, server_name
+from ....fs.internal_errors import internal_errors
+from ....fs.messages.disks import DRAINING, FAILED, DiskStatus
+from ....fs.messages.health import NOTICE, WARNING, Alert, from_sentence
+from ....fs.messages.hello import CHUNKSERVER, METASERVER
+from ....fs.process.quantities import format_size
+from ...chunks.chunk_manager import format_address
+from ...chunks.locations import Chunkserver
+from ...replication.clocks import SKEW_MAX_NS, ahead_or_behind, format_time_span
+from .. import chunkservers
+from ..group_status import SET_CLOCK
+from ..leader import Leader
+from ..server_list import all_servers, group_of, live_addresses, server_title
+
+
+def check_metaservers(leader: Leader) -> Iterator[Alert]:
+    """The findings about the metaservers."""
+    yield from group_of(leader).alerts()
+    for sentence in leader.migration.problems():
+        yield from_sentence("MIGRATION_PAUSED", WARNING, sentence)
+    for cause in leader.view.duplicates():
+        remedy = "stop the process whose directory is the copy; a new member needs its own id"
+        yield Alert("DUPLICATE_ID", WARNING, cause, remedy)
+    if cause := leader.view.storage_problem():
+        remedy = "free space on the leader's disk, or repair the disk"
+        yield Alert("CHECKPOINT_FAILED", WARNING, cause, remedy)
+
+
+_SECOND_NS = 10**9
+_START = (
+    "start it; if it is lost permanently, run `tidefs disk adopt` for its intact disks, and then"
+    " `tidefs chunkserver remove`"
+)
+
+
+def check_chunkservers(leader: Leader) -> Iterator[Alert]:
+    """The findings about the chunkservers."""
+    yield from _availability(leader)
+    yield from _duplicates(leader)
+    yield from _clocks(leader)
+    if why := chunkservers.obstacle(leader, []):
+        yield Alert(
+            "DRAIN_BLOCKED",
+            WARNING,
+            f"chunkservers cannot be drained: {why}",
+            "remove that obstacle, or run `tidefs chunkserver drain --undo`",
+        )
+
+
+def down_chunkservers(leader: Leader) -> dict[int, str]:
+    """By id, a sentence about each chunkserver that is down."""
+    servers, now_ns = leader.chunks.servers, leader.clock.now_ns()
+    found = {
+        one.server: f"{server_title(CHUNKSERVER, one.server, one.address.host)} is down for"
+        f" {(now_ns - one.down_since_ns) // _SECOND_NS} s"
+        for one in servers.all()
+        if not one.connected
+    }
+    for record in leader.state.chunkservers().values():
+        if servers.get(record.server) is None:
+            found[record.server] = (
+                f"{server_title(CHUNKSERVER, record.server, record.host)} has not registered"
+                " since this metaserver began to lead"
+                f" {(now_ns - leader.began_ns) // _SECOND_NS} s ago"
+            )
+    return found
+
+
+def _availability(leader: Leader) -> Iterator[Alert]:
+    down, planned = down_chunkservers(leader), leader.windows.remaining_ms()
+    for server, cause in down.items():
+        severity, remedy = (NOTICE, "") if server in planned else (WARNING, _START)
+        yield Alert("CHUNKSERVER_DOWN", severity, cause, remedy)
+    wanted = max(leader.state.replica_count_of(one.root) for one in leader.state.volumes())
+    up = len(leader.chunks.servers.up())
+    can_write = up >= min(wanted, leader.config.replicas_min)
+    if not can_write or up + len(down.keys() & planned) < wanted:
+        yield Alert(
+            "TOO_FEW_CHUNKSERVERS",
+            WARNING,
+            f"{up} chunkservers are up, {wanted} replicas are wanted",
+            "start or add chunkservers, or lower the replica count",
+        )
+
+
+def _duplicates(leader: Leader) -> Iterator[Alert]:
+    for address in leader.chunks.duplicates.found(leader.clock.now_ns()):
+        known = leader.chunks.servers.get(address.server)
+        assert known is not None, "a duplicate is refused in favour of a known server"
+        yield Alert(
+            "DUPLICATE_ID",
+            WARNING,
+            f"two processes have the id of {server_title(CHUNKSERVER, address.server, '')}; the one"
+            f" {format_address(known.address)} is accepted, the one {format_address(address)} is"
+            " refused",
+            "stop the copy, and give it a new id and an empty data directory",
+        )
+
+
+def _clocks(leader: Leader) -> Iterator[Alert]:
+    if group_of(leader).clocks_disagree:
+        return  # there is no reference time
+    for server in leader.chunks.servers.up():
+        if abs(server.clock_error_ns) > SKEW_MAX_NS:
+            name = server_title(CHUNKSERVER, server.server, server.address.host)
+            skew = ahead_or_behind(server.clock_error_ns)
+            cause = f"the clock of {name} is {skew} the metaservers'"
+            yield Alert("CLOCK_SKEW", WARNING, cause, SET_CLOCK)
+
+
+_REMEDY = (
+    "if the address of its machine has changed, run `tidefs cluster readdress DIR NEW_ADDRESS` on"
+    " that machine; otherwise check the firewall and the routes"
+)
+
+
+def check_addresses(leader: Leader) -> Iterator[Alert]:
+    """One finding for each server that fails the leader's probes."""
+    members, planned = group_of(leader).members(), leader.windows.remaining_ms()
+    for target in live_addresses(leader):
+        if why := leader.reachability.failure_of(target):
+            role = METASERVER if target.server in members else CHUNKSERVER
+            name = server_title(role, target.server, target.host)
+            cause = f"{name} runs, but cannot be reached at its recorded address ({why})"
+            severity = NOTICE if target.server in planned else WARNING
+            yield Alert("ADDRESS_UNREACHABLE", severity, cause, _REMEDY)
+
+
+NEARLY_FULL_PARTS = 20
+"""A disk is nearly full when less than 1/NEARLY_FULL_PARTS of it is free."""
+
+
+def check_disks(leader: Leader) -> Iterator[Alert]:
+    """DISK_FAILED, DISK_DRAINING, DISK_DRAIN_STALLED and DISK_NEARLY_FULL."""
+    for server in leader.chunks.servers.up():
+        for disk in server.disks:
+            yield from _of_disk(server, disk)
+
+
+def _of_disk(server: Chunkserver, disk: DiskStatus) -> Iterator[Alert]:
+    name = server_name(ServerId(server.server))
+    subject = (
+        f"on {server.address.host or 'an unnamed host'}, disk {disk.path} of chunkserver {name}"
+    )
+    arguments = f"SOURCE {name} {disk.path}"
+    if disk.state == FAILED:
+        yield Alert(
+            "DISK_FAILED",
+            WARNING,
+            f"{subject} has failed ({disk.cause})",
+            f"repair or mount it and run `tidefs disk add {arguments}`, or abandon it with"
+            f" `tidefs disk remove {arguments}`",
+        )
+    elif disk.state == DRAINING and disk.cause:
+        yield Alert(
+            "DISK_DRAIN_STALLED",
+            WARNING,
+            f"{subject} cannot be drained ({disk.cause})",
+            f"add a disk, or end the drain with `tidefs disk drain {arguments} --undo`",
+        )
+    elif disk.state == DRAINING and disk.chunks:
+        cause = f"{subject} is draining, with {disk.chunks:,} replicas left"
+        yield Alert("DISK_DRAINING", NOTICE, cause, "")
+    elif disk.state == DRAINING:
+        remedy = f"remove it with `tidefs disk remove {arguments}`"
+        yield Alert("DISK_DRAINING", NOTICE, f"{subject} is drained", remedy)
+    elif disk.free_bytes < disk.total_bytes // NEARLY_FULL_PARTS:
+        yield Alert(
+            "DISK_NEARLY_FULL",
+            WARNING,
+            f"{subject} has {format_size(disk.free_bytes)} of {format_size(disk.total_bytes)} free",
+            "delete files, or add a disk with `tidefs disk add`",
+        )
+
+
+def check_internal_errors(leader: Leader) -> Iterator[Alert]:
+    """One finding for each process that has had an internal error."""
+    of_members = {**leader.driver.member_errors, leader.config.server: internal_errors()}
+    for member in leader.driver.core.configuration.places:
+        if errors := of_members.get(member.server):
+            yield errors.alert(server_title(METASERVER, member.server, member.host))
+    for server in leader.chunks.servers.up():
+        if errors := server.internal_errors:
+            yield errors.alert(server_title(CHUNKSERVER, server.server, server.address.host))
+    of_clients = {  # a mount has a session for each of its modes
+        (session.host, session.pid): errors
+        for session in leader.state.sessions()
+        if (errors := leader.sessions.internal_errors.get(session.session))
+    }
+    for (host, pid), errors in of_clients.items():
+        yield errors.alert_of_client(host, pid)
+
+
+def check_maintenance(leader: Leader) -> Iterator[Alert]:
+    """One notice for each server in maintenance."""
+    remaining_ms = leader.windows.remaining_ms()
+    for one in all_servers(leader) if remaining_ms else ():
+        if left_ms := remaining_ms.get(one.server):
+            name = server_title(one.role, one.server, one.host)
+            cause = f"{name} is in maintenance for another {format_time_span(left_ms * 10**6)}"
+            yield Alert("MAINTENANCE", NOTICE, cause, "`tidefs maintenance stop` ends it earlier")
