@@ -8,7 +8,7 @@ lock as soon as it has no more appends queued.
 
 In modes with leases, the cached size is used only while no other client can change it. In other
 modes, the leader delays changes of the size until the lock is released
-(`metaserver/sessions/append_holders.py`). A leader of release 0.3 does not, so a client also takes
+(`metaserver/sessions/coherence.py`). A leader of release 0.3 does not, so a client also takes
 the lock to truncate a file without a write lease, or to replace its contents.
 
 The appends of one mount to one file queue on ``WriteState.appending``, which also guards the append

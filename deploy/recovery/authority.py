@@ -14,7 +14,7 @@ from ...fs.ports.network import Principal
 from ...fs.ports.randomness import RealRandomness
 from ...fs.tls.certificates import Authority, fingerprint, issue, new_authority, public_key_of
 from ...fs.tls.signatures import certificates_in, has_signed, is_key_of, sign
-from ...metaserver.state.new_authority import AuthorityChoice
+from ...metaserver.state.new_history import AuthorityChoice
 from ...metaserver.state.tables.catalog import Tables
 from ..local_cluster.access import write_secrets
 from ..local_cluster.cluster_directory import os_failures

@@ -15,8 +15,7 @@ from ...fs.ports.disk_real import RealDisk
 from ...fs.process.process import locked
 from ...fs.rpc.handshake import Identity
 from ...metaserver.state.machine import State
-from ...metaserver.state.new_authority import AuthorityChoice
-from ...metaserver.state.new_history import Founding
+from ...metaserver.state.new_history import AuthorityChoice, Founding
 from ...metaserver.storage import founding
 from ...metaserver.storage.data_directory import open_directory
 from ...metaserver.storage.fence_mark import check_not_fenced

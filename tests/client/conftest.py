@@ -52,7 +52,7 @@ from tidefs.metaserver.state.entries import (
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.locks.queries import blocking_lock, session_locks
 from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.state.tree_reads import get_names
+from tidefs.metaserver.state.read_requests import get_names
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.client.fake_chunks import FakeChunks, Weather
 from tidefs.tests.sim.crash_disk import CrashDisk

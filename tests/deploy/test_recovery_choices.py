@@ -14,9 +14,9 @@ from tidefs.fs.messages.hello import CLIENT
 from tidefs.fs.tls.certificates import fingerprint, new_authority
 from tidefs.fs.tls.signatures import has_signed, sign
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
-from tidefs.metaserver.state.new_authority import adopt_authority
+from tidefs.metaserver.state.new_history import adopt_authority
+from tidefs.metaserver.state.tables.accesses import Rotation
 from tidefs.metaserver.state.tables.catalog import Tables
-from tidefs.metaserver.state.tables.key_records import Rotation
 
 OLD, NEW = new_authority("old"), new_authority("new")
 CHAIN = (Succession(NEW.certificate, sign(OLD.key, succession_statement(NEW.certificate))),)

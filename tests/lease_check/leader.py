@@ -7,11 +7,9 @@ from types import SimpleNamespace
 from typing import NamedTuple
 
 from tidefs.fs.errors import TideError
-from tidefs.metaserver.sessions.arbiter import Arbiter, Obstacle
-from tidefs.metaserver.sessions.connections import SessionConnections
-from tidefs.metaserver.sessions.counted_marks import NO_SESSION
-from tidefs.metaserver.sessions.grace_period import GracePeriod
-from tidefs.metaserver.sessions.leases import Leases
+from tidefs.metaserver.sessions.arbiter import Arbiter, GracePeriod, Obstacle
+from tidefs.metaserver.sessions.leases import NO_SESSION, Leases
+from tidefs.metaserver.sessions.session_manager import SessionConnections
 
 from .messages import CHANGES, LOGGED, NEXT_SESSION, Call, Process, Reply
 

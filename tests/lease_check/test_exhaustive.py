@@ -6,10 +6,9 @@ from pathlib import Path
 import pytest
 from tidefs.client import leases
 from tidefs.client.leases import Generations, LeaseTable
-from tidefs.metaserver.sessions.arbiter import Arbiter
-from tidefs.metaserver.sessions.connections import SessionConnections
-from tidefs.metaserver.sessions.counted_marks import NO_SESSION, CountedMarks
-from tidefs.metaserver.sessions.grace_period import GracePeriod
+from tidefs.metaserver.sessions.arbiter import Arbiter, GracePeriod
+from tidefs.metaserver.sessions.leases import NO_SESSION, CountedMarks
+from tidefs.metaserver.sessions.session_manager import SessionConnections
 
 from ..sim.mutation import nothing, patching
 from .search import Bounds, ViolationError, explore

@@ -28,7 +28,7 @@ from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.fs.metrics.catalog import HELP
 from tidefs.fs.ports.network import Principal
 from tidefs.metaserver.service.health import checks
-from tidefs.metaserver.service.monitoring import activity, cluster_samples
+from tidefs.metaserver.service.monitoring import activity, monitor
 from tidefs.tests.fuzz.cluster import CLUSTER, LEADER, running
 from tidefs.tests.sim import determinism
 
@@ -116,7 +116,7 @@ async def test_storage_metrics(cluster, admin, monkeypatch):
 
 @simulated
 async def test_the_number_of_series_is_bounded(cluster, admin, monkeypatch):
-    monkeypatch.setattr(cluster_samples, "QUOTAS_MAX", 1)
+    monkeypatch.setattr(monitor, "QUOTAS_MAX", 1)
     for name in "ab":
         await admin.call(SetQuota(await new_volume(admin, name), OwnerKind.GROUP, 7, None, 9))
     found = await metrics(admin)

@@ -25,8 +25,8 @@ from tidefs.fs.limits import CACHE_BLOCK_BYTES, WRITE_BACK_MS
 from tidefs.fs.messages.meta import Commit
 from tidefs.fs.rpc.peer import Peer
 from tidefs.metaserver.service.requests import Service
+from tidefs.metaserver.sessions.arbiter import GracePeriod
 from tidefs.metaserver.sessions.coherence import Coherence, PendingChange
-from tidefs.metaserver.sessions.grace_period import GracePeriod
 
 from . import cluster
 from .cluster import Lies

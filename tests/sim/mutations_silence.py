@@ -14,7 +14,7 @@ from tidefs.client.vfs.open_files import OpenFiles
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Open, SetAttributes
 from tidefs.metaserver.replication.upgrade import Upgrade
-from tidefs.metaserver.sessions.append_holders import AppendHolders
+from tidefs.metaserver.sessions.coherence import AppendHolders
 
 from .admin import Admin
 from .mutation import Mutation, all_of, nothing, nothing_soon, patching

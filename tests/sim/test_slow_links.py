@@ -11,7 +11,7 @@ from tidefs.client.coda.disconnected.servers import DisconnectableServers
 from tidefs.client.wholefile import frozen
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import KIB, MIB
-from tidefs.metaserver.sessions import retained_uploads
+from tidefs.metaserver.sessions import orphan_reaper
 
 from . import stage as stages
 from .client_host import RESTART_AFTER_S
@@ -265,7 +265,7 @@ def test_removing_the_file_ends_its_upload(run: Run, is_cut: bool) -> None:
 
 
 def test_an_upload_that_expired_starts_again(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retained_uploads, "UPLOAD_RETENTION_MS", AWAY_S * 1_000)
+    monkeypatch.setattr(orphan_reaper, "UPLOAD_RETENTION_MS", AWAY_S * 1_000)
 
     async def scene(laptop: Laptop) -> None:
         await laptop.write_offline(CONTENT[:MIB])

@@ -189,7 +189,7 @@ def test_the_leader_omits_changes_outside_the_directory():
 
 
 def test_all_names_are_found_in_pages(monkeypatch):
-    monkeypatch.setattr("tidefs.metaserver.state.tree_reads.NAMES_MAX", 3)
+    monkeypatch.setattr("tidefs.metaserver.state.read_requests.NAMES_MAX", 3)
     cluster = Cluster()
     directory = cluster.directory()
     expected = {}
