@@ -1,5 +1,7 @@
 """Runs one chunkserver on the given ports: opens the disks, wires the components, listens."""
 
+from __future__ import annotations
+
 import logging
 from collections.abc import Callable
 
@@ -9,25 +11,28 @@ from ..fs.access.guard import Guard
 from ..fs.access.identity_network import IdentityNetwork
 from ..fs.access.renewer import Renewer
 from ..fs.errors import TideError, first_error
+from ..fs.ids import ServerId, server_name
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.messages.locations import ServerAddress
-from ..fs.metrics.endpoint import serve_readiness
+from ..fs.messages.monitoring import Sample
+from ..fs.metrics.catalog import labelled, process_info
+from ..fs.metrics.endpoint import serve_metrics, serve_readiness
+from ..fs.metrics.request_meter import RequestMeter
 from ..fs.ports import Ports
 from ..fs.ports.directories import Directories
+from ..fs.ports.disk import DiskSpace
 from ..fs.ports.network import Listener
 from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer, serve
 from .capabilities import CapabilityCheck
 from .config import ChunkserverConfig
 from .disks.administration import DiskAdministration
-from .disks.disk_set import DiskSet, DiskSetup
-from .leader_fence import load_term_fence
-from .monitor import export_metrics
-from .registration import Reporter
+from .disks.disk_set import DiskSet, DiskSetup, Observer
+from .fences import load_term_fence, load_write_floor
+from .registration import PendingReports, Reporter
 from .replication.peers import PeerPool
 from .requests import Service
 from .storage.store import OPEN_FILES_MAX, RunBlocking, Settings, run_inline
-from .write_floor import load_write_floor
 
 log = logging.getLogger(__name__)
 
@@ -57,12 +62,13 @@ async def run_node(
         *(identity, settings, config.data, config.disks, config.disk_table, config.scrub),
         *(directories, run_blocking),
     )
-    disks = DiskSet(setup, ports)
+    pending = PendingReports()
+    disks = DiskSet(setup, ports, Observer(pending.found, pending.chunk_changed, pending.wake))
     until = trio.Event() if stopping is None else stopping
     try:
         async with trio.open_nursery() as keeper:
             await keeper.start(disks.run)
-            await _serve(config, ports, identity, pid, disks, until, task_status)
+            await _serve(config, ports, pid, disks, pending, until, task_status)
             await disks.stop()
             keeper.cancel_scope.cancel()
     except* TideError as group:
@@ -73,12 +79,13 @@ async def run_node(
 async def _serve(
     config: ChunkserverConfig,
     ports: Ports,
-    identity: Identity,
     pid: int,
     disks: DiskSet,
+    pending: PendingReports,
     stopping: trio.Event,
     task_status: trio.TaskStatus[list[str]],
 ) -> None:
+    identity = disks.setup.identity
     fence = await load_term_fence(disks.files)
     floor = await load_write_floor(disks.files)
     administration, store = DiskAdministration(disks, lambda: fence.term, floor.set), disks.stores
@@ -87,8 +94,18 @@ async def _serve(
         await disks.files.rewrite_all()
     capabilities = CapabilityCheck() if config.identity else None
     reporter = Reporter(
-        ports, identity, config.metaservers, pid, disks, floor, capabilities, labels=config.labels
+        ports,
+        identity,
+        config.metaservers,
+        pid,
+        disks,
+        pending,
+        fence,
+        floor,
+        capabilities,
+        config.labels,
     )
+    meter = RequestMeter(ports.clock) if config.metrics else None
     listeners: list[Listener] = []
     try:
         for address in config.listen:
@@ -105,8 +122,9 @@ async def _serve(
                 floor,
                 peers,
                 tasks,
-                reporter.chunk_changed,
+                pending.chunk_changed,
                 capabilities,
+                meter,
             )
             handler: Handler = service.handle
             opened: Callable[[Peer], None] | None = None
@@ -119,9 +137,9 @@ async def _serve(
                 tasks.start_soon(Renewer(ports.network).run, ports, config.metaservers)
             for listener in listeners:
                 tasks.start_soon(serve, ports, listener, identity, handler, tasks, opened)
-            tasks.start_soon(reporter.run, location, store, fence, service.handle)
-            if config.metrics:
-                tasks.start_soon(export_metrics, config, ports, service, store.space)
+            tasks.start_soon(reporter.run, location, service.handle)
+            if meter is not None:
+                tasks.start_soon(export_metrics, config, ports, meter, store.space)
             if config.readiness:
                 tasks.start_soon(
                     serve_readiness, ports.network, config.readiness, reporter.obstacle
@@ -133,3 +151,21 @@ async def _serve(
     finally:
         for listener in listeners:
             listener.close()
+
+
+async def export_metrics(
+    config: ChunkserverConfig, ports: Ports, meter: RequestMeter, space: Callable[[], DiskSpace]
+) -> None:
+    """Serve the metrics until cancelled."""
+
+    async def collect() -> list[Sample]:
+        total_bytes, free_bytes = space()
+        samples = [
+            process_info(CHUNKSERVER, host=config.host),
+            Sample("disk_size_bytes", total_bytes),
+            Sample("disk_free_bytes", free_bytes),
+            *meter.samples(),
+        ]
+        return labelled(samples, server=server_name(ServerId(config.server)))
+
+    await serve_metrics(ports.network, config.metrics, collect)

@@ -2,6 +2,9 @@
 
 The leader sends its own requests over the same connection. When the connection ends, the
 chunkserver searches for the leader again.
+
+The leader replaces a damaged replica at the first report, after which its other damaged blocks
+could not be found. A chunk with a damaged block is therefore read completely before it is reported.
 """
 
 import logging
@@ -9,7 +12,6 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 import trio
-from msgspec.structs import replace
 
 from ..fs.discovery.leader_search import Leader, LeaderSearch
 from ..fs.discovery.members import Members
@@ -17,20 +19,116 @@ from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.internal_errors import internal_errors
 from ..fs.limits import REPORT_CHUNKS_PER_MESSAGE
-from ..fs.messages.chunk import Heartbeat, Register, ReportChunks
+from ..fs.messages.chunk import Heartbeat, Register, ReportBad, ReportChunks
 from ..fs.messages.disks import ReportDisks
 from ..fs.messages.locations import ServerAddress
 from ..fs.ports import Ports
 from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer
 from .capabilities import CapabilityCheck
-from .damage import DamageReports
-from .disks.disk_set import DiskSet, Observer
+from .disks.disk_set import DiskSet
 from .disks.stores import Stores
-from .leader_fence import TermFence
-from .write_floor import WriteFloor
+from .fences import TermFence, WriteFloor
+from .storage.chunk import DamagedError
+from .storage.scrub import damaged_blocks
+
+REPORT_AGAIN_S = 60.0
+"""Suppresses repeated reports: a damaged block can be read often until its replica is replaced."""
+REPORTED_CHUNKS_MAX = 1_000
+
 
 log = logging.getLogger(__name__)
+
+
+class DamagedBlock(NamedTuple):
+    """One block of a replica."""
+
+    handle: int
+    version: int
+    offset: int
+
+
+class PendingReports:
+    """The damaged blocks and the changed replicas that were not reported yet."""
+
+    def __init__(self) -> None:
+        self.due = trio.Event()
+        """Set when the reporter must not wait for the next heartbeat."""
+        self.changed_chunks: dict[int, None] = {}
+        self._found: dict[DamagedBlock, None] = {}
+        self._reported_s: dict[int, dict[int, float]] = {}
+        """The time of the last report, by chunk handle and offset."""
+        self._suspects: dict[int, None] = {}
+        """The chunks that must still be read completely."""
+        self._reading = 0
+        self._suspected = trio.Event()
+
+    def wake(self) -> None:
+        self.due.set()
+
+    def found(self, error: DamagedError) -> None:
+        """Record a block that does not match its checksum."""
+        block = DamagedBlock(error.handle, error.version, error.offset)
+        reported_s = self._reported_s.get(block.handle, {}).get(block.offset, -REPORT_AGAIN_S)
+        if block in self._found or trio.current_time() - reported_s < REPORT_AGAIN_S:
+            return
+        log.warning("%s", error)
+        self._found[block] = None
+        if block.handle != self._reading:
+            self._suspects[block.handle] = None
+            self._suspected.set()
+
+    async def complete(self, stores: Stores) -> None:
+        """Scan each suspect chunk for further damaged blocks, until cancelled."""
+        while True:
+            await self._suspected.wait()
+            self._suspected = trio.Event()
+            while self._suspects:
+                self._reading = next(iter(self._suspects))
+                try:
+                    async with stores.using(self._reading) as store:
+                        await damaged_blocks(store, self._reading)
+                except TideError as error:
+                    log.info("chunk %016x could not be read completely: %s", self._reading, error)
+                del self._suspects[self._reading]
+                self._reading = 0
+                self.wake()
+
+    def take(self) -> ReportBad | None:
+        """Remove and return the next report, which covers one chunk. None if no report is ready."""
+        handle = next((one.handle for one in self._found if one.handle not in self._suspects), 0)
+        if not handle:
+            return None
+        blocks = [block for block in self._found if block.handle == handle]
+        for block in blocks:
+            del self._found[block]
+        if len(self._reported_s) >= REPORTED_CHUNKS_MAX:
+            self._reported_s.clear()
+        offsets = list(dict.fromkeys(block.offset for block in blocks))
+        self._reported_s.setdefault(handle, {}).update(dict.fromkeys(offsets, trio.current_time()))
+        version = max(block.version for block in blocks)
+        return ReportBad(handle, version, offsets[0], tuple(offsets[1:]))
+
+    def requeue(self, report: ReportBad) -> None:
+        """Queue a report again that did not reach the leader."""
+        for offset in (report.offset, *report.others):
+            self._found[DamagedBlock(report.handle, report.version, offset)] = None
+
+    def chunk_changed(self, handle: int) -> None:
+        """Report a new or changed replica immediately, and forget its earlier damage."""
+        self.changed_chunks[handle] = None
+        self.wake()
+        self._reported_s.pop(handle, None)
+        for block in [block for block in self._found if block.handle == handle]:
+            del self._found[block]
+
+    def begin(self) -> None:
+        """Forget which blocks were reported: the leader has changed, or has dropped the reports."""
+        self.changed_chunks.clear()  # a registration reports all chunks
+        self._reported_s.clear()
+
+
+# --- registration --------------------------------------------------------------------------------
 
 
 class _Registration(NamedTuple):
@@ -48,10 +146,11 @@ class Reporter:
         metaservers: Sequence[str],
         pid: int,
         disks: DiskSet,
+        pending: PendingReports,
+        fence: TermFence,
         floor: WriteFloor,
-        capabilities: CapabilityCheck | None = None,
-        *,
-        labels: tuple[str, ...] = (),
+        capabilities: CapabilityCheck | None,
+        labels: tuple[str, ...],
     ) -> None:
         self._ports = ports
         self._identity = identity
@@ -60,25 +159,13 @@ class Reporter:
         self._floor = floor
         self._capabilities = capabilities
         self._labels = labels
-        self._sends_time = True
         self._reported_to: Peer | None = None
         """The connection on which the last report of all replicas was completed."""
-        self._changed_chunks: dict[int, None] = {}
-        self._wake = trio.Event()
-        self._damage = DamageReports(self._wake_up)
         self._disks = disks
-        disks.observe(Observer(self._damage.found, self.chunk_changed, self._wake_up))
-
-    # --- what to report ------------------------------------------------------------------------
-
-    def chunk_changed(self, handle: int) -> None:
-        """Report a new or changed replica immediately."""
-        self._damage.replaced(handle)
-        self._changed_chunks[handle] = None
-        self._wake_up()
-
-    def _wake_up(self) -> None:
-        self._wake.set()
+        self._store = disks.stores
+        self._fence = fence
+        self._pending = pending
+        pending.due = trio.Event()  # the first registration reports what the startup has found
 
     async def obstacle(self) -> str:
         """Why the leader cannot use all replicas of this server; empty if it can."""
@@ -88,51 +175,39 @@ class Reporter:
 
     # --- the connection to the leader ----------------------------------------------------------
 
-    async def run(
-        self, location: ServerAddress, store: Stores, fence: TermFence, handler: Handler
-    ) -> None:
+    async def run(self, location: ServerAddress, handler: Handler) -> None:
         """Run until cancelled. ``handler`` answers the requests of the metaserver."""
         members = Members(self._metaservers, location.host)
-        members.leader_term = fence.term
+        members.leader_term = self._fence.term
         async with trio.open_nursery() as tasks:
-            tasks.start_soon(self._damage.complete, store)
+            tasks.start_soon(self._pending.complete, self._store)
             search = LeaderSearch(self._ports, self._identity, members, handler, tasks)
             await search.use(MembersFile(self._ports.disk, location.server, self._metaservers))
 
             async def register(leader: Leader) -> _Registration:
-                return await self._register(leader.peer, location, store, fence)
+                return await self._register(leader.peer, location)
 
             while True:
                 registration = await search.find(register)
                 tasks.start_soon(self._wake_when_closed, registration.peer)
                 try:
                     while True:
-                        await self._report_until_disks_change(registration, store)
-                        registration = await self._register(
-                            registration.peer, location, store, fence
-                        )
+                        await self._report_until_disks_change(registration)
+                        registration = await self._register(registration.peer, location)
                 except TideError as error:
                     registration.peer.close(str(error))
                     log.warning("the connection ended: %s", error)
 
     async def _wake_when_closed(self, peer: Peer) -> None:
         await peer.wait_closed()
-        self._wake.set()
+        self._pending.wake()
 
-    async def _register(
-        self, peer: Peer, location: ServerAddress, store: Stores, fence: TermFence
-    ) -> _Registration:
-        total_bytes, free_bytes = store.space()
-        with fence.registering(peer):
+    async def _register(self, peer: Peer, location: ServerAddress) -> _Registration:
+        total_bytes, free_bytes = self._store.space()
+        with self._fence.registering(peer):
             request = Register(location, self._pid, total_bytes, free_bytes, self._labels)
-            try:
-                answer = await peer.call(request)
-            except TideError as error:
-                if error.code is not Code.MALFORMED or not self._labels:
-                    raise
-                # Release 0.1 has no labels, and rejects unknown fields.
-                answer = await peer.call(replace(request, labels=()))
-            await fence.accept(peer, answer.term)
+            answer = await peer.call(request)
+            await self._fence.accept(peer, answer.term)
             await self._floor.set(answer.floor)
             self._floor.confirm_leader()
         if self._capabilities is not None:
@@ -140,74 +215,64 @@ class Reporter:
         log.info("registered with %s, which leads in term %d", peer.name, answer.term)
         return _Registration(peer, answer.heartbeat_ms)
 
-    async def _report_until_disks_change(self, registration: _Registration, store: Stores) -> None:
+    async def _report_until_disks_change(self, registration: _Registration) -> None:
         """Send reports and heartbeats. Raises TideError when the leader is unreachable. Returns
         when replicas have appeared or disappeared with a disk, which requires a new
         registration."""
         peer, pause_s = registration.peer, registration.heartbeat_ms / 1000
-        self._changed_chunks.clear()
-        self._sends_time = True
-        self._damage.begin()
+        self._pending.begin()
         listed: set[int] | None = set()
-        changes = store.changes
-        while store.changes == changes:
-            await self._report_disks(peer, store)
+        changes = self._store.changes
+        while self._store.changes == changes:
+            await self._report_disks(peer)
             if listed is not None:
-                listed = await self._report_all(peer, store, listed, pause_s)
+                listed = await self._report_all(peer, listed, pause_s)
                 self._reported_to = peer if listed is None else None
-            await self._report_changes(peer, store)
+            await self._report_changes(peer)
             with trio.move_on_after(pause_s):
-                await self._wake.wait()
-            self._wake = trio.Event()
-            await self._send_heartbeat(peer, store)
+                await self._pending.due.wait()
+            self._pending.due = trio.Event()
+            await self._send_heartbeat(peer)
 
-    async def _report_all(
-        self, peer: Peer, store: Stores, listed: set[int], pause_s: float
-    ) -> set[int] | None:
+    async def _report_all(self, peer: Peer, listed: set[int], pause_s: float) -> set[int] | None:
         """Report all indexed chunks except those in ``listed``, which were reported before.
 
         A server with many chunks serves while it still reads their headers. Returns the chunks that
         were reported so far, or None when the report is complete.
         """
-        complete = store.is_indexed
-        handles = sorted(store.handles() - listed)
+        complete = self._store.is_indexed
+        handles = sorted(self._store.handles() - listed)
         next_beat = trio.current_time() + pause_s
         for start in range(0, max(len(handles), complete), REPORT_CHUNKS_PER_MESSAGE):
             some = handles[start : start + REPORT_CHUNKS_PER_MESSAGE]
             last = complete and start + len(some) == len(handles)
-            if store.creation_floor is None:  # the failed disk must be reported first
+            if self._store.creation_floor is None:  # the failed disk must be reported first
                 return listed
-            await peer.call(ReportChunks(store.reports(some), last))
+            await peer.call(ReportChunks(self._store.reports(some), last))
             if trio.current_time() >= next_beat:
-                await self._send_heartbeat(peer, store)
+                await self._send_heartbeat(peer)
                 next_beat = trio.current_time() + pause_s
         return None if complete else listed.union(handles)
 
-    async def _report_disks(self, peer: Peer, store: Stores) -> None:
+    async def _report_disks(self, peer: Peer) -> None:
         if not self._disks.has_table:
             return
-        changes, after_loss = store.changes, store.creation_floor is None
+        changes, after_loss = self._store.changes, self._store.creation_floor is None
         try:
             version = (await peer.call(ReportDisks(self._disks.status(), after_loss))).version
         except TideError as error:
             if error.code in (Code.BUSY, Code.UNAVAILABLE):
                 return  # repeated with the next heartbeat
-            if error.code is not Code.UNKNOWN_METHOD:
-                raise
-            version = 0  # a leader of release 0.2
-        if after_loss and store.changes == changes:
-            store.creation_floor = version
+            raise
+        if after_loss and self._store.changes == changes:
+            self._store.creation_floor = version
 
-    async def _send_heartbeat(self, peer: Peer, store: Stores) -> None:
-        total_bytes, free_bytes = store.space()
-        wall_ns = self._ports.clock.wall_ns() if self._sends_time else 0
+    async def _send_heartbeat(self, peer: Peer) -> None:
+        total_bytes, free_bytes = self._store.space()
+        wall_ns = self._ports.clock.wall_ns()
         try:
             await peer.call(Heartbeat(total_bytes, free_bytes, wall_ns, internal_errors()))
         except TideError as error:
-            if error.code is Code.MALFORMED and self._sends_time:
-                self._sends_time = False  # release 0.1 rejects unknown fields
-                await self._send_heartbeat(peer, store)
-                return
             if error.code not in (Code.BUSY, Code.UNAVAILABLE):
                 raise
             # The leader replied, so it is alive. It may be confirming its leadership.
@@ -217,15 +282,15 @@ class Reporter:
             if self._capabilities is not None:
                 self._capabilities.still_valid()
 
-    async def _report_changes(self, peer: Peer, store: Stores) -> None:
-        while (report := self._damage.take()) is not None:
+    async def _report_changes(self, peer: Peer) -> None:
+        while (report := self._pending.take()) is not None:
             try:
                 await peer.call(report)
             except TideError:
-                self._damage.requeue(report)
+                self._pending.requeue(report)
                 raise
         # When a report fails, the next registration reports all chunks.
-        changed, self._changed_chunks = self._changed_chunks, {}
-        reports = store.reports(changed)
+        changed, self._pending.changed_chunks = self._pending.changed_chunks, {}
+        reports = self._store.reports(changed)
         if reports:
             await peer.call(ReportChunks(reports, last=False))

@@ -1,4 +1,9 @@
-"""Manages the disks of one chunkserver: opens them, retires failed ones, stores the disk table."""
+"""Manages the disks of one chunkserver: opens them, retires failed ones, stores the disk table.
+
+When a disk enters service, the worse of two replicas of one chunk is deleted. Such duplicates
+remain after an interrupted move, and when a failed disk returns after its chunks were copied to the
+other disks. Replicas with equal versions have equal synced data.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +15,7 @@ from typing import NamedTuple
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.ids import ChunkHandle
 from ...fs.messages.disks import DRAINING, FAILED, OK, DiskStatus
 from ...fs.ports import Ports
 from ...fs.ports.directories import Directories, DirectoryLock
@@ -18,17 +24,15 @@ from ...fs.ports.replace_file import replace_file
 from ...fs.process.identity import read_identity
 from ...fs.rpc.handshake import Identity
 from ..storage.chunk import DamagedError
+from ..storage.chunk_table import Entry
 from ..storage.format import is_blank, missing_disk_message, open_directory
 from ..storage.recovery import BOOT
 from ..storage.store import RunBlocking, Settings, Store
-from .duplicates import remove_duplicates
-from .label import Label, read_label
-from .monitored import MonitoredDisk
 from .mover import Mover
 from .open_disk import OpenDisk
 from .server_files import ServerFiles
 from .stores import Stores
-from .table import FIRST_PATH, TABLE, UNOPENED, DiskRecord, DiskTable, read_table
+from .table import FIRST_PATH, TABLE, UNOPENED, DiskRecord, DiskTable, Label, read_label, read_table
 
 log = logging.getLogger(__name__)
 
@@ -61,14 +65,14 @@ class Observer(NamedTuple):
 class DiskSet:
     """All disks of a chunkserver. ``run`` must be started before other methods are used."""
 
-    def __init__(self, setup: DiskSetup, ports: Ports) -> None:
+    def __init__(self, setup: DiskSetup, ports: Ports, observer: Observer) -> None:
         self.setup = setup
         self.ports = ports
-        self.stores = Stores(ports.randomness.below)
+        self.stores = Stores(ports.randomness.below, self._request_move)
         self.files = ServerFiles(lambda: self.stores.disks)
         self.table = DiskTable(setup.identity.cluster, setup.identity.server)
-        self._early_damage: list[DamagedError] = []
-        self._observer = Observer(self._early_damage.append, lambda handle: None, lambda: None)
+        self._observer = observer
+        self._mover = Mover(self.stores, ports.randomness.below, observer.chunk_changed)
         self._opened: dict[DiskRecord, OpenDisk] = {}
         self._saving = trio.Lock()
         self._failed = trio.Event()
@@ -77,12 +81,6 @@ class DiskSet:
         self._is_moving = False
         self._has_run = False
         self._tasks: trio.Nursery
-
-    def observe(self, observer: Observer) -> None:
-        """Set the observer, and pass it the damage that recovery has already found."""
-        self._observer = observer
-        while self._early_damage:
-            observer.block_damaged(self._early_damage.pop(0))
 
     @property
     def has_table(self) -> bool:
@@ -265,16 +263,16 @@ class DiskSet:
         self, record: DiskRecord, label: Label, disk: Disk, claim: DirectoryLock | None
     ) -> OpenDisk:
         """Begin the recovery of a store; ``admit`` must follow."""
-        setup, port = self.setup, MonitoredDisk(disk)
+        setup, on_damage = self.setup, self._observer.block_damaged
         settings = setup.settings._replace(server=label.creator)
-        store = Store(port, self.ports.clock, settings, self._damaged, setup.run_blocking)
-        opened = OpenDisk(record, self.path_of(record), port, claim, store, self._on_failure)
+
+        def store_on(port: Disk) -> Store:
+            return Store(port, self.ports.clock, settings, on_damage, setup.run_blocking)
+
+        opened = OpenDisk(record, self.path_of(record), disk, claim, store_on, self._on_failure)
         self._opened[record] = opened
         self._tasks.start_soon(opened.run, self.has_table)
         return opened
-
-    def _damaged(self, error: DamagedError) -> None:
-        self._observer.block_damaged(error)
 
     async def admit(self, disk: OpenDisk) -> None:
         """Put a started disk into service, unless it fails."""
@@ -364,8 +362,48 @@ class DiskSet:
             self._tasks.start_soon(self._move)
 
     async def _move(self) -> None:
-        def changed(handle: int) -> None:
-            self._observer.chunk_changed(handle)
 
         with self._moving:
-            await Mover(self.stores, self.ports.randomness.below, changed).run()
+            await self._mover.run()
+
+    def _request_move(self, handle: int, length: int) -> bool:
+        return self._mover.request(handle, length)
+
+
+# --- duplicates ----------------------------------------------------------------------------------
+
+CHUNKS_PER_TURN = 1_000
+
+
+async def remove_duplicates(stores: Stores, new: OpenDisk) -> None:
+    """Resolve the duplicates between the joining disk ``new`` and the disks in service."""
+    if not stores.disks:
+        return
+    await stores.wait_unstaged(new)
+    handles = new.handles()
+    for start in range(0, len(handles), CHUNKS_PER_TURN):
+        some = handles[start : start + CHUNKS_PER_TURN]
+        await _resolve(stores, new, [h for h in some if stores.find(h) or stores.is_unindexed(h)])
+        await trio.lowlevel.checkpoint()
+
+
+async def _resolve(stores: Stores, new: OpenDisk, handles: Sequence[int]) -> None:
+    worse: list[tuple[int, int]] = []
+    for handle in handles:
+        await stores.index(handle)
+        await new.store.inventory.load(ChunkHandle(handle))
+        async with stores.exclusively(handle):
+            joining, existing = new.store.entry(handle), stores.entry(handle)
+            if joining is None or existing is None:
+                continue
+            if _rank(joining) > _rank(existing):
+                await stores.discard(stores.of(handle), [(handle, existing.version)])
+            else:
+                worse.append((handle, joining.version))
+    if worse:
+        log.info("disk %s: deleting %d duplicate replicas", new.path, len(worse))
+        await stores.discard(new, worse)
+
+
+def _rank(entry: Entry) -> tuple[int, bool]:
+    return entry.version, not entry.suspect

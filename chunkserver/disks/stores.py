@@ -15,21 +15,23 @@ import trio
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
+from ...fs.limits import CHUNK_BYTES
 from ...fs.messages.chunk import ChunkReport, Receipt
 from ...fs.ports.disk import DiskSpace
 from ..storage.chunk import Chunk
 from ..storage.chunk_table import Entry
 from ..storage.staged_chunk import StagedChunk
-from ..storage.store import Store
+from ..storage.store import Store, stale_version
 from .open_disk import OpenDisk
-from .space import choose, combined
 
 
 class Stores:
     """The stores of a chunkserver. Undocumented methods behave like those of ``Store``.
     ``below(n)`` returns a random number less than n."""
 
-    def __init__(self, below: Callable[[int], int]) -> None:
+    def __init__(
+        self, below: Callable[[int], int], request_move: Callable[[int, int], bool]
+    ) -> None:
         self.disks: list[OpenDisk] = []
         """The disks in service. The list is replaced, never mutated, so a loop over it may
         await."""
@@ -41,7 +43,7 @@ class Stores:
         """No chunk is created at or below this version: it may have been on a failed disk, and an
         empty replica would be mistaken for the lost one. None until the leader, which supplies the
         version, has been notified of the failure."""
-        self.request_move: Callable[[int, int], bool] = lambda handle, length: False
+        self.request_move = request_move
         """Requests the move of a chunk off a full disk: see ``Mover.request``."""
         self._below = below
         self._staged: dict[int, OpenDisk] = {}
@@ -98,10 +100,21 @@ class Stores:
         return None
 
     def version(self, handle: int) -> ChunkVersion | None:
+        """Return the version of a chunk, or None if the chunk does not exist."""
         entry = self.entry(handle)
         return None if entry is None else entry.version
 
+    def recent_version(self, handle: int, version_min: int) -> ChunkVersion:
+        """Return the version of a chunk. Raises NO_CHUNK, or STALE_VERSION if it is too old."""
+        entry = self.entry(handle)
+        if entry is None:
+            raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
+        if entry.version < version_min:
+            raise stale_version(handle, entry.version, f"at least {version_min:x}")
+        return entry.version
+
     def lost(self, handle: int) -> int:
+        """Return the newest version at which a crash may have lost data of a chunk, or 0."""
         entry = self.entry(handle)
         return 0 if entry is None else entry.lost
 
@@ -115,6 +128,7 @@ class Stores:
         return set().union(*(disk.store.table.index for disk in self.disks))
 
     def reports(self, handles: Iterable[int]) -> list[ChunkReport]:
+        """Return reports for the leader on the existing chunks among ``handles``."""
         return [
             ChunkReport(handle, entry.version, not entry.suspect)
             for handle in sorted(handles)
@@ -250,9 +264,8 @@ class Stores:
         old = disk.store.entry(handle)  # a replica is replaced on its own disk
         if old is not None and disk.space().free_bytes <= old.stored_bytes:
             self._move_if_possible(handle, old.stored_bytes)
-        staged = disk.store.stage(handle, version, space_bytes)
+        staged = disk.store.stage(handle, version, space_bytes, partial(self._unstage, handle))
         self._staged[handle] = disk
-        staged.on_end = partial(self._unstage, handle)
         return staged
 
     def _unstage(self, handle: int) -> None:
@@ -317,3 +330,52 @@ class Stores:
             await disk.store.delete(chunks)
         if any(disk.holds(handle) for handle, _ in chunks):
             disk.fail(TideError(Code.DEVICE_ERROR, "a duplicate replica cannot be deleted"))
+
+
+# --- free space ----------------------------------------------------------------------------------
+
+
+def shares(disks: Sequence[OpenDisk]) -> dict[OpenDisk, DiskSpace]:
+    """Return the space of each disk. Directories on one file system share its space."""
+    by_device: dict[int, list[OpenDisk]] = {}
+    for disk in disks:
+        by_device.setdefault(disk.device, []).append(disk)
+    found: dict[OpenDisk, DiskSpace] = {}
+    for group in by_device.values():
+        own = {disk: disk.space() for disk in group}
+        whole = claimed = _sum(list(own.values()))
+        if len(group) > 1:
+            with suppress(TideError):
+                raw = group[0].disk.space()
+                whole = DiskSpace(raw.total_bytes, max(raw.spare_bytes, 0))
+        for disk, space in own.items():
+            found[disk] = DiskSpace(*map(_share, space, claimed, whole))
+    return found
+
+
+def _share(own: int, claimed: int, whole: int) -> int:
+    return own if claimed <= whole else own * whole // claimed
+
+
+def _sum(spaces: Sequence[DiskSpace]) -> DiskSpace:
+    return DiskSpace(sum(one.total_bytes for one in spaces), sum(one.free_bytes for one in spaces))
+
+
+def combined(disks: Sequence[OpenDisk]) -> DiskSpace:
+    """Return the total space of the disks, counting each file system once."""
+    return _sum(list(shares(disks).values()))
+
+
+def choose(disks: Sequence[OpenDisk], below: Callable[[int], int]) -> OpenDisk:
+    """Choose a disk at random, weighted by free space. If no disk has space for a whole chunk,
+    choose the disk with the most space."""
+    if len(disks) == 1:
+        return disks[0]
+    free = {disk: space.free_bytes for disk, space in shares(disks).items()}
+    large = {disk: count for disk, count in free.items() if count >= CHUNK_BYTES}
+    ticket = below(sum(large.values())) if large else 0
+    for disk, count in large.items():
+        ticket -= count
+        if ticket < 0:
+            return disk
+    return max(free, key=free.__getitem__)

@@ -1,7 +1,7 @@
 """WriteChunk: chain replication, with one order of writes per chunk.
 
 A write passes from replica to replica. A small synchronous write instead goes from the primary to
-all other replicas (``routes.py``), or arrives from the client with a serial number and no chain.
+all other replicas (``Routes``), or arrives from the client with a serial number and no chain.
 
 On arrival, the server checks without waiting whether the write is a retransmission, is in order,
 and fits on the disk. It then forwards the write and applies it locally, before any later write. The
@@ -29,8 +29,7 @@ from ..disks.stores import Stores
 from ..storage.store import Store, stale_version
 from ..validation import check_locations, check_new_chunk
 from .peers import PeerPool
-from .routes import Routes
-from .write_order import ReplyCache, WriteOrder
+from .write_order import ReplyCache, Routes, WriteOrder
 
 Extent: TypeAlias = tuple[int, memoryview]
 """An offset in the chunk, and the data to write there."""
@@ -126,10 +125,8 @@ class WriteChain:
         self._queues: dict[int, deque[_Write]] = {}
         self._routes = Routes()
 
-    def handle(self, incoming: Incoming) -> Awaitable[None] | None:
+    def handle(self, incoming: Incoming, request: WriteChunk) -> Awaitable[None] | None:
         """Answer a WriteChunk, now or later. The caller must await a returned awaitable."""
-        request = incoming.request
-        assert isinstance(request, WriteChunk)
         data, mutation = incoming.payload, incoming.mutation
         key = (*mutation, request.handle) if mutation is not None else None
         known = self._replies.get(key) if key is not None else None
@@ -310,7 +307,7 @@ class WriteChain:
         """Wait until the journal record is synced and the disk keeps up, then acknowledge."""
         assert write.store is not None
         try:
-            await write.store.wait_synced(write.needed)
+            await write.store.journal.wait_synced(write.needed)
             await write.store.checkpointer.wait_not_overloaded()
             if write.request.sync:
                 await self._stores.sync(write.request.handle, write.request.version)

@@ -2,12 +2,23 @@
 
 These tables are held in memory only. After a failover, chunkservers register again and report their
 replicas, and sessions reclaim their reserved chunks. Until then no replica is considered lost.
+
+Of two chunkserver processes with the same id, only one is registered. It keeps its id while its
+connection is open. A machine that lost power closes no connection, so a second process is a
+*duplicate* only if the first sends heartbeats afterwards. Until then the second may be a restart:
+it is accepted when the old connection has timed out.
+
+A duplicate must not inherit the id when the real server restarts, so it stays refused for the *hold
+time* after the real server went down. A new leader knows no duplicates and may register the wrong
+process first; the process at the previously recorded address can reclaim the id during the hold
+time.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable, Iterator
+from dataclasses import dataclass
 
 import trio
 
@@ -25,18 +36,16 @@ from ..replication.driver import Driver, perform_with_retry
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.entries import AdmitServer, HandlesReserved, ReserveHandles
 from ..state.machine import State
-from .connections import ChunkserverConnections
-from .copy_on_write import ChunkCloner
-from .deletion import Deletion
-from .duplicates import Duplicates
-from .handles import HandleAllocator, VersionCounter
-from .locations import Chunkservers, Damage
-from .pending_truncations import PendingTruncations
-from .reservations import Reservation, Reservations
-from .write_grants import Grants
+from .copy_on_write import ChunkCloner, PendingTruncations
+from .locations import Chunkserver, Chunkservers, Damage
+from .replica_table import ReplicaTable
+from .replicas import ChunkserverConnections, Deletion
+from .reservations import HandleAllocator, Reservation, Reservations, VersionCounter
+from .write_grants import Grant, Grants
 
 DUPLICATE_HOLD_TIMEOUTS = 12
-"""The hold time of ``duplicates.py``, in units of ``chunkserver_dead``: a minute by default."""
+"""The hold time of ``Duplicates``, in units of ``chunkserver_dead``: a minute by default."""
+
 
 log = logging.getLogger(__name__)
 
@@ -75,8 +84,9 @@ class ChunkManager:
             versions,
             randomness,
             config.replicas_min,
+            self._copy_on_write,
         )
-        self.grants.copy_on_write = ChunkCloner(
+        self._cloner = ChunkCloner(
             state,
             driver,
             self.servers,
@@ -85,12 +95,15 @@ class ChunkManager:
             self.handles,
             versions,
             self.grants,
-        ).clone_for_write
+        )
         self.truncations = PendingTruncations(state, self.grants)
         self._changed = trio.Event()
         self._settled = trio.Event()
         self._is_late = False
         self._registered = trio.Event()
+
+    def _copy_on_write(self, handle: int) -> Awaitable[Grant]:
+        return self._cloner.clone_for_write(handle)
 
     async def begin(self) -> None:
         """Reserve handles before any session is served. Raises NOT_LEADER if the term has ended.
@@ -146,15 +159,22 @@ class ChunkManager:
             self._admit(AdmitServer(address.server, CHUNKSERVER, address.host, address.addresses))
 
     def _recorded_address(self, server: int) -> ServerAddress | None:
-        for record in self._state.servers():
-            if record.server == server and record.role == CHUNKSERVER:
-                return ServerAddress(server, record.host, record.addresses)
-        return None
+        record = self._state.chunkservers().get(server)
+        return None if record is None else ServerAddress(server, record.host, record.addresses)
+
+    def all_servers(self) -> list[Chunkserver]:
+        """All chunkservers. Those that have not registered in this term come last, and are down."""
+        found, draining = {one.server: one for one in self.servers.all()}, self._state.draining()
+        for server, record in self._state.chunkservers().items():
+            if server not in found:
+                address = ServerAddress(server, record.host, record.addresses)
+                found[server] = Chunkserver(address, ReplicaTable())
+                found[server].draining = server in draining
+        return list(found.values())
 
     def set_maintenance(self, servers: Iterable[int]) -> None:
         """Set the complete list of servers in maintenance. Servers of other roles are ignored."""
-        admitted = (record.server for record in self._state.servers() if record.role == CHUNKSERVER)
-        found = frozenset(servers).intersection(admitted)
+        found = frozenset(servers).intersection(self._state.chunkservers())
         if found != self.servers.in_maintenance:
             self.servers.in_maintenance = found
             self.changed()
@@ -252,18 +272,14 @@ class ChunkManager:
 
     def knows_space(self) -> bool:
         """Whether all chunkservers have registered with this leader, or count as down."""
-        return self._is_late or all(
-            self.servers.get(one.server) is not None
-            for one in self._state.servers()
-            if one.role == CHUNKSERVER
-        )
+        return self._is_late or all(map(self.servers.get, self._state.chunkservers()))
 
     async def wait_space_known(self) -> None:
         """Wait until ``knows_space``, at most ``chunkserver_dead`` from the start of the term."""
         await self._registered.wait()
 
     def _check_settled(self) -> None:
-        admitted = [s.server for s in self._state.servers() if s.role == CHUNKSERVER]
+        admitted = self._state.chunkservers()
         if admitted and self.servers.have_reported(admitted):
             self._settled.set()
         if self._is_late and not any(s.connected for s in self.servers.with_incomplete_report()):
@@ -427,3 +443,90 @@ class ChunkManager:
             self._driver.propose(ReserveHandles(HANDLES_PER_RESERVATION), done)
         except TideError:
             self.handles.failed()
+
+
+# --- duplicates ----------------------------------------------------------------------------------
+
+REFUSALS_MAX = 100
+FORGET_AFTER_NS = 10 * 10**9
+"""A refused process retries every few seconds; after this silence it is considered stopped."""
+
+
+@dataclass
+class _Refusal:
+    address: ServerAddress
+    first_ns: int
+    last_ns: int
+    is_duplicate: bool = False
+
+
+class Duplicates:
+    """The processes that were refused in this term."""
+
+    def __init__(self, heartbeat_ns: int, hold_ns: int) -> None:
+        self._heartbeat_ns = heartbeat_ns
+        self._hold_ns = hold_ns
+        self._refusals: list[_Refusal] = []
+        self._displaced: dict[int, tuple[ServerAddress, int]] = {}
+        """By server: its previous address, and until when a process at that address has
+        priority."""
+
+    def admit(
+        self,
+        address: ServerAddress,
+        pid: int,
+        known: Chunkserver | None,
+        recorded: ServerAddress | None,
+        now_ns: int,
+    ) -> None:
+        """Raise IN_USE if this process must not register. ``known`` is the server with the same id
+        in this term, and ``recorded`` is the address of that id in the state."""
+        self._forget_stopped(now_ns)
+        previous, until_ns = self._displaced.get(address.server, (None, 0))
+        if address == previous and now_ns < until_ns:
+            del self._displaced[address.server]
+        else:
+            if known is not None:
+                self._check(address, pid, known, now_ns)
+            if recorded is not None and recorded != address and now_ns >= until_ns:
+                self._displaced[address.server] = recorded, now_ns + self._hold_ns
+        self._refusals = [one for one in self._refusals if one.address != address]
+
+    def _check(self, address: ServerAddress, pid: int, known: Chunkserver, now_ns: int) -> None:
+        refusal = next((one for one in self._refusals if one.address == address), None)
+        if known.address == address and (known.pid == pid or not known.connected):
+            return
+        is_held = refusal is not None and refusal.is_duplicate
+        if not (known.connected or (is_held and now_ns - known.down_since_ns < self._hold_ns)):
+            return
+        if refusal is None:
+            refusal = _Refusal(address, now_ns, now_ns)
+            self._refusals = [*self._refusals[1 - REFUSALS_MAX :], refusal]
+        refusal.last_ns = now_ns
+        if not refusal.is_duplicate and known.heard_ns > refusal.first_ns + self._heartbeat_ns:
+            refusal.is_duplicate = True
+            log.warning(
+                "duplicate id %016x: refusing the process %s",
+                address.server,
+                format_address(address),
+            )
+        raise TideError(
+            Code.IN_USE,
+            f"duplicate id: chunkserver {address.server:016x} is registered"
+            f" {format_address(known.address)}. If this process is a copy, stop it, and give it a"
+            " new id and an empty data directory. If it is the same server, it is accepted when"
+            " the old registration has expired",
+        )
+
+    def _forget_stopped(self, now_ns: int) -> None:
+        self._refusals = [one for one in self._refusals if now_ns - one.last_ns < FORGET_AFTER_NS]
+
+    def found(self, now_ns: int) -> Iterator[ServerAddress]:
+        """The addresses of the duplicates that still try to register."""
+        self._forget_stopped(now_ns)
+        return (one.address for one in self._refusals if one.is_duplicate)
+
+
+def format_address(address: ServerAddress) -> str:
+    """Format an address for a message: ``on alpha at tcp:10.0.0.1:7001``."""
+    return f"{f'on {address.host} ' if address.host else ''}at {', '.join(address.addresses)}"

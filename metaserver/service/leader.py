@@ -21,10 +21,9 @@ from ..replication.pause_aware_clock import HEARTBEATS_PER_GAP, PauseAwareClock
 from ..sessions.arbiter import Arbiter
 from ..sessions.budget_recalls import BudgetRecalls
 from ..sessions.coherence import Coherence
-from ..sessions.connections import SessionConnections
 from ..sessions.failed_writers import FailedWriters
-from ..sessions.recalls import Recalls, RecallStatistics
-from ..sessions.session_manager import SessionManager
+from ..sessions.recalls import Recalls
+from ..sessions.session_manager import SessionConnections, SessionManager
 from ..state.effects import (
     AccessChanged,
     ChunksDoubted,
@@ -40,8 +39,6 @@ from ..state.effects import (
     SessionStarted,
 )
 from ..state.entries import FormatCluster
-from ..state.machine import State
-from .corrections import Corrections
 from .feeds import FeedKeeper
 from .incidents import IncidentLog
 from .maintenance_windows import MaintenanceWindows
@@ -51,6 +48,7 @@ from .mutations import Mutations
 from .reachability import Reachability
 from .snapshot_schedule import SnapshotScheduler
 from .snapshots import SnapshotCreator
+from .state_check import Corrections
 from .trash_purger import TrashPurger
 from .volume_removal import VolumeRemover
 
@@ -61,19 +59,12 @@ class Leader:
     """The leader's components: built from the state when a term begins, and dropped at its end."""
 
     def __init__(
-        self,
-        config: MetaserverConfig,
-        ports: Ports,
-        driver: Driver,
-        state: State,
-        term: int,
-        statistics: RecallStatistics,
-        view: MemberView | None = None,
+        self, config: MetaserverConfig, ports: Ports, driver: Driver, view: MemberView, term: int
     ) -> None:
         self.config = config
         self.ports = ports
         self.driver = driver
-        self.state = state
+        self.state = state = driver.state
         self.term = term
         self.view = view
         self.incidents = IncidentLog()
@@ -87,7 +78,7 @@ class Leader:
         arbiter = Arbiter(
             leases, grace_period, lambda inode: state.tables.inodes.get(inode) is not None
         )
-        self.recalls = Recalls(state, self.sessions, arbiter, self.connections, clock, statistics)
+        self.recalls = Recalls(state, self.sessions, arbiter, self.connections, clock, view.recalls)
         self.coherence = Coherence(state, leases, grace_period, arbiter, self.recalls)
         self.writers = FailedWriters(state, driver, leases, self.coherence)
         self.chunks = ChunkManager(config, state, driver, clock, ports.randomness, term)

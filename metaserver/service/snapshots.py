@@ -4,7 +4,7 @@ Clients may have unsent changes under write leases, so all write leases end firs
 granted meanwhile. Then the chunkservers are told to refuse writes at the versions that clients
 have, and no new version is granted until the snapshot is logged. From then on, a write to one of
 its chunks needs copy-on-write. Pending truncations that a file has grown past are applied
-beforehand (`metaserver/chunks/pending_truncations.py`).
+beforehand (`metaserver/chunks/copy_on_write.py`).
 """
 
 from __future__ import annotations
@@ -19,14 +19,13 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS, SESSION_LEASE_MS
 from ...fs.messages.chunk import SetWriteFloor
-from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.snapshots import CreateSnapshot, Snapshot
 from ..chunks.capabilities import Capabilities
 from ..chunks.chunk_manager import ChunkManager
 from ..replication.driver import Driver
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..sessions.coherence import Coherence
-from ..sessions.counted_marks import NO_SESSION
+from ..sessions.leases import NO_SESSION
 from ..state.entries import PinChunks
 from ..state.machine import State
 
@@ -81,8 +80,7 @@ class SnapshotCreator:
     ) -> AsyncIterator[int]:
         """Stop all writes, and yield the write floor. The caller must propose its entry at once."""
         async with self._coherence.block_write_leases():
-            pending = self._coherence.begin(NO_SESSION, request)
-            try:
+            with self._coherence.changing(NO_SESSION, request) as pending:
                 while True:
                     await self._coherence.wait_free(pending)
                     await trio.sleep(self._unreachable_for_s())
@@ -96,13 +94,11 @@ class SnapshotCreator:
                             self._coherence.proposed(pending)
                             yield floor
                             return
-            finally:
-                self._coherence.end(pending)
 
     def _unreachable_for_s(self) -> float:
         """How long a chunkserver that is disconnected from the leader may still accept writes."""
         up = self._chunks.connections.servers()
-        known = [one.server for one in self._state.servers() if one.role == CHUNKSERVER]
+        known = self._state.chunkservers()
         return max((self._left_s(server) for server in known if server not in up), default=0)
 
     def _left_s(self, server: int) -> float:
@@ -118,11 +114,6 @@ class SnapshotCreator:
         )
         for server, outcome in outcomes.items():
             if isinstance(outcome, TideError):
-                if outcome.code is Code.UNKNOWN_METHOD:
-                    raise TideError(
-                        Code.NOT_SUPPORTED,
-                        f"chunkserver {server:016x} runs an earlier release: upgrade it first",
-                    )
                 raise TideError(
                     Code.UNAVAILABLE, f"chunkserver {server:016x} does not answer: {outcome}"
                 )

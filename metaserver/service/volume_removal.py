@@ -7,6 +7,7 @@ previous one stopped.
 
 import logging
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 import trio
@@ -16,9 +17,8 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.meta import Change, DirectoryEntry, RemoveDirectory, Unlink
 from ...fs.messages.volumes import MountVolume, RemoveVolume
 from ..replication.driver import Driver
-from ..sessions.coherence import Coherence
+from ..sessions.coherence import Coherence, perform_own
 from ..state.machine import State
-from .own_changes import perform_own
 
 NAMES_AT_ONCE = 64
 """The number of removals proposed at once, limited so that other requests are still served."""
@@ -32,8 +32,7 @@ class VolumeRemover:
 
     def __init__(self, state: State, driver: Driver, coherence: Coherence) -> None:
         self._state = state
-        self._driver = driver
-        self._coherence = coherence
+        self._perform = partial(perform_own, driver, coherence)
         self._removed = trio.Event()
 
     def volume_removed(self) -> None:
@@ -108,6 +107,3 @@ class VolumeRemover:
         if entry.attributes.kind is Kind.DIRECTORY:
             return RemoveDirectory(directory, entry.name)
         return Unlink(directory, entry.name)
-
-    async def _perform(self, change: Change[Any]) -> None:
-        await perform_own(self._driver, self._coherence, change)

@@ -1,27 +1,33 @@
-"""Operations on the cluster itself: its format, servers, members and version."""
+"""Operations on the cluster itself: its format, servers, members, settings and version."""
 
 from ....fs.attributes import Kind
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.base import Done, Message
-from ....fs.replicated_limits import REPLICAS_MAX
-from ..effects import Context
+from ....fs.messages.hello import CHUNKSERVER
+from ..effects import ChunkserversChanged, Context
 from ..entries import (
     AdmitServer,
+    ChooseReplicaCount,
+    DrainServers,
+    ForgetServers,
     FormatCluster,
     NameTerm,
     Noop,
     RaiseVersion,
     SetMembers,
     SetSessionLease,
+    SetWindows,
 )
 from ..records import ServerRecord
 from ..tables.catalog import Tables, check_version
 from ..tables.dentries import FIRST_COOKIE
-from .checks import check_mode, check_owner
+from ..tables.servers import mark_replica_count_chosen, put_maintenance_windows
+from ..versions import CLUSTER_SETTINGS, DRAINING
+from .checks import check_mode, check_owner, check_replica_count, check_supported
 from .migration import continue_migration
-from .registry import Perform, operation
+from .registry import Perform, operation, unconditional
 
 SERVER_END = 1 << 63
 
@@ -33,10 +39,7 @@ def format_cluster(tables: Tables, request: FormatCluster, payload: Buffer) -> P
     check_owner(request.root_uid, request.root_gid)
     if not request.cluster:
         raise TideError(Code.INVALID, "a cluster's id must not be empty")
-    if not 0 < request.replicas <= REPLICAS_MAX:
-        raise TideError(
-            Code.INVALID, f"the replica count must be 1 to {REPLICAS_MAX}, not {request.replicas}"
-        )
+    check_replica_count(request.replicas)
     totals = tables.totals
     if totals.cluster not in ("", request.cluster):
         raise TideError(Code.EXISTS, f"this is cluster {totals.cluster}, not {request.cluster}")
@@ -75,54 +78,101 @@ def admit_server(tables: Tables, request: AdmitServer, payload: Buffer) -> Perfo
     return perform
 
 
-@operation(SetMembers)
-def set_members(tables: Tables, request: SetMembers, payload: Buffer) -> Perform:
+@unconditional(SetMembers)
+def set_members(tables: Tables, request: SetMembers, context: Context) -> None:
     """Store the configuration. Raft has already decided it, so there is nothing to check."""
-
-    def perform(context: Context) -> Message:
-        tables.servers.put_group(request.configuration)
-        return Done()
-
-    return perform
+    tables.servers.put_group(request.configuration)
 
 
-@operation(RaiseVersion)
-def raise_version(tables: Tables, request: RaiseVersion, payload: Buffer) -> Perform:
+@unconditional(RaiseVersion)
+def raise_version(tables: Tables, request: RaiseVersion, context: Context) -> None:
     """Apply ``RaiseVersion``. The version only increases, so a repetition changes nothing."""
-
-    def perform(context: Context) -> Message:
-        check_version(request.version)  # its error ends this process, which must not continue
-        tables.totals.version = max(tables.totals.version, request.version)
-        tables.totals.lease_ms = tables.totals.lease_ms or request.lease_ms
-        continue_migration(tables, context)  # a small cluster needs no further entry
-        return Done()
-
-    return perform
+    check_version(request.version)  # its error ends this process, which must not continue
+    tables.totals.version = max(tables.totals.version, request.version)
+    tables.totals.lease_ms = tables.totals.lease_ms or request.lease_ms
+    continue_migration(tables, context)  # a small cluster needs no further entry
 
 
-@operation(SetSessionLease)
-def set_session_lease(tables: Tables, request: SetSessionLease, payload: Buffer) -> Perform:
+@unconditional(SetSessionLease)
+def set_session_lease(tables: Tables, request: SetSessionLease, context: Context) -> None:
     """Apply ``SetSessionLease``."""
-
-    def perform(context: Context) -> Message:
-        tables.totals.lease_ms = request.lease_ms
-        return Done()
-
-    return perform
+    tables.totals.lease_ms = request.lease_ms
 
 
-@operation(NameTerm)
-def name_term(tables: Tables, request: NameTerm, payload: Buffer) -> Perform:
+@unconditional(NameTerm)
+def name_term(tables: Tables, request: NameTerm, context: Context) -> None:
     """Apply ``NameTerm``, which is never the first entry of a term."""
-
-    def perform(context: Context) -> Message:
-        tables.terms.name(request.name)
-        return Done()
-
-    return perform
+    tables.terms.name(request.name)
 
 
 @operation(Noop)
 def noop(tables: Tables, request: Noop, payload: Buffer) -> Perform:
     """Do nothing."""
     return lambda context: Done()
+
+
+@operation(ChooseReplicaCount)
+def choose_replica_count(tables: Tables, request: ChooseReplicaCount, payload: Buffer) -> Perform:
+    """Apply ``ChooseReplicaCount``."""
+    check_supported(tables, CLUSTER_SETTINGS)
+    check_replica_count(request.replicas)
+
+    def perform(context: Context) -> Message:
+        tables.totals.replicas = request.replicas
+        mark_replica_count_chosen(tables.kv)
+        context.effects.append(ChunkserversChanged())
+        return Done()
+
+    return perform
+
+
+@operation(SetWindows)
+def set_windows(tables: Tables, request: SetWindows, payload: Buffer) -> Perform:
+    """Apply ``SetWindows``."""
+    check_supported(tables, CLUSTER_SETTINGS)
+
+    def perform(context: Context) -> Message:
+        put_maintenance_windows(tables.kv, dict(request.windows))
+        return Done()
+
+    return perform
+
+
+@operation(DrainServers)
+def drain_servers(tables: Tables, request: DrainServers, payload: Buffer) -> Perform:
+    """Apply ``DrainServers``. NO_ENTRY if one of the servers is not a chunkserver."""
+    _check_draining(tables)
+    known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
+    for server in request.servers:
+        if server not in known:
+            raise TideError(Code.NO_ENTRY, f"chunkserver {server:016x}")
+
+    def perform(context: Context) -> Message:
+        for server in request.servers:
+            tables.servers.drain(server, draining=request.draining)
+        context.effects.append(ChunkserversChanged())
+        return Done()
+
+    return perform
+
+
+@operation(ForgetServers)
+def forget_servers(tables: Tables, request: ForgetServers, payload: Buffer) -> Perform:
+    """Apply ``ForgetServers``. Unknown servers are ignored."""
+    _check_draining(tables)
+    known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
+    removed = [server for server in request.servers if server in known]
+
+    def perform(context: Context) -> Message:
+        for server in removed:
+            tables.servers.forget(server)
+        context.effects.append(ChunkserversChanged())
+        return Done()
+
+    return perform
+
+
+def _check_draining(tables: Tables) -> None:
+    """Check the cluster version. The leader checks it first, so no such entry is logged early."""
+    if tables.totals.version < DRAINING:
+        raise TideError(Code.UNAVAILABLE, "not all metaservers run the new release yet")

@@ -6,11 +6,10 @@ from tidefs.fs.limits import GIB, MIB
 from tidefs.fs.messages.chunk import ChunkReport
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.garbage_collection import ChunkView, Garbage, GarbageCollector
-from tidefs.metaserver.chunks.handles import HandleAllocator, VersionCounter
 from tidefs.metaserver.chunks.locations import Chunkservers, Damage, Replica
 from tidefs.metaserver.chunks.placement import Candidate, place
 from tidefs.metaserver.chunks.rereplication import CopyOrder, need_of, next_copies
-from tidefs.metaserver.chunks.reservations import Reservations
+from tidefs.metaserver.chunks.reservations import HandleAllocator, Reservations, VersionCounter
 from tidefs.metaserver.state.records import ChunkRecord
 
 # --- handles -------------------------------------------------------------------------------------
@@ -40,7 +39,7 @@ def test_versions_increase_within_and_across_terms():
 
 
 def test_each_session_has_reservations_of_its_own():
-    reservations = Reservations()
+    reservations = Reservations(lambda handle: None)
     first = reservations.reserve(1, 10, 0, 500)
     second = reservations.reserve(2, 10, 0, 501)
     assert reservations.at(1, 10, 0) is first is reservations.of(500)
@@ -54,7 +53,7 @@ def test_each_session_has_reservations_of_its_own():
 
 
 def test_commit_drops_all_reservations_of_the_chunk_index():
-    reservations = Reservations()
+    reservations = Reservations(lambda handle: None)
     reservations.reserve(1, 10, 0, 500)
     reservations.reserve(1, 10, 1, 501)
     reservations.reserve(2, 10, 0, 502)
