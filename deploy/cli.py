@@ -12,102 +12,76 @@ from .exits import Exit, Failure, failure_of, first_error, table
 
 PACKAGE = __name__.rpartition(".")[0]
 
-COMMANDS = {
-    "mount": (".commands.mount", "Mount a file system: tidefs mount SOURCE MOUNTPOINT"),
-    "umount": (
-        ".commands.umount",
-        "Unmount a file system, after flushing all writes to the servers",
-    ),
-    "up": (".commands.up", "Create or start a cluster on this machine"),
-    "down": (".commands.down", "Stop a cluster on this machine"),
-    "status": (".commands.status", "Show servers, free space, replication and health checks"),
-    "fsck": (
-        ".commands.fsck",
-        "Check metadata, replicas and checksums online, and optionally repair them",
-    ),
-    "cluster": (
-        ".commands.cluster",
-        "Show the metaserver group; add, remove or replace members",
-    ),
-    "maintenance": (
-        ".commands.maintenance",
-        "Take servers down for a limited time without re-replication",
-    ),
-    "backup": (
-        ".commands.backup",
-        "Back up the files or the metadata of a cluster, or restore them",
-    ),
-    "access": (".commands.access", "Secure a cluster with mutual TLS; grant and revoke access"),
-    "invite": (".commands.invite", "Invite another machine to run servers of a cluster"),
-    "join": (
-        ".commands.invite",
-        "Join a cluster with an invitation, and start servers on this machine",
-    ),
-    "volume": (
-        ".commands.volume",
-        "Manage volumes: subtrees with a quota, a replica count and a mode",
-    ),
-    "quota": (".commands.quota", "Limit the bytes and files of users and groups in a volume"),
-    "snapshot": (
-        ".commands.snapshot",
-        "Create, schedule, restore and remove snapshots of directories",
-    ),
-    "trash": (".commands.trash", "List, restore and purge deleted files"),
-    "changes": (".commands.changes", "Show what has changed since a snapshot, for backups"),
-    "watch": (".commands.watch", "Print the changes that any client makes, as they happen"),
-    "ls": (".commands.ls", "List directories, without a mount"),
-    "cat": (".commands.cat", "Write files to standard output, without a mount"),
-    "cp": (".commands.cp", "Copy files to, from or within a cluster, without a mount"),
-    "du": (".commands.du", "Show the size of a directory tree, without walking it"),
-    "locks": (".commands.locks", "List file locks, their holders and their waiters"),
-    "clients": (".commands.clients", "List the clients of a cluster, or evict one"),
-    "stats": (".commands.stats", "Show the request counts and cache hit rates of a mount"),
-    "top": (".commands.top", "Show operations, bytes and latency by client and by volume, live"),
-    "dashboard": (".commands.dashboard", "Show a cluster in a web browser"),
-    "why": (
-        ".commands.why",
-        "Show what a mount has cached about a file, and how long that is valid",
-    ),
-    "disconnect": (
-        ".commands.connection",
-        "Take a mount in mode coda offline",
-    ),
-    "reconnect": (
-        ".commands.connection",
-        "Reconnect a mount in mode coda, and reintegrate its offline changes",
-    ),
-    "hoard": (
-        ".commands.hoard",
-        "Select the files that a mount in mode coda caches for offline use",
-    ),
-    "conflicts": (
-        ".commands.conflicts",
-        "List and resolve conflicts between offline and remote changes",
-    ),
-    "salvage": (".commands.salvage", "List and export unsent work from the local cache"),
-    "semantics": (
-        ".commands.semantics",
-        "Test what each consistency mode guarantees, on a running cluster",
-    ),
-    "bench": (".commands.bench", "Measure the speed of any file system, or compare two"),
-    "stress": (
-        ".commands.stress",
-        "Run workloads under injected faults, and check that all guarantees hold",
-    ),
-    "csi": (".commands.csi", "Run the CSI driver, which provides volumes to Kubernetes"),
-    "install-helpers": (
-        ".commands.install_helpers",
-        "Install the helpers for mount(8) and /etc/fstab, or a systemd service",
-    ),
-    "chunkserver": (
-        ".commands.chunkserver",
-        "Show chunkservers; add, drain or remove them; --config FILE: run one in the foreground",
-    ),
-    "disk": (".commands.disk", "Show the disks of chunkservers; add, drain or remove them"),
-    "pod": (".commands.pod", "Prepare a pod of the Helm chart; run by its init containers"),
-    "metaserver": ("..metaserver.server", "Run one metaserver in the foreground"),
+SECTIONS = {
+    "Main uses": {
+        "mount": "Mount a file system: tidefs mount SOURCE MOUNTPOINT",
+        "semantics": "Compare what the consistency modes guarantee, on a running cluster",
+        "stress": "Run workloads under injected faults, and check that all guarantees hold",
+    },
+    "Mounts": {
+        "umount": "Unmount a file system, after flushing all writes to the servers",
+        "stats": "Show the request counts and cache hit rates of a mount",
+        "why": "Show what a mount has cached about a file, and how long that is valid",
+        "bench": "Measure the speed of any file system, or compare two",
+        "install-helpers": "Install the helpers for mount(8) and /etc/fstab, or a systemd service",
+    },
+    "Offline work": {
+        "disconnect": "Take a mount in mode coda offline",
+        "reconnect": "Reconnect a mount in mode coda, and reintegrate its offline changes",
+        "hoard": "Select the files that a mount in mode coda caches for offline use",
+        "conflicts": "List and resolve conflicts between offline and remote changes",
+        "salvage": "List and export unsent work from the local cache",
+    },
+    "Files": {
+        "ls": "List directories, without a mount",
+        "cat": "Write files to standard output, without a mount",
+        "cp": "Copy files to, from or within a cluster, without a mount",
+        "du": "Show the size of a directory tree, without walking it",
+        "watch": "Print the changes that any client makes, as they happen",
+    },
+    "Volumes, snapshots and backups": {
+        "volume": "Manage volumes: subtrees with a quota, a replica count and a mode",
+        "quota": "Limit the bytes and files of users and groups in a volume",
+        "snapshot": "Create, schedule, restore and remove snapshots of directories",
+        "trash": "List, restore and purge deleted files",
+        "changes": "Show what has changed since a snapshot, for backups",
+        "backup": "Back up the files or the metadata of a cluster, or restore them",
+    },
+    "Servers": {
+        "up": "Create or start a cluster on this machine",
+        "down": "Stop a cluster on this machine",
+        "access": "Secure a cluster with mutual TLS; grant and revoke access",
+        "invite": "Invite another machine to run servers of a cluster",
+        "join": "Join a cluster with an invitation, and start servers on this machine",
+        "cluster": "Show the metaserver group; add, remove or replace members",
+        "metaserver": "Run one metaserver in the foreground",
+        "chunkserver": "Show, add, drain or remove chunkservers; with --config FILE, run one",
+        "disk": "Show the disks of chunkservers; add, drain or remove them",
+        "maintenance": "Take servers down for a limited time without re-replication",
+    },
+    "Monitoring": {
+        "status": "Show servers, free space, replication and health checks",
+        "top": "Show operations, bytes and latency by client and by volume, live",
+        "dashboard": "Show a cluster in a web browser",
+        "clients": "List the clients of a cluster, or evict one",
+        "locks": "List file locks, their holders and their waiters",
+        "fsck": "Check metadata, replicas and checksums online, and optionally repair them",
+    },
+    "Kubernetes": {
+        "csi": "Run the CSI driver, which provides volumes to Kubernetes",
+        "pod": "Prepare a pod of the Helm chart; run by its init containers",
+    },
 }
-"""The module of each subcommand and its summary, so that ``tidefs --help`` imports no module."""
+"""The summary of each subcommand, so that ``tidefs --help`` imports no module."""
+COMMANDS = {name: line for section in SECTIONS.values() for name, line in section.items()}
+MODULES = {
+    "join": ".commands.invite",
+    "disconnect": ".commands.connection",
+    "reconnect": ".commands.connection",
+    "install-helpers": ".commands.install_helpers",
+    "metaserver": "..metaserver.server",
+}
+"""The subcommands that are not in ``commands/NAME.py``."""
 SERVER = "chunkserver", "..chunkserver.server"
 """With --config, this command runs a server and imports only what the server needs."""
 
@@ -121,7 +95,8 @@ class Commands(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return the named subcommand, or None if it is unknown."""
-        return _command(cmd_name, COMMANDS[cmd_name][0]) if cmd_name in COMMANDS else None
+        module = MODULES.get(cmd_name, f".commands.{cmd_name}")
+        return _command(cmd_name, module) if cmd_name in COMMANDS else None
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -149,8 +124,10 @@ class Commands(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the list of subcommands for ``--help``."""
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, line) for name, (_, line) in COMMANDS.items()])
+        width = max(map(len, COMMANDS))
+        for title, section in SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), line) for name, line in section.items()])
 
 
 def _command(name: str, module_name: str) -> click.Command:

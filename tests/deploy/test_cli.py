@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 
@@ -39,6 +40,17 @@ def test_help_lists_commands_and_exit_codes():
     for code, meaning in MEANINGS.items():
         assert str(code.value) in result.output
         assert meaning in result.output
+
+
+def test_help_has_short_sections_and_begins_with_the_three_main_uses():
+    sections = [
+        (block.partition(":")[0], names)
+        for block in run("--help").output.partition("Options:")[2].split("\n\n")
+        if (names := re.findall(r"^  ([a-z][a-z-]+)  ", block, re.MULTILINE))
+    ]
+    assert sections[0] == ("Main uses", ["mount", "semantics", "stress"])
+    assert [name for _, names in sections for name in names] == list(COMMANDS)
+    assert max(len(names) for _, names in sections) <= 10
 
 
 HELP_AND_LOOK = """
