@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import click
 from tidefs.client.options import help_text
 from tidefs.deploy.admin.leader.sources import HELP
-from tidefs.deploy.cli import COMMANDS, tidefs
+from tidefs.deploy.cli import COMMANDS, SECTIONS, tidefs
 from tidefs.tests.docs.markdown_text import code_block, inline, table
 
 SOURCE = f"SOURCE is {HELP}."
@@ -26,8 +26,9 @@ def commands() -> Iterator[str]:
     yield inline(
         f"{SOURCE} Administrative commands also accept a mount point of the cluster as SOURCE."
     )
-    rows = [(f"[`{name}`](#tidefs-{name})", line) for name, (_, line) in COMMANDS.items()]
-    yield table(("command", "purpose"), rows)
+    for title, section in SECTIONS.items():
+        rows = [(f"[`{name}`](#tidefs-{name})", line) for name, line in section.items()]
+        yield table((title, "purpose"), rows)
     for name in COMMANDS:
         yield from _command(["tidefs", name], tidefs.get_command(click.Context(tidefs), name))
 
