@@ -6,6 +6,7 @@ from hashlib import sha256
 from typing import TypeVar
 
 import msgspec
+import trio
 
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.access.tokens import SECRET_BYTES, new_token
@@ -30,6 +31,7 @@ UPGRADE_FIRST = (
 )
 LOST_AFTER_MS = 2_000
 """A member counts as running if the leader has received a message from it within this time."""
+POLL_S = 0.1
 
 
 def with_leader(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
@@ -108,7 +110,7 @@ async def lost_members(session: Session, name: str) -> list[int]:
 
     Failure(BUSY) if the metaserver of an invited machine with this name is running.
     """
-    leader = await session.call(GetMember())
+    leader = await _settled_status(session)
     listed = (await session.call(ListAccess())).accesses
     servers = [server for one in listed if one.name == name for server in one.servers]
     invited = {server for one in listed for role, server in one.servers if role != CHUNKSERVER}
@@ -128,6 +130,17 @@ async def lost_members(session: Session, name: str) -> list[int]:
         ):
             lost.append(server_address.server)
     return lost
+
+
+async def _settled_status(session: Session) -> MemberStatus:
+    """The leader's status, once each member has either replied since this call or fallen silent."""
+    began_s = trio.current_time()
+    while True:
+        waited_ms = int((trio.current_time() - began_s) * 1000)
+        leader = await session.call(GetMember())
+        if not any(waited_ms <= ms < LOST_AFTER_MS for _, _, ms in leader.lag):
+            return leader
+        await trio.sleep(POLL_S)
 
 
 def _silent(leader: MemberStatus) -> set[int]:
