@@ -18,7 +18,7 @@ from ...fs.ids import ServerId, server_name
 from ...fs.messages.access import OWNER, GetAuthority
 from ...fs.messages.hello import CLIENT
 from ...fs.messages.locations import ServerAddress
-from ...fs.messages.raft import Configuration, GetMember
+from ...fs.messages.raft import Configuration, GetMember, MemberStatus
 from ...fs.messages.recovery import GetLogEnd, LogEnd
 from ...fs.ports.network import Principal
 from ...fs.tls.certificates import Authority, issue, new_key, public_key_of
@@ -32,6 +32,9 @@ from ..admin.leader.rpc_client import (
 )
 from ..exits import Exit, Failure
 from ..local_cluster.access import real_ports, store_identity, write_secrets
+
+POLL_S = 0.1
+STEP_DOWN_TIMEOUT_S = 30
 
 
 class Survivor(NamedTuple):
@@ -55,6 +58,12 @@ class Survivor(NamedTuple):
         if own.term and its.term and own.term != its.term:
             return own.term > its.term
         return own.index > its.index
+
+
+def is_majority(servers: set[int], group: Configuration) -> bool:
+    """Whether these servers can elect a leader of the group."""
+    voter_sets = filter(None, (group.voters, group.voters_before))
+    return all(2 * len(servers.intersection(voters)) > len(voters) for voters in voter_sets)
 
 
 def addresses_of(server_addresses: Iterable[ServerAddress]) -> list[str]:
@@ -94,6 +103,20 @@ async def answers_anonymously(address: str) -> bool:
     return False
 
 
+async def _settled_status(client: RpcClient, address: str) -> MemberStatus:
+    """The status of a member. A leader notices the loss of its majority only after seconds, so wait
+    until a majority replies to it again, or until it steps down. In doubt, it counts as leading."""
+    status, began_s = await client.call([address], GetMember()), trio.current_time()
+    heard = {status.server}
+    with trio.move_on_after(STEP_DOWN_TIMEOUT_S), suppress(TideError):
+        while status.role == LEADER and not is_majority(heard, status.configuration):
+            await trio.sleep(POLL_S)
+            waited_ms = int((trio.current_time() - began_s) * 1000)
+            status = await client.call([address], GetMember())
+            heard |= {server for server, _, ms in status.lag if 0 <= ms < waited_ms}
+    return status
+
+
 def find_running(settings: ConnectionSettings, addresses: Iterable[str]) -> list[Survivor]:
     """Return the running members at these addresses, and those discovered from their
     configurations. Failure if a server refuses to answer, because the cluster may then be alive."""
@@ -102,7 +125,7 @@ def find_running(settings: ConnectionSettings, addresses: Iterable[str]) -> list
 
     async def query(client: RpcClient, address: str) -> None:
         try:
-            status = await client.call([address], GetMember())
+            status = await _settled_status(client, address)
         except TideError as error:
             if error.code is Code.ACCESS_DENIED:
                 refusals.append(f"{address} ({error.detail})")

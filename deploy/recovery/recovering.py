@@ -22,11 +22,10 @@ from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_directories import DATA, is_fenced
 from . import local_members
 from .authority import Keys
-from .census import Survivor, addresses_of, as_owner, find_running
+from .census import POLL_S, Survivor, addresses_of, as_owner, find_running, is_majority
 from .chunkserver_terms import chunkserver_term
 from .data_directory import DataDirectory
 
-POLL_S = 0.1
 CODA_MOUNTS = (
     "The cache of a mount may have the only copy of a lost file. A coda mount preserves such files,"
     " and lists them in `tidefs conflicts list`. Mounts in other modes or of release 0.2 discard"
@@ -178,8 +177,7 @@ def _check_needed(chosen: Survivor, survivors: Sequence[Survivor]) -> None:
                 Exit.BUSY, f"{one.name} leads, so the cluster works and needs no recovery"
             )
     ids, now = {one.server for one in survivors}, chosen.configuration
-    voter_sets = [voters for voters in (now.voters, now.voters_before) if voters]
-    if all(2 * len(ids.intersection(voters)) > len(voters) for voters in voter_sets):
+    if is_majority(ids, now):
         raise Failure(
             Exit.BUSY,
             f"{len(ids.intersection(now.voters))} of {len(now.voters)} metaservers have their data,"

@@ -161,7 +161,6 @@ def replace_the_disks_of_a_machine(site):
     alpha, beta, _ = site.servers
     alpha.lose_disks()
     site.work.advance()
-    wait_until(lambda: {"METASERVER_DOWN", "CHUNKSERVER_DOWN"} <= site.alerts(beta))
     site.join(alpha, beta)
     alpha.command("cluster", "replace", "DIR", "meta-1")
     site.forget_lost_chunkservers(alpha, 1)
@@ -176,8 +175,6 @@ def lose_two_metaservers(site):
     for server in (alpha, beta):
         site.work.advance()
         server.lose_metaserver()
-    # A leader steps down only after the election timeout and `election_patience`.
-    wait_until(lambda: "--yes" in gamma.command("cluster", "recover", "DIR", check=False))
     regroup(site, gamma, gamma.command("cluster", "recover", "DIR", "--yes"))
 
 

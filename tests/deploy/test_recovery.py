@@ -71,7 +71,7 @@ def test_one_survivor_becomes_a_group_and_the_old_majority_is_fenced(make_cluste
     refused(Exit.BUSY, "leads", "cluster", "recover", directory, "--yes")
     wait_until(lambda: says("are the same after", "cluster", "status", directory, "--verify"))
     kill(cluster, "meta-2", "meta-3")
-    wait_until(lambda: says("is a majority", "cluster", "recover", directory))
+    refused(Exit.BUSY, "is a majority", "cluster", "recover", directory)
     old = stage / "old"
     old.mkdir()
     for name in ("meta-2", "meta-3"):
