@@ -54,12 +54,14 @@ PYTEST = $(BIN)/pytest --numprocesses $(WORKERS) --dist loadgroup --no-loadscope
 test: $(READY_TO_TEST)
 	$(PYTEST) -m 'not full'
 
-test-full: export PATH := $(PATH):/usr/sbin:$(CURDIR)/build/prometheus/usr/bin
+# Debian's rclone is too old, so the programs of conda-forge come first.
+test-full: export PATH := $(CURDIR)/build/conda/bin:$(PATH):/usr/sbin:$(CURDIR)/build/prometheus/usr/bin
 test-full: $(READY_TO_TEST_FULL)
 	@PYTHON=$(BIN)/python deploy/system-packages full
 	@PYTHON=$(BIN)/python deploy/system-packages exports build/exports
 	@PYTHON=$(BIN)/python deploy/system-packages prometheus build/prometheus
 	@PYTHON=$(BIN)/python deploy/system-packages postgresql build/postgresql
+	@PYTHON=$(BIN)/python deploy/system-packages conda "$(CURDIR)/build/conda"
 	$(PYTEST)
 
 test-guest: export PATH := $(PATH):/usr/sbin

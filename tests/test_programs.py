@@ -1,7 +1,10 @@
-"""A test is skipped if it lacks a program. These tests make the full tier fail in that case."""
+"""A test may be skipped for lack of a program or a package. These tests then fail the full tier."""
 
+import configparser
 import re
 import shutil
+import subprocess
+from importlib.metadata import distributions
 
 import pytest
 from tidefs.tests.deploy.kubernetes import control_plane
@@ -24,14 +27,20 @@ REMEDIES = {
     **{
         name: f"install Debian's {one}, as `make test-full` does" for name, one in OF_DEBIAN.items()
     },
-    "rclone": "install rclone 1.65 or later, for example from conda-forge",
     **dict.fromkeys(("prometheus", "promtool"), "install Prometheus, or use `make test-full`"),
     **dict.fromkeys(
-        control_plane.PROGRAMS,
-        "run `micromamba create -p DIR -c conda-forge kubernetes-helm kubernetes-client"
-        " kubernetes-server etcd`, and add DIR/bin to PATH",
+        ("rclone", *control_plane.PROGRAMS),
+        "install micromamba, with which `make test-full` gets it from conda-forge",
     ),
 }
+
+
+def python_packages():
+    """The distributions that `make test-full` installs for the tests."""
+    config = configparser.ConfigParser()
+    config.read(ROOT / "setup.cfg")
+    extras = config["options.extras_require"]
+    return re.findall(r"^[\w-]+", extras["test"] + extras["test-full"], re.MULTILINE)
 
 
 @pytest.mark.full
@@ -41,15 +50,39 @@ def test_the_full_tier_has(program):
 
 
 @pytest.mark.full
+def test_the_full_tier_has_its_python_packages():
+    missing = [one for one in python_packages() if not list(distributions(name=one))]
+    assert not missing, "run `pip install '.[test,test-full]'`, as `make test-full` does"
+
+
+@pytest.mark.full
+def test_the_full_tier_has_an_rclone_that_serves_s3():
+    shown = subprocess.check_output(["rclone", "version"], text=True)
+    assert [int(one) for one in re.findall(r"\d+", shown)[:2]] >= [1, 65], REMEDIES["rclone"]
+
+
+@pytest.mark.full
 def test_the_full_tier_has_samba_and_nfs_ganesha():
     assert (PACKAGES / ".ready").exists(), f"run `deploy/system-packages exports {PACKAGES}`"
 
 
-def test_each_program_that_a_test_looks_for_is_listed():
+def test_each_program_and_package_that_a_test_looks_for_is_listed():
     source = "".join(path.read_text() for path in (ROOT / "tests").rglob("*.py"))
     sought = set(re.findall(r'which\("(.+?)"', source))
     assert sought - REMEDIES.keys() == {"cat", "true", "chromium-browser"}
+    assert set(re.findall(r'importorskip\("(\w+)', source)) <= set(python_packages())
 
 
 def test_the_set_up_installs_the_packages_of_debian(tmp_path):
     assert set(Machine(tmp_path).set_up("full").stderr.split()) >= set(OF_DEBIAN.values())
+
+
+def test_the_set_up_installs_from_conda_forge_until_that_succeeds(tmp_path):
+    machine = Machine(tmp_path)
+    assert "without micromamba" in machine.set_up("conda", tmp_path).stdout
+    for code in (1, 0, 0):
+        machine.put("micromamba", f'#!/bin/sh\necho "$@" >>{machine.log}\nexit {code}\n')
+        assert machine.set_up("conda", tmp_path).returncode == code
+    failed, repeated = machine.log.read_text().splitlines()
+    assert failed == repeated
+    assert "--override-channels -c conda-forge rclone>=1.65 etcd" in repeated
