@@ -20,13 +20,14 @@ from ...fs.messages.access import OWNER, Access, Enrolled, RemoveAccess
 from ...fs.messages.hello import CLIENT
 from ...fs.ports.network import Principal
 from ...fs.ports.randomness import RealRandomness
+from ...fs.ports.real import real_ports
 from ...fs.tls.certificates import holder_of, issue, new_key, public_key_of
 from ...fs.tls.signatures import certificates_in, is_key_of
 from ..admin.access.enrolment import authorise, with_leader
 from ..admin.access.joining import split_token
 from ..admin.leader.target import Target
 from ..exits import Exit, Failure
-from ..local_cluster.access import real_ports, write_secrets
+from ..local_cluster.access import write_secrets
 from ..local_cluster.cluster_file import new_server_id
 from .api import Secret, Secrets
 from .cluster_secret import ClusterSecret

@@ -19,12 +19,10 @@ from ...fs.access.tokens import identify as request_identity
 from ...fs.errors import TideError
 from ...fs.messages.access import OWNER
 from ...fs.messages.hello import CLIENT
-from ...fs.ports import Ports
-from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.network import Principal
-from ...fs.ports.network_real import RealNetwork, is_loopback
-from ...fs.ports.randomness import RealRandomness
+from ...fs.ports.network_real import is_loopback
+from ...fs.ports.real import real_ports
 from ...fs.ports.replace_file import replace_file
 from ...fs.tls.certificates import (
     Authority,
@@ -178,11 +176,6 @@ def machine_number(directory: Path, cluster: str) -> int | None:
         return None
     holder = holder_of(certificate.read_bytes())
     return None if holder is None else holder.number
-
-
-def real_ports() -> Ports:
-    """Return the real clock, randomness, disk and network, for identity requests."""
-    return Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
 
 
 def store_identity(directory: Path, certificate: bytes, key: bytes) -> None:

@@ -44,6 +44,11 @@ class Spawned(NamedTuple):
     log_start_bytes: int
 
 
+def command_line(*arguments: str) -> list[str]:
+    """``tidefs ARGUMENTS`` with this interpreter, whatever the working directory contains."""
+    return [sys.executable, "-P", "-m", "tidefs.deploy", *arguments]
+
+
 def spawn(
     arguments: list[str],
     directory: Path,
@@ -60,7 +65,7 @@ def spawn(
     """
     with os_failures(directory), log.open("ab") as output:
         process = subprocess.Popen(
-            [sys.executable, "-P", "-m", "tidefs.deploy", *arguments],
+            command_line(*arguments),
             cwd=directory,
             env=environment,
             stdin=subprocess.DEVNULL,

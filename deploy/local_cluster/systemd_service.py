@@ -37,7 +37,7 @@ def install_service(directory: Path, unit_directory: Path) -> list[str]:
     directory = open_cluster(directory).directory
     path = unit_directory / unit_name(directory)
     user, group = _owner(directory)
-    _write_unit(path, unit_text(directory, sys.executable, user, group))
+    _write_unit(path, unit_text(directory, user, group))
     return [
         f"wrote {path}; the servers will run as user {user}",
         "start it now and at each boot:"
@@ -47,7 +47,7 @@ def install_service(directory: Path, unit_directory: Path) -> list[str]:
 
 def install_sleep_service(unit_directory: Path) -> list[str]:
     """Like ``install_service``, for the unit that runs around a suspend."""
-    _write_unit(unit_directory / SLEEP_UNIT, sleep_unit_text(sys.executable))
+    _write_unit(unit_directory / SLEEP_UNIT, sleep_unit_text())
     return [f"wrote {unit_directory / SLEEP_UNIT}", f"enable it:  systemctl enable {SLEEP_UNIT}"]
 
 
@@ -57,7 +57,7 @@ def install_backup_timer(
     """Like ``install_service``, for a daily file backup."""
     service, timer = unit_directory / BACKUP_SERVICE, unit_directory / BACKUP_TIMER
     _check_ours(timer)
-    _write_unit(service, backup_unit_text(sys.executable, directory, source, command))
+    _write_unit(service, backup_unit_text(directory, source, command))
     _write_unit(timer, BACKUP_TIMER_TEXT)
     return [
         f"wrote {service} and {timer}",

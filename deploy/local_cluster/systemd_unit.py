@@ -1,9 +1,12 @@
-"""The names and texts of the systemd units for a cluster directory, suspend and backups. Pure."""
+"""The names and texts of the systemd units for a cluster directory, suspend and backups."""
 
 import hashlib
 import os
 import re
+import sys
 from pathlib import Path
+
+from .processes import command_line
 
 MARKER = "# Written by `tidefs install-helpers --systemd`. For changes use `systemctl edit`."
 ESCAPED_NAME_MAX = 200
@@ -81,7 +84,7 @@ WantedBy=timers.target
 """
 
 
-def backup_unit_text(python: str, directory: Path | None, source: str, command: list[str]) -> str:
+def backup_unit_text(directory: Path | None, source: str, command: list[str]) -> str:
     """The service that runs `tidefs backup run`, after the servers in ``directory``, if any."""
     return f"""\
 {BACKUP_MARKER}
@@ -95,22 +98,22 @@ Type=oneshot
 # Also sets HOME, where backup programs have their caches.
 User=root
 EnvironmentFile=-{BACKUP_ENVIRONMENT}
-ExecStart={_command_line(python, "backup", "run", source, "--", *command)}
+ExecStart={_exec_start("backup", "run", source, "--", *command)}
 # The command stops the backup program and the mount itself.
 KillMode=mixed
 SyslogIdentifier=tidefs-backup
 """
 
 
-def _command_line(python: str, *arguments: str) -> str:
+def _exec_start(*arguments: str) -> str:
     # systemd expands variables in the arguments, but not in the program (systemd.service(5)).
-    words = (word.replace("$", "$$") for word in ("-P", "-m", "tidefs.deploy", *arguments))
-    return " ".join(map(_quoted, (python, *words)))
+    python, *words = command_line(*arguments)
+    return " ".join(map(_quoted, (python, *(word.replace("$", "$$") for word in words))))
 
 
-def sleep_unit_text(python: str) -> str:
+def sleep_unit_text() -> str:
     """A unit that runs around each suspend or hibernation (systemd.special(7), sleep.target)."""
-    return _SLEEP_TEMPLATE.format(marker=SLEEP_MARKER, python=_quoted(python))
+    return _SLEEP_TEMPLATE.format(marker=SLEEP_MARKER, python=_quoted(sys.executable))
 
 
 def unit_name(directory: Path) -> str:
@@ -125,8 +128,8 @@ def unit_name(directory: Path) -> str:
     return f"tidefs-{name}.service"
 
 
-def unit_text(directory: Path, python: str, user: str, group: str) -> str:
-    """The unit that runs `tidefs up --foreground` with the interpreter ``python``."""
+def unit_text(directory: Path, user: str, group: str) -> str:
+    """The unit that runs `tidefs up --foreground`."""
     # Only command lines take C-style escapes. An ancestor stands in for a path that needs them.
     mounted = next(one for one in (directory, *directory.parents) if _is_plain(str(one)))
     return _TEMPLATE.format(
@@ -135,7 +138,7 @@ def unit_text(directory: Path, python: str, user: str, group: str) -> str:
         mounted=_quoted(str(mounted)),
         user=user,
         group=group,
-        command=_command_line(python, "up", "--foreground", "--no-create", str(directory)),
+        command=_exec_start("up", "--foreground", "--no-create", str(directory)),
     )
 
 

@@ -21,6 +21,7 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration, GetMember, MemberStatus
 from ...fs.messages.recovery import GetLogEnd, LogEnd
 from ...fs.ports.network import Principal
+from ...fs.ports.real import real_ports
 from ...fs.tls.certificates import Authority, issue, new_key, public_key_of
 from ...fs.tls.network import Credentials, TlsNetwork
 from ..admin.leader.group_view import NOT_IN_GROUP
@@ -31,7 +32,7 @@ from ..admin.leader.rpc_client import (
     run_with_client,
 )
 from ..exits import Exit, Failure
-from ..local_cluster.access import real_ports, store_identity, write_secrets
+from ..local_cluster.access import store_identity, write_secrets
 
 POLL_S = 0.1
 STEP_DOWN_TIMEOUT_S = 30

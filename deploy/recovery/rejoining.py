@@ -16,6 +16,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.raft import MemberStatus
+from ...fs.ports.real import real_ports
 from ...fs.tls.certificates import fingerprint
 from ...fs.tls.signatures import is_key_of
 from ...metaserver.state.new_history import FIRST_TERM
@@ -119,7 +120,7 @@ def _renew_machine(cluster: Cluster, addresses: Sequence[str]) -> None:
     machine = cluster.directory / access.ACCESS / cluster.file.cluster
     if not machine.exists():
         return
-    network = IdentityNetwork(access.real_ports(), IdentityFiles(machine, machine))
+    network = IdentityNetwork(real_ports(), IdentityFiles(machine, machine))
     for address in addresses:
         if refusal := trio.run(network.renew_anonymously, address):
             raise refusal
@@ -132,7 +133,7 @@ def _use_token(
     """Replace all identities in the directory by those of an invited machine; returns the leader.
     Nothing in the directory changes before the group has issued all of them."""
     name, chunkservers = cluster.file.cluster, cluster.file.of(CHUNKSERVER)
-    keys, ports = cluster.directory / access.ACCESS, access.real_ports()
+    keys, ports = cluster.directory / access.ACCESS, real_ports()
     before = trusted_in(keys)
     known = [fingerprint(one)[:FINGERPRINT_BYTES] for one in before.authorities]
     if known != [token.fingerprint] or before.is_pinned:

@@ -30,6 +30,9 @@ DURATION_UNITS_MS = {
     "d": 86_400_000,
 }
 
+UNIT_WORDS = "day hour minute second"
+_SHOWN_UNITS_MS = DURATION_UNITS_MS | {one: DURATION_UNITS_MS[one[0]] for one in UNIT_WORDS.split()}
+
 _QUANTITY = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([a-z]*)\s*", re.ASCII | re.IGNORECASE)
 
 
@@ -52,6 +55,25 @@ def format_size(size_bytes: int) -> str:
             whole = size_bytes % unit == 0 or amount >= 10
             return f"{amount:.0f} {name}" if whole else f"{amount:.1f} {name}"
     return f"{size_bytes} B"
+
+
+def in_largest_unit(
+    time_ms: int, units: str, *, at_least: int = 1, exact: bool = False
+) -> tuple[float, str]:
+    """A duration in the first of ``units``, such as ``"h min s"``, that it contains ``at_least``
+    times, or else in the last. ``exact``: in the first that leaves no remainder."""
+    for unit in units.split():
+        whole, rest = divmod(time_ms, _SHOWN_UNITS_MS[unit])
+        if (not rest) if exact else whole >= at_least:
+            break
+    return time_ms / _SHOWN_UNITS_MS[unit], unit
+
+
+def format_clock(seconds: float, *, with_hours: bool = False) -> str:
+    """Format a duration as M:SS, or H:MM:SS."""
+    minutes, rest = divmod(int(seconds), 60)
+    hours, minutes = divmod(minutes, 60)
+    return f"{hours}:{minutes:02}:{rest:02}" if hours or with_hours else f"{minutes}:{rest:02}"
 
 
 def _parse(text: str, units: dict[str, int], expected: str) -> int:

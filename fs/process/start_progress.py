@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..limits import START_PROGRESS_CPU_MS
+from .proc_stat import stat_fields
 
 
 class Work(NamedTuple):
@@ -17,10 +18,8 @@ class Work(NamedTuple):
 
 def work_of(pid: int) -> Work:
     """The counters of proc_pid_stat(5) and proc_pid_io(5); 0 for those that cannot be read."""
-    ticks = read_bytes = 0
+    ticks, read_bytes = sum(map(int, stat_fields(f"/proc/{pid}")[11:13])), 0
     with suppress(OSError):
-        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-        ticks = sum(map(int, fields[11:13]))
         for line in Path(f"/proc/{pid}/io").read_bytes().splitlines():
             if line.startswith(b"read_bytes:"):
                 read_bytes = int(line.split()[1])

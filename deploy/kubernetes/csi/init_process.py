@@ -10,11 +10,11 @@ import os
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from pathlib import Path
 
 from ....client.fuse.attach import process_ids
 from ....fs import linux
 from ....fs.errors import TideError
+from ....fs.process.proc_stat import stat_fields
 from ...exits import Exit, Failure, failure_of
 
 log = logging.getLogger(__name__)
@@ -48,12 +48,7 @@ def supervise(work: Callable[[], None], on_stop: Callable[[], None]) -> int:
 
 def children(parent: int) -> list[int]:
     """The child processes of a process (proc(5): stat, field 4)."""
-    found = []
-    for pid in process_ids():
-        with suppress(OSError):  # the process has exited
-            if int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1]) == parent:
-                found.append(pid)
-    return found
+    return [pid for pid in process_ids() if stat_fields(f"/proc/{pid}")[1:2] == [b"%d" % parent]]
 
 
 def _reaped() -> Iterator[tuple[int, int]]:

@@ -6,7 +6,6 @@ import os
 import shutil
 import stat
 import subprocess
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -24,7 +23,7 @@ from ....client.wholefile.cache_dir import directories_in, unregister
 from ....fs.errors import Code, TideError
 from ...admin.mounts.client import connection_of
 from ...admin.offline.connection_format import describe_backlog
-from ...local_cluster.processes import wait_for_end
+from ...local_cluster.processes import command_line, wait_for_end
 from .catalog import Catalog
 from .condition import Probes
 from .errors import CallError, invalid, of_exit_code
@@ -106,7 +105,7 @@ class Publisher:
     def _run_mount(self, arguments: list[str], lock: int) -> None:
         """Run ``tidefs mount``, which starts the client in the background."""
         done = subprocess.run(
-            [sys.executable, "-P", "-m", "tidefs.deploy", "mount", self._source, *arguments],
+            command_line("mount", self._source, *arguments),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
