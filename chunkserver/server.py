@@ -12,11 +12,10 @@ from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.ports import Ports
-from ..fs.ports.clock import RealClock
 from ..fs.ports.directories_real import RealDirectories
 from ..fs.ports.disk_real import RealDisk
-from ..fs.ports.network_real import RealNetwork
 from ..fs.ports.randomness import RealRandomness
+from ..fs.ports.real import real_ports
 from ..fs.process.config import load
 from ..fs.process.process import (
     locked,
@@ -75,7 +74,7 @@ async def _run_server(config_path: str) -> None:
     tune_memory()
     raise_file_limit()
     config = _with_table_file(config, config_path)
-    ports = Ports(RealClock(), RealRandomness(), RealDisk(config.data), RealNetwork())
+    ports = real_ports(config.data)
     if config.identity:
         trusted = config.access or config.identity
         ports, _ = secured(ports, config.identity, trusted, RealDisk(trusted))

@@ -13,8 +13,7 @@ from ..fs.messages.hello import METASERVER
 from ..fs.ports import Ports
 from ..fs.ports.clock import RealClock
 from ..fs.ports.disk_real import RealDisk
-from ..fs.ports.network_real import RealNetwork
-from ..fs.ports.randomness import RealRandomness
+from ..fs.ports.real import real_ports
 from ..fs.process.config import load
 from ..fs.process.process import (
     locked,
@@ -101,12 +100,11 @@ async def _run_server(config_path: str) -> None:
     start_flight_recorder(RealClock())
     directory = config.data
     with locked(directory, METASERVER):
-        disk = RealDisk(directory)
-        ports, access = Ports(RealClock(), RealRandomness(), disk, RealNetwork()), None
+        ports, access = real_ports(directory), None
         if config.identity:
             trusted = config.access or config.identity
             ports, access = secured(ports, config.identity, trusted, RealDisk(trusted))
-        stores = LmdbStores(disk, directory, config.cluster)
+        stores = LmdbStores(ports.disk, directory, config.cluster)
         stopping, starting = trio.Event(), trio.CancelScope()
 
         def stop() -> None:

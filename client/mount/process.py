@@ -22,7 +22,7 @@ from ...fs.ports import Ports
 from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.network_real import RealNetwork
-from ...fs.ports.randomness import RealRandomness
+from ...fs.ports.real import real_ports
 from ...fs.process.process import raise_file_limit, start_flight_recorder, tune_memory
 from ..client import Client, Identity, open_client
 from ..coda.disconnected.connectivity import Order
@@ -93,7 +93,7 @@ class _Process:
         self._counters = Counters()
         self._losses = LossRecord(request.options.cache_directory, request.point)
         self._cache_locks: dict[str, int] = {}
-        ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+        ports = real_ports()
         self._access_log: AccessLog | None = None
         self._access: AccessSink | None = None
         if path := request.options.access_log:

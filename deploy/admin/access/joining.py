@@ -12,6 +12,7 @@ from ....fs.access.tokens import Token, enrol, parse_token
 from ....fs.errors import TideError
 from ....fs.messages.access import Enrolled
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
+from ....fs.ports.real import real_ports
 from ...console import echo
 from ...exits import Exit, Failure, failure_of
 from ...local_cluster import access, data_directories
@@ -80,7 +81,7 @@ def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: 
 
 def _enrol(addresses: Sequence[str], token: Token, directory: Path) -> Enrolled:
     try:
-        return trio.run(enrol, access.real_ports(), addresses, token, Keyring(directory))
+        return trio.run(enrol, real_ports(), addresses, token, Keyring(directory))
     except TideError as error:
         raise failure_of(error) from None
 

@@ -12,8 +12,8 @@ import trio
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.access.tokens import Token, enrol, parse_token
 from ....fs.errors import TideError
+from ....fs.ports.real import real_ports
 from ...exits import Exit, Failure
-from ...local_cluster.access import real_ports
 from ..access.joining import check_takes_token, split_token
 from .sources import parse_source
 from .target import Target

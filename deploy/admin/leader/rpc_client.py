@@ -11,11 +11,7 @@ from ....fs.access.keyring import client_network
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, Request
 from ....fs.messages.hello import ANY_CLUSTER, CLIENT, METASERVER
-from ....fs.ports import Ports
-from ....fs.ports.clock import RealClock
-from ....fs.ports.disk_real import RealDisk
-from ....fs.ports.network_real import RealNetwork
-from ....fs.ports.randomness import RealRandomness
+from ....fs.ports.real import real_ports
 from ....fs.ports.resolver import connect_timeout
 from ....fs.rpc.handshake import Identity
 from ....fs.rpc.peer import Peer, connect, no_requests
@@ -41,7 +37,7 @@ class RpcClient:
         self._nursery = nursery
         self.cluster = settings.cluster
         """The id that new connections expect."""
-        ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+        ports = real_ports()
         self.network = client_network(ports, settings.identity)
         self._ports = ports._replace(network=self.network)
         self._peers: dict[str, Peer] = {}

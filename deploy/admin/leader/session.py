@@ -12,11 +12,7 @@ from ....client.servers.metaserver import MetaClient
 from ....fs.access.keyring import ClientNetwork, client_network
 from ....fs.log import set_up
 from ....fs.messages.base import Message, Request
-from ....fs.ports import Ports
-from ....fs.ports.clock import RealClock
-from ....fs.ports.disk_real import RealDisk
-from ....fs.ports.network_real import RealNetwork
-from ....fs.ports.randomness import RealRandomness
+from ....fs.ports.real import real_ports
 from .group_view import LEADER_TIMEOUT_MS
 from .rpc_client import background
 from .target import Target
@@ -68,7 +64,7 @@ async def open_session(
 ) -> AsyncIterator[Session]:
     """Open a session with the leader, and close it at the end of the block. ``network`` is that
     of a connection whose identity the session shares."""
-    ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+    ports = real_ports()
     network = network or client_network(ports, target.connection_settings.identity)
     ports = ports._replace(network=network)
     who = SessionOwner(os.uname().nodename, os.getpid(), timeout_ms)

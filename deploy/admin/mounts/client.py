@@ -21,10 +21,7 @@ from ....fs.messages.mount import (
     OrderConnection,
 )
 from ....fs.ports import Ports
-from ....fs.ports.clock import RealClock
-from ....fs.ports.disk_real import RealDisk
-from ....fs.ports.network_real import RealNetwork
-from ....fs.ports.randomness import RealRandomness
+from ....fs.ports.real import real_ports
 from ....fs.rpc.peer import Identity, Peer, connect, no_requests
 from ...exits import Exit, Failure
 
@@ -129,7 +126,7 @@ def may_get_successor(mount: mountinfo.Mount) -> bool:
 async def _connected(
     point: str, mount: mountinfo.Mount, work: Callable[[MountClient], Awaitable[T]]
 ) -> T | TideError | Failure:
-    ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+    ports = real_ports()
     outcome: T | TideError | Failure
     async with trio.open_nursery() as nursery:
         reconnect = partial(_connect, ports, mount, nursery)

@@ -10,8 +10,8 @@ from ....client.client import Client, Identity, open_client
 from ....client.modes import Mode
 from ....client.options import AccessTimes
 from ....fs.access.keyring import ClientNetwork
+from ....fs.ports.real import real_ports
 from ...admin.leader.target import Target
-from ...local_cluster.access import real_ports
 from ..files.clients import options_for
 from ..files.tree import Tree, View
 from ..files.tree_lifetime import open_tree

@@ -20,10 +20,10 @@ from ....fs.messages.volumes import ListVolumes
 from ....fs.ports import reactor
 from ....fs.ports.disk_real import RealDisk
 from ....fs.ports.network_real import wait_resolved
+from ....fs.ports.real import real_ports
 from ...admin.leader.opening import open_target
 from ...admin.leader.target import Target, readdressed
 from ...admin.library_errors import library_errors
-from ...local_cluster.access import real_ports
 from ..files.async_file_system import AsyncFileSystem
 from ..files.clients import CLOSE_TO_OPEN, options_for
 from ..files.connection import Connection

@@ -9,7 +9,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 from msgspec.structs import replace
-from tidefs.deploy.admin.leader import group_view, rpc_client, target
+from tidefs.deploy.admin.leader import group_view, target
 from tidefs.deploy.admin.leader.group_view import GroupObserver
 from tidefs.deploy.admin.leader.rpc_client import ConnectionSettings, run_with_client
 from tidefs.deploy.admin.servers import membership
@@ -38,7 +38,7 @@ from tidefs.tests.deploy.fake_group import CLUSTER, FakeGroup
 def group_of(tmp_path, monkeypatch):
     """Create a group: ``group_of(3, joining=2)``. The group and its clients use the same clock."""
     monkeypatch.setattr(trio, "run", patient_clock.run)
-    monkeypatch.setattr(rpc_client, "RealClock", patient_clock.PatientClock)
+    monkeypatch.setattr("tidefs.fs.ports.real.RealClock", patient_clock.PatientClock)
     made = []
 
     def make(size, joining=0):
