@@ -23,6 +23,7 @@ import trio
 from ...fs.attributes import Attributes
 from ...fs.limits import KERNEL_REPLY_POLL_US
 from ...fs.permissions import User
+from ...fs.process.proc_stat import stat_fields
 
 
 class _Processes:
@@ -54,15 +55,6 @@ def pid_namespace() -> int:
 def directory_of(thread: int) -> str:
     """The directory of a thread in the proc file system."""
     return f"{_Processes.directory}/{thread}"
-
-
-def _stat(directory: str) -> list[bytes]:
-    """The fields of proc_pid_stat(5) that follow the name; empty if they are not readable. The name
-    is truncated to 15 bytes, possibly within a character, so it must not be decoded."""
-    try:
-        return Path(f"{directory}/stat").read_bytes().rpartition(b")")[2].split()
-    except OSError:
-        return []
 
 
 # --- whether the thread is terminating -----------------------------------------------------------
@@ -144,7 +136,7 @@ def uptime_s() -> float:
 
 def started_before(process: int, time_s: float) -> bool:
     """Whether a process may have existed at this time."""
-    stat = _stat(directory_of(process))
+    stat = stat_fields(directory_of(process))
     return not stat or int(stat[_START_BEHIND_NAME]) / os.sysconf("SC_CLK_TCK") <= time_s
 
 
@@ -169,7 +161,7 @@ def is_exiting(thread: int) -> bool:
     """Whether the thread is exiting, so that no application sees the error of a close(2)."""
     if not thread:
         return True
-    stat = _stat(directory_of(thread))
+    stat = stat_fields(directory_of(thread))
     return not stat or bool(int(stat[_FLAGS_BEHIND_NAME]) & _EXITING)
 
 
@@ -191,7 +183,7 @@ async def wait_scheduled(thread: int) -> None:
 
 def _run_ns(thread: int) -> int | None:
     """The CPU time of a thread; None if it is neither running nor runnable."""
-    if _stat(directory_of(thread))[:1] != [b"R"]:
+    if stat_fields(directory_of(thread))[:1] != [b"R"]:
         return None
     try:
         return int(Path(f"{directory_of(thread)}/schedstat").read_text().split()[0])
@@ -354,11 +346,11 @@ class Callers:
         """Whether a thread has ended, is stopped or sleeps interruptibly. None of these happens
         between a reply, which wakes the thread, and the end of its processing: the waits for pages
         and for memory are uninterruptible."""
-        stat = _stat(directory_of(thread))
+        stat = stat_fields(directory_of(thread))
         if stat:
             return stat[0] in b"STtZX"
         # With hidepid (proc(5)), a missing thread may exist, and process 1 is missing too.
-        return not os.path.exists(directory_of(thread)) and bool(_stat(directory_of(1)))
+        return not os.path.exists(directory_of(thread)) and bool(stat_fields(directory_of(1)))
 
     def may_hold(self, thread: int) -> bool | None:
         """Inspect a thread that waits for the attributes of a directory. True: it may hold the

@@ -21,6 +21,7 @@ import msgspec
 from ...fs import linux
 from ...fs.errors import Code, TideError
 from ...fs.messages.health import InternalErrors
+from ...fs.process.proc_stat import stat_fields
 from ...fs.process.quantities import format_size
 from ..fuse.mountinfo import Mount
 
@@ -313,12 +314,8 @@ def waiting_for(unwritten_bytes: int, waits_for: str) -> str:
 
 def began(pid: int) -> int | None:
     """The start time of a process; None if it has exited (proc(5): stat, field 22)."""
-    try:
-        text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
-    except OSError:
-        return None
-    state, *fields = text.rpartition(")")[2].split()
-    return None if state in "ZX" else int(fields[18])
+    fields = stat_fields(f"/proc/{pid}")
+    return int(fields[19]) if fields and fields[0] not in b"ZX" else None
 
 
 def runtime_directory() -> Path:

@@ -11,6 +11,7 @@ from pathlib import Path
 import trio
 
 from ....fs import linux
+from ....fs.process.proc_stat import stat_fields
 from ...local_cluster.processes import last_log_line
 from .layout import LOG
 from .marked import has_ended
@@ -76,10 +77,10 @@ class Process:
 
     def _has_stopped(self) -> bool:
         try:
-            threads = [one.read_text() for one in Path(f"/proc/{self._pid}/task").glob("*/stat")]
+            threads = [stat_fields(one) for one in Path(f"/proc/{self._pid}/task").glob("*")]
         except OSError:
             return False
-        return all(thread.rpartition(")")[2].split()[0] in "TtZX" for thread in threads)
+        return all(fields and fields[0] in b"TtZX" for fields in threads)
 
     async def kill(self) -> None:
         """Send SIGKILL, and wait until the process has exited. That does not count as a crash."""
