@@ -3,7 +3,6 @@
 import json
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -15,10 +14,10 @@ import trio
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster, make_directory, open_or_create
 from ..local_cluster.cluster_file import EMBEDDED
+from ..local_cluster.processes import command_line
 
 PREFIX = "tidefs-dashboard-"
 CLEANUP_MAX_S = 90
-_DEPLOY = __name__.rsplit(".", 2)[0]
 
 
 async def run_litmus(
@@ -30,7 +29,7 @@ async def run_litmus(
     try:
         cluster = await trio.to_thread.run_sync(_create, top)
         options = ["--only", test, "--modes", ",".join(modes), "--json"]
-        command = [sys.executable, "-P", "-m", _DEPLOY, "semantics", str(cluster.directory)]
+        command = command_line("semantics", str(cluster.directory))
         return await _run([*command, *options], top / "results.json", on_progress)
     finally:
         with trio.CancelScope(shield=True):

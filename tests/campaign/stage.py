@@ -21,8 +21,8 @@ from pathlib import Path
 
 from tidefs.client.fuse.mountinfo import mount_at
 from tidefs.client.mount.status_file import began, status_of
-from tidefs.deploy.admin.own_commands import command as tidefs_command
 from tidefs.deploy.local_cluster.mount_refs import live_refs
+from tidefs.deploy.local_cluster.processes import command_line as tidefs_command
 
 TIDEFS = tidefs_command()
 

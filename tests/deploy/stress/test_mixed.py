@@ -6,8 +6,8 @@ import signal
 import subprocess
 
 import pytest
-from tidefs.deploy.admin.own_commands import command
 from tidefs.deploy.fstest.stress.workloads.mixed.users import MADE_UP, acting_as
+from tidefs.deploy.local_cluster.processes import command_line
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount
@@ -44,7 +44,7 @@ def test_every_guarantee_is_checked_and_nothing_remains(make_cluster):
 def test_nothing_remains_after_an_interruption_of_the_load(make_cluster):
     cluster = make_cluster()
     point = cluster.mount()
-    line = command("stress", str(cluster.directory), *MIXED)
+    line = command_line("stress", str(cluster.directory), *MIXED)
     with subprocess.Popen(line, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as test:
         try:
             wait_until(lambda: [*point.glob("*/mixed/limited/file-[4-9]")])

@@ -17,13 +17,13 @@ from msgspec.structs import replace
 from tidefs.client.fuse.attach import process_ids
 from tidefs.client.fuse.mountinfo import mounts
 from tidefs.client.mount.status_file import began, runtime_directory
-from tidefs.deploy.admin.own_commands import command
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.stress.model import Plan, Verdict
 from tidefs.deploy.fstest.testbed import bitflips, disks, effects
 from tidefs.deploy.fstest.testbed.network import CUT
 from tidefs.deploy.fstest.testbed.opening import open_testbed
 from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.local_cluster.processes import command_line
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.tests.deploy.private_machine import Machine
@@ -192,7 +192,7 @@ async def test_each_fault_has_its_effect(tmp_path, temporary):
 
 def kill_at(text, *arguments):
     """Run ``tidefs stress`` until it prints the text, and kill it."""
-    line = command("stress", "--run", "echo > file; sleep 600", "--mounts", "1", *arguments)
+    line = command_line("stress", "--run", "echo > file; sleep 600", "--mounts", "1", *arguments)
     with subprocess.Popen(line, stderr=subprocess.PIPE, text=True) as process:
         try:
             assert any(text in line for line in process.stderr)
