@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import click
 
+from ...fs.process.quantities import in_largest_unit
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.client_sessions import LOSS
@@ -15,7 +16,6 @@ from ..confirmation import confirm
 from ..console import count, echo, on_one_line, table
 
 HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN"
-_UNITS_S = (("d", 86_400), ("h", 3_600), ("min", 60))
 
 
 @click.group(help=f"List the clients of a cluster, or evict one.\n\nSOURCE is {HELP}.")
@@ -97,8 +97,5 @@ def _row(one: ClientSession) -> list[str]:
 
 def _duration(time_ms: int) -> str:
     """Format a duration in the largest unit that gives a value of at least 2."""
-    seconds = time_ms // 1000
-    return next(
-        (f"{seconds // unit_s}{name}" for name, unit_s in _UNITS_S if seconds >= 2 * unit_s),
-        f"{seconds}s",
-    )
+    amount, unit = in_largest_unit(time_ms, "d h min s", at_least=2)
+    return f"{int(amount)}{unit}"

@@ -7,7 +7,7 @@ import click
 from ...fs.errors import TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.maintenance import DURATION_MAX_MS, DURATION_MIN_MS, ServerWindow
-from ...fs.process.quantities import parse_duration
+from ...fs.process.quantities import format_clock, parse_duration
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers import maintenance as admin
@@ -129,6 +129,5 @@ def _show(target: Target, found: list[ServerWindow]) -> None:
 
 def _row(target: Target, one: ServerWindow) -> list[str]:
     *texts, _ = _fields(target, one).values()
-    minutes, seconds = divmod(_remaining_s(one), 60)
-    remaining = f"{minutes // 60}:{minutes % 60:02}:{seconds:02}"
+    remaining = format_clock(_remaining_s(one), with_hours=True)
     return [*(on_one_line(str(text)) or "-" for text in texts), remaining]

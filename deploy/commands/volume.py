@@ -8,10 +8,15 @@ import click
 
 from ...client.modes import DEFAULT_MODE, MODES
 from ...fs.errors import TideError
-from ...fs.process.quantities import format_size, parse_duration, parse_size
+from ...fs.process.quantities import (
+    UNIT_WORDS,
+    format_size,
+    in_largest_unit,
+    parse_duration,
+    parse_size,
+)
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
-from ..admin.offline.connection_format import DAY_S, HOUR_S, MINUTE_S
 from ..admin.results import Volume
 from ..api.admin.commands import as_json_fields, with_session
 from ..console import count, table
@@ -265,8 +270,8 @@ def remove(source: str, name: str, force: bool) -> None:
 
 def _exact_duration(seconds: int) -> str:
     """Format a duration in the largest unit that needs no rounding."""
-    units = (DAY_S, "day"), (HOUR_S, "hour"), (MINUTE_S, "minute"), (1, "second")
-    return next(count(seconds // unit_s, name) for unit_s, name in units if seconds % unit_s == 0)
+    amount, unit = in_largest_unit(seconds * 1000, UNIT_WORDS, exact=True)
+    return count(int(amount), unit)
 
 
 def _check_location(path: str | None, nowhere: bool) -> None:

@@ -10,13 +10,13 @@ src/vsr/clock.zig.)
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from ...fs.process.quantities import UNIT_WORDS, in_largest_unit
+
 _SECOND_NS = 10**9
 SKEW_MAX_NS = 10 * _SECOND_NS
 """Clocks that differ by less than this agree. NTP keeps clocks within milliseconds. Without NTP
 they are off by seconds after some weeks, with a wrong time zone by hours, and with an empty battery
 by years."""
-
-_UNITS = (("days", 86_400), ("hours", 3_600), ("minutes", 60), ("seconds", 1))
 
 
 class Clocks(NamedTuple):
@@ -61,5 +61,5 @@ def ahead_or_behind(error_ns: int) -> str:
 def format_time_span(time_ns: int) -> str:
     """Format a duration in the largest unit that it contains at least twice."""
     seconds = round(time_ns / _SECOND_NS)
-    name, unit = next((one for one in _UNITS if seconds >= 2 * one[1]), _UNITS[-1])
-    return f"{round(seconds / unit):,} {name}"
+    amount, unit = in_largest_unit(seconds * 1000, UNIT_WORDS, at_least=2)
+    return f"{round(amount):,} {unit}s"

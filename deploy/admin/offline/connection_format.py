@@ -3,20 +3,17 @@
 from typing import Any
 
 from ....fs.messages.mount import ConnectionStatus
-from ....fs.process.quantities import format_size
+from ....fs.process.quantities import UNIT_WORDS, format_size, in_largest_unit
 from ...console import count, on_one_line
 from ..results import MountConnection
 
-DAY_S, HOUR_S, MINUTE_S = 86_400, 3_600, 60
+HOUR_S = 3_600
 
 
 def duration(ms: int) -> str:
     """``3 days``, ``2 hours``, ``12 s``: the largest whole unit."""
-    seconds = ms // 1000
-    for unit_s, name in ((DAY_S, "day"), (HOUR_S, "hour"), (MINUTE_S, "minute")):
-        if seconds >= unit_s:
-            return count(seconds // unit_s, name)
-    return f"{seconds} s"
+    amount, unit = in_largest_unit(ms, UNIT_WORDS)
+    return f"{ms // 1000} s" if unit == "second" else count(int(amount), unit)
 
 
 def describe_backlog(status: ConnectionStatus | MountConnection) -> str:

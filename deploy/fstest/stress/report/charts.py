@@ -9,13 +9,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import count as counting
 from itertools import groupby
 
+from .....fs.process.quantities import format_clock
 from ....console import count
 from ..latencies import SHORTEST_S, Histogram, combined
 from ..model import Fault
 from ..outcome import Outcome
 from . import summary
 from .markup import as_text, labelled
-from .progress import clock_text
 from .style import colour_of
 
 WIDTH, HEIGHT = 2000, 200
@@ -66,7 +66,7 @@ class Charts:
         width = max(self._x(ended_s) - left, BAND_WIDTH_MIN)
         return (
             f'<rect {attributes} x="{left:.1f}" width="{width:.1f}" height="{HEIGHT}"><title>'
-            f"{as_text(title)} ({clock_text(began_s)} to {clock_text(ended_s)})</title></rect>"
+            f"{as_text(title)} ({format_clock(began_s)} to {format_clock(ended_s)})</title></rect>"
         )
 
     def _fault_band(self, fault: Fault) -> str:
@@ -101,7 +101,7 @@ class Charts:
         steps_s = (*TICK_STEPS_S, 3600 * math.ceil(self._span_s / 3600 / TIME_TICKS_MAX))
         step_s = next(one for one in steps_s if self._span_s <= one * TIME_TICKS_MAX)
         ticks = "".join(
-            f'<span style="left:{100 * at_s / self._span_s:.2f}%">{clock_text(at_s)}</span>'
+            f'<span style="left:{100 * at_s / self._span_s:.2f}%">{format_clock(at_s)}</span>'
             for at_s in range(0, math.ceil(self._span_s * 0.96), step_s)
         )
         return labelled("", f'<div class="ticks">{ticks}</div>', "axis")

@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Collection
 
-from .....fs.process.quantities import DURATION_UNITS_MS
+from .....fs.process.quantities import in_largest_unit
 from ...testbed.faults import FAULTS
 from ..outcome import Outcome
 from ..workloads.catalogue import RUN, WORKLOADS, exclusion
@@ -34,9 +34,8 @@ def command_line(outcome: Outcome) -> str:
 
 
 def _duration(seconds: float) -> str:
-    total_ms = round(seconds * 1000)
-    unit = next(unit for unit in ("h", "m", "s", "ms") if total_ms % DURATION_UNITS_MS[unit] == 0)
-    return f"{total_ms // DURATION_UNITS_MS[unit]}{unit}"
+    amount, unit = in_largest_unit(round(seconds * 1000), "h m s ms", exact=True)
+    return f"{int(amount)}{unit}"
 
 
 def _selection(

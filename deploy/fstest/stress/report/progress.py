@@ -6,6 +6,7 @@ import sys
 import click
 import trio
 
+from .....fs.process.quantities import format_clock
 from ....console import ERASE_LINE
 from ..fault_log import FaultLog
 from ..latencies import Histogram
@@ -13,13 +14,6 @@ from ..time_source import now_s
 
 TICK_S = 0.25
 LOG_EVERY_S = 10.0
-
-
-def clock_text(seconds: float) -> str:
-    """Format a duration as M:SS, or H:MM:SS."""
-    minutes, rest = divmod(int(seconds), 60)
-    hours, minutes = divmod(minutes, 60)
-    return f"{hours}:{minutes:02}:{rest:02}" if hours else f"{minutes}:{rest:02}"
 
 
 class ProgressDisplay:
@@ -47,7 +41,7 @@ class ProgressDisplay:
 
     def say(self, text: str) -> None:
         """Show a line that stays."""
-        self._write(f"{clock_text(now_s() - self._began_s):>7}  {text}\n")
+        self._write(f"{format_clock(now_s() - self._began_s):>7}  {text}\n")
 
     def end_faults(self) -> None:
         """Stop reading the fault log, which is about to be closed."""
@@ -75,7 +69,7 @@ class ProgressDisplay:
         text = f"{self._phase}: {self._operations:,} operations, {self._failed:,} interrupted"
         self._logged_s = now_s()
         if self._is_terminal:
-            line = f"{clock_text(now_s() - self._began_s):>7}  {text}"
+            line = f"{format_clock(now_s() - self._began_s):>7}  {text}"
             self._write(line[: shutil.get_terminal_size().columns - 1])
         else:
             self.say(text)
