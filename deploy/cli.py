@@ -7,8 +7,8 @@ import click
 
 from .. import __version__
 from ..client.mount.sd_notify import extend_while_starting
-from ..fs.errors import TideError
-from .exits import Exit, Failure, failure_of, first_error, table
+from ..fs.errors import TideError, first_error
+from .exits import Exit, Failure, failure_of, table
 
 PACKAGE = __name__.rpartition(".")[0]
 
@@ -116,8 +116,9 @@ class Commands(click.Group):
         except TideError as error:
             raise failure_of(error) from error
         except BaseExceptionGroup as group:
-            if found := first_error(group):
-                raise (found if isinstance(found, Failure) else failure_of(found)) from group
+            first, (_, unexpected) = first_error(group), group.split((TideError, Failure))
+            if unexpected is None and isinstance(first, TideError | Failure):
+                raise failure_of(first) from group
             raise
         except KeyboardInterrupt:
             raise Failure(Exit.INTERRUPTED, "interrupted") from None

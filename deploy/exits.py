@@ -92,24 +92,15 @@ _REASON_IS_THE_CODE = {
 """For these codes the detail names only the thing; for all others it is a complete sentence."""
 
 
-def failure_of(error: TideError) -> Failure:
-    """The Failure for a TideError."""
+def failure_of(error: TideError | Failure) -> Failure:
+    """The Failure for an expected error."""
+    if isinstance(error, Failure):
+        return error
     if error.code is Code.UNKNOWN_METHOD:
         message = "the servers run an earlier release, which cannot do this: upgrade them first"
         return Failure(Exit.FAILURE, message)
     named = error.code in _REASON_IS_THE_CODE or not error.detail
     return Failure(_OF_CODE.get(error.code, Exit.FAILURE), str(error) if named else error.detail)
-
-
-def first_error(group: BaseExceptionGroup[BaseException]) -> TideError | Failure | None:
-    """Return the first error of an exception group; None if any of its errors is unexpected."""
-    found: TideError | Failure | None = None
-    for error in group.exceptions:
-        inner = first_error(error) if isinstance(error, BaseExceptionGroup) else error
-        if not isinstance(inner, TideError | Failure):
-            return None
-        found = found or inner
-    return found
 
 
 def table() -> str:

@@ -2,7 +2,6 @@
 
 import logging
 import sys
-from typing import TextIO
 
 from .errors import Code, TideError
 
@@ -20,18 +19,14 @@ class OneLine(logging.Formatter):
         return super().format(record).replace("\n", "\n    ")
 
 
-def set_up(level: str = "info", *, stream: TextIO | None = None, who: str = "") -> None:
-    """Write records at or above ``level`` (one of LEVELS) to ``stream``, by default stderr.
-
-    ``who`` prefixes each line, for processes that share a stream. Raises BAD_CONFIG for an unknown
-    level.
-    """
+def set_up(level: str = "info") -> None:
+    """Write records at or above ``level`` to stderr. Raises BAD_CONFIG unless it is in LEVELS."""
     if level not in LEVELS:
         raise TideError(
             Code.BAD_CONFIG, f"{level!r} is not a log level (there are {', '.join(LEVELS)})"
         )
-    handler = logging.StreamHandler(stream or sys.stderr)
-    handler.setFormatter(OneLine(who))
+    handler = logging.StreamHandler(sys.stderr)
+    handler.setFormatter(OneLine(""))
     root = logging.getLogger()
     for old in list(root.handlers):
         root.removeHandler(old)

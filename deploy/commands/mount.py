@@ -282,7 +282,7 @@ def _naming_unsent_work(options: MountOptions, point: str) -> Iterator[None]:
         lines = notices(one for one in caches(options.cache_directory) if one.point == point)
         if not lines:
             raise
-        failure = error if isinstance(error, Failure) else failure_of(error)
+        failure = failure_of(error)
         raise Failure(Exit(failure.exit_code), "\n".join([failure.message, *lines])) from None
 
 

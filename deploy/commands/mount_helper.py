@@ -7,9 +7,10 @@ not mounted yet, and creating a new file system there would be wrong.
 """
 
 import contextlib
+import io
 import os
 import sys
-from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -40,6 +41,12 @@ CGROUPS = Path("/proc/self/cgroup")
 RETRY_PAUSE_S = 1.0
 
 _OF_EXIT = {Exit.OK: 0, Exit.USAGE: WRONG_CALL, Exit.INTERRUPTED: INTERRUPTED}
+_ignored = partial(click.option, expose_value=False)
+
+
+def _refuse_namespace(context: click.Context, option: click.Parameter, value: str | None) -> None:
+    if value is not None:
+        raise Failure(Exit.USAGE, f"-N {value}: use nsenter(1) to mount in another namespace")
 
 
 @click.command(name="mount.tidefs", context_settings={"help_option_names": ["-h", "--help"]})
@@ -55,20 +62,17 @@ _OF_EXIT = {Exit.OK: 0, Exit.USAGE: WRONG_CALL, Exit.INTERRUPTED: INTERRUPTED}
 )
 @click.option("-s", "sloppy", is_flag=True, help="Ignore unknown options.")
 @click.option("-f", "fake", is_flag=True, help="Check everything, but do not mount.")
-@click.option("-n", "no_list", is_flag=True, help="Ignored: there is no /etc/mtab to write.")
+@_ignored("-n", is_flag=True, help="Ignored: there is no /etc/mtab to write.")
 @click.option("-v", "verbose", is_flag=True, help="Print what was done.")
-@click.option("-N", "namespace", hidden=True)
-@click.option("-t", "kind", hidden=True)
+@_ignored("-N", hidden=True, callback=_refuse_namespace)
+@_ignored("-t", hidden=True)
 def mount(
     source_text: str,
     mount_point: str,
     words: tuple[str, ...],
     sloppy: bool,
     fake: bool,
-    no_list: bool,
     verbose: bool,
-    namespace: str | None,
-    kind: str | None,
 ) -> None:
     """Mount a TideFS file system on behalf of mount(8).
 
@@ -76,7 +80,6 @@ def mount(
     cluster directory, or metaserver addresses (host:port, comma-separated). MOUNTPOINT is the
     directory on which to mount.
     """
-    _refuse_namespace(namespace)
     kept, refused = own_options(words, sloppy=sloppy)
     for word, remedy in refused.items():
         raise Failure(Exit.USAGE, f"-o {word}: {remedy}")
@@ -122,29 +125,17 @@ def _mount_with_retries(arguments: list[str], retry_ms: float) -> None:
 @click.version_option(__version__, "-V", "--version")
 @click.argument("mount_point", metavar="MOUNTPOINT")
 @click.option("-l", "lazy", is_flag=True, help="Detach the mount now, even if it is in use.")
-@click.option(
-    "-f", "force", is_flag=True, help="Ignored: the unmount always waits for the servers."
-)
-@click.option("-n", "no_list", is_flag=True, help="Ignored: there is no /etc/mtab to write.")
-@click.option("-r", "read_only", is_flag=True, help="Ignored.")
+@_ignored("-f", is_flag=True, help="Ignored: the unmount always waits for the servers.")
+@_ignored("-n", is_flag=True, help="Ignored: there is no /etc/mtab to write.")
+@_ignored("-r", is_flag=True, help="Ignored.")
 @click.option("-v", "verbose", is_flag=True, help="Print what was done.")
-@click.option("-N", "namespace", hidden=True)
-@click.option("-t", "kind", hidden=True)
-def umount(
-    mount_point: str,
-    lazy: bool,
-    force: bool,
-    no_list: bool,
-    read_only: bool,
-    verbose: bool,
-    namespace: str | None,
-    kind: str | None,
-) -> None:
+@_ignored("-N", hidden=True, callback=_refuse_namespace)
+@_ignored("-t", hidden=True)
+def umount(mount_point: str, lazy: bool, verbose: bool) -> None:
     """Unmount a TideFS file system on behalf of umount(8).
 
     umount(8) calls this helper for `umount MOUNTPOINT`.
     """
-    _refuse_namespace(namespace)
     tidefs(["umount", mount_point, *(["--lazy"] if lazy else [])], standalone_mode=False)
     if verbose:
         click.echo(f"umount: {mount_point} unmounted")
@@ -163,11 +154,6 @@ def _check_shown(mount_point: str, snapshot: str) -> None:
     if shown != snapshot:
         what = f"the snapshot {shown}" if shown else "the live files"
         raise Failure(Exit.FAILURE, f"{mount_point} shows {what}: unmount it first")
-
-
-def _refuse_namespace(namespace: str | None) -> None:
-    if namespace is not None:
-        raise Failure(Exit.USAGE, f"-N {namespace}: use nsenter(1) to mount in another namespace")
 
 
 def _stays_mounted(source: Source, mount_point: str) -> bool:
@@ -192,14 +178,9 @@ def _is_served_from(source: Source, mount: mountinfo.Mount) -> bool:
     return name == ",".join(source.addresses)
 
 
-@contextlib.contextmanager
-def _only_if(verbose: bool) -> Iterator[None]:
+def _only_if(verbose: bool) -> contextlib.AbstractContextManager[object]:
     """Print to standard output only if ``verbose``."""
-    if verbose:
-        yield
-        return
-    with open(os.devnull, "w") as nowhere, contextlib.redirect_stdout(nowhere):
-        yield
+    return contextlib.redirect_stdout(sys.stdout if verbose else io.StringIO())
 
 
 def main_mount() -> NoReturn:

@@ -106,7 +106,10 @@ def serve_in_background(
         finally:
             os.close(writer)
         try:
-            _wait_readable(reader, awaited)
+            poll = select.poll()
+            poll.register(reader, select.POLLIN)
+            if not poll.poll(PROGRESS_AFTER_MS):
+                note(f"waiting for {awaited} ...")
             mounted = os.read(reader, REPORT_MAX_BYTES)
         except KeyboardInterrupt:
             on_interrupt(process.pid)
@@ -115,12 +118,3 @@ def serve_in_background(
             reason = last_log_line(log, log_start_bytes)
             raise Failure(exit_code_of(process.wait()), f"{reason} (log: {log})")
         return mounted
-
-
-def _wait_readable(reader: int, awaited: str) -> None:
-    """Wait until the client process writes to the pipe or exits."""
-    poll = select.poll()
-    poll.register(reader, select.POLLIN)
-    if not poll.poll(PROGRESS_AFTER_MS):
-        note(f"waiting for {awaited} ...")
-        poll.poll()

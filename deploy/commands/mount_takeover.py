@@ -55,7 +55,7 @@ def take_over(
 
 
 def _refusal(point: str, error: Failure | TideError) -> Failure:
-    cause = error if isinstance(error, Failure) else failure_of(error)
+    cause = failure_of(error)
     return Failure(Exit(cause.exit_code), f"{point} was not taken over: {cause.message}")
 
 

@@ -25,7 +25,7 @@ from ..local_cluster.cluster_directory import is_cluster, locked
 from ..local_cluster.cluster_file import Shape, check_shape
 from ..local_cluster.data_directories import is_fenced
 from ..local_cluster.mount_refs import keep_running, keeps_running
-from ..local_cluster.supervisor import SupervisorLock
+from ..local_cluster.supervisor import sole_supervisor
 
 CHUNKSERVERS_DEFAULT = 3
 QUIET_WAIT_MS = 2_000
@@ -124,7 +124,7 @@ def up(
                 f"the cluster in {path} was created without this address: `tidefs access enable"
                 f" {path} --address {address}` changes that",
             )
-        lock = context.with_resource(SupervisorLock(path)) if foreground else None
+        lock = context.with_resource(sole_supervisor(path)) if foreground else None
         former = cluster.format_replaced(replaced, echo)
         if not keeps_running(path):  # a full disk must not prevent a restart
             keep_running(path)
@@ -188,11 +188,10 @@ def _check_same(
     }
     for option, (wanted, actual) in found.items():
         if wanted is not None and wanted != actual:
-            remedy = remedies.get(option, "omit the option, or use another directory")
             raise Failure(
                 Exit.USAGE,
                 f"{option} {wanted}: the cluster in {cluster.directory} was created with {actual};"
-                f" {remedy}",
+                f" {remedies[option]}",
             )
 
 

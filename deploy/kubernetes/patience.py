@@ -27,7 +27,7 @@ def patiently(step: Callable[[], T]) -> T:
         try:
             return step()
         except (Failure, TideError) as error:
-            failure = error if isinstance(error, Failure) else failure_of(error)
+            failure = failure_of(error)
             if failure.exit_code != Exit.UNREACHABLE:
                 raise
         if failure.message != reported:

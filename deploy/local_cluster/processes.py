@@ -99,12 +99,11 @@ def spawn_server(role: str, name: str, directory: Path) -> Spawned:
 
 def pid_of_server(role: str, directory: Path) -> int | None:
     """The process id of the server in ``directory``; None when it does not run."""
-    try:
-        pid = int((directory / "pid").read_text())
-    except (FileNotFoundError, NotADirectoryError, ValueError):
-        return None
-    except OSError as error:
-        raise Failure(Exit.MISSING_PREREQUISITE, f"{error.filename}: {error.strerror}") from None
+    with os_failures(directory):
+        try:
+            pid = int((directory / "pid").read_text())
+        except (FileNotFoundError, NotADirectoryError, ValueError):
+            return None
     return pid if is_server_process(pid, role, directory) else None
 
 
@@ -145,29 +144,24 @@ def adopt_server(role: str, directory: Path) -> int | None:
 
 def is_server_process(pid: int, role: str, directory: Path) -> bool:
     """Whether ``pid`` is the server with this role that runs in ``directory``."""
-    proc = Path(f"/proc/{pid}")
-    try:
-        arguments = (proc / "cmdline").read_bytes().split(b"\0")
-    except OSError:
-        return False
-    if b"tidefs.deploy" not in arguments or role.encode() not in arguments:
+    if not serves(pid, role):
         return False
     try:
-        return (proc / "cwd").samefile(directory)
+        return Path(f"/proc/{pid}/cwd").samefile(directory)
     except PermissionError:
         # Only the command line of another user's process is visible.
-        return os.fsencode(directory / "config.toml") in arguments
+        return serves(pid, role, directory / "config.toml")
     except OSError:
         return False
 
 
-def serves(pid: int, role: str, config: Path) -> bool:
-    """Whether ``pid`` was started as a server with this role and configuration."""
+def serves(pid: int, role: str, *config: Path) -> bool:
+    """Whether ``pid`` was started as a server with this role, and any given configuration."""
     try:
         arguments = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
     except OSError:
         return False
-    return {b"tidefs.deploy", role.encode(), os.fsencode(config)} <= set(arguments)
+    return {b"tidefs.deploy", role.encode(), *map(os.fsencode, config)} <= set(arguments)
 
 
 def pids_serving(role: str, config: Path) -> list[int]:

@@ -13,7 +13,7 @@ decides only under that lock. A deliberate stop removes the ``pid`` file; a cras
 import math
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -280,35 +280,16 @@ class Supervisor:
 
 
 class SupervisorLock:
-    """A context in which this process is the only supervisor of a directory; Failure(BUSY)."""
+    """The lock file of a directory's supervisor, which this process has locked."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._stack = ExitStack()
         self._path = directory / SUPERVISOR_LOCK_FILE
-        self._file: os.stat_result | None = None
-
-    def __enter__(self) -> "SupervisorLock":
-        with ExitStack() as stack:
-            if not stack.enter_context(locked_if_free(self._directory, SUPERVISOR_LOCK_FILE)):
-                other = supervisor_of(self._directory)
-                raise Failure(
-                    Exit.BUSY,
-                    f"{self._directory} has a supervisor already"
-                    + ("" if other is None else f" (pid {other.pid})")
-                    + f": stop that one first, or use `tidefs up {self._directory}`",
-                )
-            with os_failures(self._directory):
-                self._file = self._path.stat()
-            self._stack = stack.pop_all()
-        return self
-
-    def __exit__(self, *error: object) -> None:
-        self._stack.close()
+        with os_failures(directory):
+            self._file = self._path.stat()
 
     def check_held(self) -> None:
         """Failure(FOREIGN) when the directory was moved, removed or replaced."""
-        assert self._file is not None, "the lock is held"
         try:
             if os.path.samestat(self._file, self._path.stat()):
                 return
@@ -321,3 +302,18 @@ class SupervisorLock:
             f"{self._directory} was moved or removed, so supervision ends; running servers are not"
             " stopped",
         )
+
+
+@contextmanager
+def sole_supervisor(directory: Path) -> Iterator[SupervisorLock]:
+    """A context in which this process is the only supervisor of a directory; Failure(BUSY)."""
+    with locked_if_free(directory, SUPERVISOR_LOCK_FILE) as is_locked:
+        if not is_locked:
+            other = supervisor_of(directory)
+            raise Failure(
+                Exit.BUSY,
+                f"{directory} has a supervisor already"
+                + ("" if other is None else f" (pid {other.pid})")
+                + f": stop that one first, or use `tidefs up {directory}`",
+            )
+        yield SupervisorLock(directory)

@@ -18,18 +18,13 @@ class AuthorityFiles:
     """The authority's files in one directory."""
 
     def __init__(self, disk: Disk) -> None:
-        self._disk = disk
-
-    @property
-    def disk(self) -> Disk:
-        """The directory."""
-        return self._disk
+        self.disk = disk
 
     def text(self, path: str) -> str:
         """Return the content of a file, or an empty string if it does not exist."""
-        if not self._disk.exists(path):
+        if not self.disk.exists(path):
             return ""
-        file = self._disk.open(path)
+        file = self.disk.open(path)
         try:
             return (file.read_nowait(0, file.size()) or b"").decode(errors="replace")
         finally:

@@ -64,18 +64,14 @@ class Renewer:
             await self._follow(lambda request: peer.call(request, timeout_ms=timeout_ms))
 
         while True:
-            unknown_method = False
             for address in dict.fromkeys([*addresses, *self._network.metaservers, *learned]):
                 try:
                     await with_peer(ports, self._identity(), address, follow)
                 except TideError as error:
-                    unknown_method |= error.code is Code.UNKNOWN_METHOD
                     self._log_failure(error)
                     if error.code is Code.DISCONNECTED and address in self._network.metaservers:
                         # A TLS refusal of the certificate carries no reason.
                         self._log_failure(await self._network.renew_anonymously(address) or error)
-            if unknown_method:  # a metaserver of release 0.2
-                await trio.sleep(RENEW_WAIT_MS / 1000)
             await self._pause()
 
     def _identity(self) -> Identity:

@@ -10,7 +10,7 @@ import re
 import tomllib
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -31,10 +31,6 @@ class Size(int):
 
 class Duration(int):
     """A duration in milliseconds. The file gives text such as "5s" or "250ms"."""
-
-
-Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
-"""A TCP port."""
 
 
 PATH_KEYS = frozenset({"data", "disks", "identity", "access", "ready_file"})

@@ -1,6 +1,5 @@
 """The small helpers: quantities, back-off, logging."""
 
-import io
 import logging
 
 import pytest
@@ -85,12 +84,11 @@ def test_backoff_doubles_to_its_limit_and_resets(fraction):
     assert backoff.next_ms() <= 10
 
 
-def test_a_record_is_one_line():
-    stream = io.StringIO()
+def test_a_record_is_one_line(capsys):
     root = logging.getLogger()
     before, level = list(root.handlers), root.level
     try:
-        log.set_up("info", stream=stream, who="metaserver")
+        log.set_up("info")
         logging.getLogger("tidefs.x").debug("unseen")
         logging.getLogger("tidefs.x").info("two\nlines")
         try:
@@ -100,8 +98,8 @@ def test_a_record_is_one_line():
     finally:
         root.handlers[:] = before
         root.setLevel(level)
-    lines = stream.getvalue().splitlines()
-    assert lines[0].startswith("metaserver 2")
+    lines = capsys.readouterr().err.splitlines()
+    assert lines[0].startswith("2")
     assert lines[0].endswith("INFO    tidefs.x: two")
     assert lines[1] == "    lines"
     assert [line for line in lines if not line.startswith(" ")] == [lines[0], lines[2]]

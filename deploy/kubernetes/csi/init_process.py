@@ -70,7 +70,7 @@ def _fork(work: Callable[[], None]) -> int:
         work()
         code = Exit.OK
     except (Failure, TideError) as error:
-        failure = error if isinstance(error, Failure) else failure_of(error)
+        failure = failure_of(error)
         failure.show()
         code = failure.exit_code
     except Exception:

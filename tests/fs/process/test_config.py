@@ -1,12 +1,15 @@
 """Configuration files: each error is reported with its file and key."""
 
+from typing import Annotated
+
+import msgspec
 import pytest
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.process.config import Config, Duration, Port, Size, load, parse
+from tidefs.fs.process.config import Config, Duration, Size, load, parse
 
 
 class Listen(Config):
-    port: Port
+    port: Annotated[int, msgspec.Meta(ge=0, le=65535)]
 
 
 class Example(Config):
