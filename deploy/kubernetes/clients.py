@@ -11,8 +11,8 @@ from pathlib import Path
 import trio
 
 from ...fs.access.authority_files import AUTHORITY
-from ...fs.access.identity_files import CERTIFICATE, KEY, IdentityFiles
-from ...fs.access.identity_network import IdentityNetwork
+from ...fs.access.identity_files import CERTIFICATE, KEY
+from ...fs.access.identity_network import renew_directory
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.access.tokens import enrol
 from ...fs.errors import Code, TideError
@@ -76,16 +76,10 @@ def _renew(secrets: Secrets, found: Secret, addresses: Sequence[str]) -> str:
     message. A failure must not keep the administration pod from starting."""
     before = {file: found.data.get(file, b"") for file in FILES}
 
-    async def renew(directory: Path) -> None:
-        network = IdentityNetwork(real_ports(), IdentityFiles(directory, directory))
-        for address in addresses:
-            if refusal := await network.renew_anonymously(address):
-                raise refusal
-
     with tempfile.TemporaryDirectory() as name:
         write_secrets(Path(name), list(before.items()))
         try:
-            trio.run(renew, Path(name))
+            trio.run(renew_directory, real_ports(), Path(name), addresses)
         except TideError as error:
             return f"warning: it cannot be renewed: {error.detail}"
         files = {file: Path(name, file).read_bytes() for file in FILES}

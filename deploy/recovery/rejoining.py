@@ -8,8 +8,8 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
-from ...fs.access.identity_files import PINS, IdentityFiles
-from ...fs.access.identity_network import IdentityNetwork
+from ...fs.access.identity_files import PINS
+from ...fs.access.identity_network import renew_directory
 from ...fs.access.keyring import Keyring, credentials_in
 from ...fs.access.tokens import FINGERPRINT_BYTES, Token, enrol, identify
 from ...fs.errors import Code, TideError
@@ -118,13 +118,9 @@ def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
 def _renew_machine(cluster: Cluster, addresses: Sequence[str]) -> None:
     """Renew the identity of an invited machine that has no server left to do that."""
     machine = cluster.directory / access.ACCESS / cluster.file.cluster
-    if not machine.exists():
-        return
-    network = IdentityNetwork(real_ports(), IdentityFiles(machine, machine))
-    for address in addresses:
-        if refusal := trio.run(network.renew_anonymously, address):
-            raise refusal
-    access.adopt_authority(cluster.directory, cluster.file.cluster)
+    if machine.exists():
+        trio.run(renew_directory, real_ports(), machine, addresses)
+        access.adopt_authority(cluster.directory, cluster.file.cluster)
 
 
 def _use_token(

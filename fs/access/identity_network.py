@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 
 import trio
 
@@ -157,6 +158,14 @@ class IdentityNetwork:
                 return TideError(Code.ACCESS_DENIED, error.detail)
             log.debug("no renewal by %s: %s", address, error)
         return None
+
+
+async def renew_directory(ports: Ports, directory: Path, addresses: Sequence[str]) -> None:
+    """Renew an identity that no process uses. Raises an error that needs attention."""
+    network = IdentityNetwork(ports, IdentityFiles(directory, directory))
+    for address in addresses:
+        if refusal := await network.renew_anonymously(address):
+            raise refusal
 
 
 def without_tls(network: Network) -> Network:
