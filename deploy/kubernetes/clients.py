@@ -21,8 +21,8 @@ from ...fs.messages.hello import CLIENT
 from ...fs.ports.network import Principal
 from ...fs.ports.randomness import RealRandomness
 from ...fs.ports.real import real_ports
-from ...fs.tls.certificates import holder_of, issue, new_key, public_key_of
-from ...fs.tls.signatures import certificates_in, is_key_of
+from ...fs.tls.certificates import issue, new_key, public_key_of
+from ...fs.tls.signatures import certificates_in, holder_of, is_key_of
 from ..admin.access.enrolment import authorise, with_leader
 from ..admin.access.joining import split_token
 from ..admin.leader.target import Target

@@ -26,14 +26,13 @@ from ...fs.ports.real import real_ports
 from ...fs.ports.replace_file import replace_file
 from ...fs.tls.certificates import (
     Authority,
-    holder_of,
     issue,
     new_authority,
     new_key,
     public_key_of,
 )
 from ...fs.tls.network import Credentials
-from ...fs.tls.signatures import is_key_of
+from ...fs.tls.signatures import holder_of, is_key_of
 from ..exits import Exit, Failure
 from .cluster_file import ClusterFile, Member, write
 

@@ -112,16 +112,6 @@ def principal_in(uris: list[str]) -> Principal | None:
     return None
 
 
-def holder_of(certificate: bytes) -> Principal | None:
-    """Return the identity in a PEM certificate, or None if it is not a TideFS certificate."""
-    try:
-        extensions = x509.load_pem_x509_certificate(certificate).extensions
-        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.InvalidVersion, x509.ExtensionNotFound):
-        return None
-    return principal_in(names.get_values_for_type(x509.UniformResourceIdentifier))
-
-
 def fingerprint(certificate: bytes) -> bytes:
     """Return the SHA-256 of a certificate in PEM. Raises INVALID for any other input."""
     try:

@@ -71,6 +71,14 @@ def examine(certificate: bytes, authorities: Sequence[bytes]) -> ParsedCertifica
     )
 
 
+def holder_of(certificate: bytes) -> Principal | None:
+    """Return the identity in a PEM certificate, or None if it is not a TideFS certificate."""
+    try:
+        return examine(certificate, ()).principal
+    except TideError:
+        return None
+
+
 def _has_issued(authority: bytes, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(_parsed(authority))
