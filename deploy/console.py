@@ -1,6 +1,11 @@
-"""Formatting of human-readable output."""
+"""The dialogue with the user: formatted output, and confirmation of irreversible steps."""
+
+import sys
+from collections.abc import Sequence
 
 import click
+
+from .exits import Exit, Failure
 
 ERASE_LINE = "\r\x1b[K"
 
@@ -27,3 +32,15 @@ def table(rows: list[list[str]]) -> list[str]:
 def on_one_line(text: str) -> str:
     """Escape the characters that a terminal would interpret, so that text prints on one line."""
     return "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)
+
+
+def confirm(consequences: Sequence[str], *, yes: bool, question: str = "Continue?") -> None:
+    """Print the consequences, and return if the user agrees; otherwise Failure."""
+    for line in consequences:
+        echo(line)
+    if yes:
+        return
+    if not sys.stdin.isatty():
+        raise Failure(Exit.USAGE, "nothing was changed: repeat the command with --yes to agree")
+    if not click.confirm(question, err=True):
+        raise Failure(Exit.FAILURE, "nothing was changed")

@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from ..fs.access.authority_files import AuthorityFiles
 from ..fs.access.guard import Guard
+from ..fs.access.identity_files import AuthorityFiles
 from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.messages.hello import METASERVER

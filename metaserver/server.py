@@ -5,7 +5,7 @@ import os
 import click
 import trio
 
-from ..fs.access.authority_files import AuthorityFiles
+from ..fs.access.identity_files import AuthorityFiles
 from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
 from ..fs.log import set_up

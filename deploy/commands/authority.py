@@ -9,8 +9,7 @@ from ...fs.messages.authority import KEY_ID_BYTES, Readmit, Replacement
 from ..admin.access.authority_replacement import describe, explained, finish, survey
 from ..admin.access.enrolment import check_secured, with_leader
 from ..admin.leader.target import Target
-from ..confirmation import confirm
-from ..console import count, on_one_line, table
+from ..console import confirm, count, on_one_line, table
 from ..exits import Exit, Failure
 
 _CODE = re.compile(rf"([a-z]+)-([0-9a-f]{{16}})-([0-9a-f]{{{2 * KEY_ID_BYTES}}})")

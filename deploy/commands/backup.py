@@ -15,14 +15,11 @@ from ..admin.leader.rpc_client import run_with_client
 from ..admin.leader.session import Session, in_session
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
-from ..confirmation import confirm
-from ..console import count
+from ..console import confirm, count
 from ..local_cluster.access import check_own_address
-from ..recovery import backups, manifest, restoration
-from ..recovery.backup_lock import BackupLock
+from ..recovery import backups, manifest, recovering
 from ..recovery.backup_program import BackupProgram
-from ..recovery.file_backup import FileBackup
-from ..recovery.file_restore import FileRestore
+from ..recovery.file_backup import BackupLock, FileBackup, FileRestore
 from .mount_process import serve_in_background
 from .recover import configuration, destination, yes_option
 
@@ -163,18 +160,18 @@ def restore(
     docs/guides/restore-backup.md). The command fails if it reaches a running metaserver of the
     cluster. If the command is interrupted, run it again.
     """
-    options = restoration.Options(new_authority, yes)
+    options = recovering.RestoreOptions(new_authority, yes)
     if directory is not None and config_path is None:
         if address:
             check_own_address(address)
         found = trio.run(backups.verify, file)
-        lines = restoration.restore_directory(found, directory, address, options)
+        lines = recovering.restore_directory(found, directory, address, options)
     else:
         if address:
             raise click.UsageError("--address needs DIR: with --config, set `listen` in the file")
         config = configuration(directory, config_path)
         found = trio.run(backups.verify, file)
-        lines = restoration.restore_configured(found, config, str(config_path), options)
+        lines = recovering.restore_configured(found, config, str(config_path), options)
     click.echo("\n".join(lines))
 
 

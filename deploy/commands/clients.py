@@ -12,8 +12,7 @@ from ..admin.leader.target import Target
 from ..admin.reports.client_sessions import LOSS
 from ..admin.results import ClientSession
 from ..api.admin.commands import as_json_fields, without_session
-from ..confirmation import confirm
-from ..console import count, echo, on_one_line, table
+from ..console import confirm, count, echo, on_one_line, table
 
 HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN"
 

@@ -6,8 +6,7 @@ from ...fs.limits import REPLICAS_MAX
 from ...fs.messages.replica_count import ReplicaCountSet, SetReplicaCount
 from ..admin.leader.target import Target
 from ..admin.servers.chunkserver_view import call_leader
-from ..confirmation import confirm
-from ..console import count, echo
+from ..console import confirm, count, echo
 
 
 @click.command("set", short_help="Set the cluster's replica count: set SOURCE --replicas 3")

@@ -10,8 +10,7 @@ from ...fs.process.quantities import format_size
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers.disks import DiskCommands, DiskReport, reports
-from ..confirmation import confirm
-from ..console import on_one_line, table
+from ..console import confirm, on_one_line, table
 
 HEADING = ["CHUNKSERVER", "HOST", "PATH", "STATE", "USED", "SPACE", "CHUNKS", "CAUSE"]
 

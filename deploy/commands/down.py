@@ -9,7 +9,7 @@ from ..exits import Exit, Failure
 from ..local_cluster.cluster import open_cluster
 from ..local_cluster.cluster_directory import locked
 from ..local_cluster.mount_refs import clear_keep_running, live_refs
-from ..local_cluster.supervisor_state import supervisor_of
+from ..local_cluster.supervisor import supervisor_of
 
 
 @click.command()

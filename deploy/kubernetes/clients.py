@@ -10,8 +10,7 @@ from pathlib import Path
 
 import trio
 
-from ...fs.access.authority_files import AUTHORITY
-from ...fs.access.identity_files import CERTIFICATE, KEY
+from ...fs.access.identity_files import AUTHORITY, CERTIFICATE, KEY
 from ...fs.access.identity_network import renew_directory
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.access.tokens import enrol
@@ -21,8 +20,14 @@ from ...fs.messages.hello import CLIENT
 from ...fs.ports.network import Principal
 from ...fs.ports.randomness import RealRandomness
 from ...fs.ports.real import real_ports
-from ...fs.tls.certificates import issue, new_key, public_key_of
-from ...fs.tls.signatures import certificates_in, holder_of, is_key_of
+from ...fs.tls.certificates import (
+    certificates_in,
+    holder_of,
+    is_key_of,
+    issue,
+    new_key,
+    public_key_of,
+)
 from ..admin.access.enrolment import authorise, with_leader
 from ..admin.access.joining import split_token
 from ..admin.leader.target import Target

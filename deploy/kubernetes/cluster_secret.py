@@ -16,10 +16,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
+from ...fs.access.identity_files import AUTHORITY, AUTHORITY_KEY
 from ...fs.messages.locations import ServerAddress
-from ...fs.tls.certificates import Authority
-from ...fs.tls.signatures import is_key_of
+from ...fs.tls.certificates import Authority, is_key_of
 from ..admin.leader.server_names import ip_host
 from ..exits import Exit, Failure
 from .api import Secret, Secrets

@@ -12,8 +12,15 @@ from pathlib import Path
 import trio
 from msgspec.structs import replace
 
-from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
-from ...fs.access.identity_files import CERTIFICATE, COMMAND_IDENTITIES, KEY, IdentityFiles
+from ...fs.access.identity_files import (
+    AUTHORITY,
+    AUTHORITY_KEY,
+    CERTIFICATE,
+    COMMAND_IDENTITIES,
+    KEY,
+    AuthorityFiles,
+    IdentityFiles,
+)
 from ...fs.access.keyring import IDENTITY, credentials_in
 from ...fs.access.tokens import identify as request_identity
 from ...fs.errors import TideError
@@ -26,13 +33,14 @@ from ...fs.ports.real import real_ports
 from ...fs.ports.replace_file import replace_file
 from ...fs.tls.certificates import (
     Authority,
+    holder_of,
+    is_key_of,
     issue,
     new_authority,
     new_key,
     public_key_of,
 )
 from ...fs.tls.network import Credentials
-from ...fs.tls.signatures import holder_of, is_key_of
 from ..exits import Exit, Failure
 from .cluster_file import ClusterFile, Member, write
 

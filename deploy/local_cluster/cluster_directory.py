@@ -6,7 +6,7 @@
     DIR/lock                locked (flock) while a command starts or stops servers
     DIR/lock.members        locked (flock) while a command changes the group of metaservers
     DIR/lock.supervisor     locked (flock) by `tidefs up --foreground`, see supervisor.py
-    DIR/supervisor.json     its process id and the servers that fail, see supervisor_state.py
+    DIR/supervisor.json     its process id and the servers that fail
     DIR/meta-1/             a member: config.toml, data/, log, pid, ready
     DIR/chunk-1/ ...
     DIR/access/             certificates, see access.py, and the remembered members

@@ -8,18 +8,25 @@ supervisor, and a new supervisor can take over from a killed one:
 
 A command holds the lock of the directory as long as it needs a server stopped, and the supervisor
 decides only under that lock. A deliberate stop removes the ``pid`` file; a crash leaves it.
+
+The supervisor publishes its state for other commands in ``supervisor.json``, which is rewritten at
+each change, and removed when the supervisor stops. If the supervisor is killed, the file names a
+dead process, and the next supervisor takes over its failure counts.
 """
 
 import math
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+
+import msgspec
 
 from ...client.mount.status_file import began
 from ...fs.errors import TideError
 from ...fs.limits import START_TIMEOUT_MS
+from ...fs.messages.health import WARNING, Alert
 from ...fs.ports.clock import Clock
 from ...fs.process.start_progress import StartProgress
 from ..exits import Exit, Failure
@@ -29,14 +36,69 @@ from .cluster_directory import LOCK_FILE, Echo, locked, locked_if_free, os_failu
 from .cluster_file import Member
 from .mount_refs import clear_keep_running, keeps_running
 from .processes import Spawned, adopt_server, cause_of_end, has_pid_file
-from .supervisor_state import (
-    Failures,
-    SupervisorState,
-    last_state,
-    remove_state,
-    supervisor_of,
-    write_state,
-)
+
+STATE_FILE = "supervisor.json"
+CRASH_LOOP_FAILURES = 3
+
+
+class Failures(msgspec.Struct, frozen=True):
+    """The consecutive crashes and failed starts of one server, and the cause of the last one."""
+
+    count: int
+    cause: str
+
+
+class SupervisorState(msgspec.Struct, frozen=True):
+    """``began``: the start of the process in clock ticks since the boot. ``failures``: by name."""
+
+    pid: int
+    began: int
+    failures: dict[str, Failures]
+
+
+def write_state(directory: Path, state: SupervisorState) -> None:
+    """Replace the file; may raise OSError. It is not synced, because a reboot invalidates its
+    content."""
+    new = directory / f"{STATE_FILE}.new"
+    new.write_bytes(msgspec.json.encode(state))
+    new.rename(directory / STATE_FILE)
+
+
+def remove_state(directory: Path) -> None:
+    """Remove the file, if possible."""
+    with suppress(OSError):
+        (directory / STATE_FILE).unlink()
+
+
+def last_state(directory: Path) -> SupervisorState | None:
+    """The content of the file, even if its supervisor was killed."""
+    try:
+        return msgspec.json.decode((directory / STATE_FILE).read_bytes(), type=SupervisorState)
+    except (OSError, msgspec.DecodeError):
+        return None
+
+
+def supervisor_of(directory: Path) -> SupervisorState | None:
+    """The state of the running supervisor; None: the directory has no supervisor."""
+    state = last_state(directory)
+    return state if state is not None and began(state.pid) == state.began else None
+
+
+def crash_loops(directory: Path) -> list[Alert]:
+    """Return one alert for each server that fails repeatedly."""
+    state = supervisor_of(directory)
+    return [
+        Alert(
+            "SERVER_CRASH_LOOP",
+            WARNING,
+            f"{name} is in a crash loop, with {failures.count} failures in a row"
+            f" ({failures.cause})",
+            "remove the cause; the supervisor keeps restarting the server",
+        )
+        for name, failures in ({} if state is None else state.failures).items()
+        if failures.count >= CRASH_LOOP_FAILURES
+    ]
+
 
 SUPERVISOR_LOCK_FILE = "lock.supervisor"
 BACKOFF_MIN_MS = 250

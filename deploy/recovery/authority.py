@@ -6,14 +6,22 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
-from ...fs.access.identity_files import CERTIFICATE, KEY, PINS
+from ...fs.access.identity_files import AUTHORITY, AUTHORITY_KEY, CERTIFICATE, KEY, PINS
 from ...fs.access.trust import succession_statement
 from ...fs.messages.authority import Phase, Succession
 from ...fs.ports.network import Principal
 from ...fs.ports.randomness import RealRandomness
-from ...fs.tls.certificates import Authority, fingerprint, issue, new_authority, public_key_of
-from ...fs.tls.signatures import certificates_in, has_signed, is_key_of, sign
+from ...fs.tls.certificates import (
+    Authority,
+    certificates_in,
+    fingerprint,
+    has_signed,
+    is_key_of,
+    issue,
+    new_authority,
+    public_key_of,
+    sign,
+)
 from ...metaserver.state.new_authority import AuthorityChoice
 from ...metaserver.state.tables.catalog import Tables
 from ..local_cluster.access import write_secrets

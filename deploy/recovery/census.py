@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import trio
 
-from ...fs.access.authority_files import AUTHORITY
+from ...fs.access.identity_files import AUTHORITY
 from ...fs.access.keyring import IDENTITY
 from ...fs.access.one_request import request_once
 from ...fs.discovery.members import LEADER, UNIX

@@ -1,25 +1,61 @@
-"""Applies the changes of a recovery to a cluster directory. The caller must hold its lock."""
+"""Reads and changes a cluster directory for a recovery. The caller must hold its lock."""
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
+import trio
 from msgspec.structs import replace
 
+from ...chunkserver.disks.server_files import TERM, ServerFiles
+from ...chunkserver.disks.table import TABLE, read_table
 from ...fs.access.keyring import IDENTITY
+from ...fs.errors import TideError
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.known_members import FILE, KnownMembers
 from ...fs.messages.locations import ServerAddress
+from ...fs.ports.disk import Disk
+from ...fs.ports.disk_real import RealDisk
+from ...fs.rpc.handshake import Identity
 from ..console import echo
 from ..local_cluster import data_directories
 from ..local_cluster.access import ACCESS, write_secrets
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_directory import os_failures
 from ..local_cluster.cluster_file import ClusterFile, Member, write
+from ..local_cluster.data_directories import DATA, TABLE_FILE
 from ..local_cluster.mount_refs import keep_running
 from .authority import Keys
 from .data_directory import DataDirectory
+
+
+class _Directory(NamedTuple):
+    path: Path
+
+    async def perform(self, work: Callable[[Disk], Awaitable[None]]) -> None:
+        await work(RealDisk(str(self.path)))
+
+
+def chunkserver_term(cluster: Cluster) -> int:
+    """Return the highest stored term, or 0. A chunkserver with an unreadable term is reported and
+    skipped."""
+    return max((trio.run(_term, cluster, one) for one in cluster.file.of(CHUNKSERVER)), default=0)
+
+
+async def _term(cluster: Cluster, member: Member) -> int:
+    directory = cluster.member_directory(member)
+    identity = Identity(cluster.file.cluster, CHUNKSERVER, member.server)
+    disks = {_Directory(directory / DATA)}
+    for searched, name in ((directory, TABLE_FILE), (directory / DATA, TABLE)):
+        if table := await read_table(RealDisk(str(searched)), name, identity):
+            disks |= {_Directory(Path(one.path)) for one in table.disks if one.path}
+    try:
+        return await ServerFiles(lambda: list(disks)).read_highest(TERM) or 0
+    except TideError as error:
+        echo(f"the term of {member.name} cannot be read, so it is not compared: {error.detail}")
+        return 0
 
 
 def data_of(cluster: Cluster, member: Member) -> Path:

@@ -7,8 +7,7 @@ from pathlib import Path
 import trio
 from msgspec.structs import replace
 
-from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
-from ...fs.access.identity_files import PINS
+from ...fs.access.identity_files import AUTHORITY, AUTHORITY_KEY, PINS
 from ...fs.access.identity_network import renew_directory
 from ...fs.access.keyring import Keyring, credentials_in
 from ...fs.access.tokens import FINGERPRINT_BYTES, Token, enrol, identify
@@ -17,14 +16,12 @@ from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.raft import MemberStatus
 from ...fs.ports.real import real_ports
-from ...fs.tls.certificates import fingerprint
-from ...fs.tls.signatures import is_key_of
+from ...fs.tls.certificates import fingerprint, is_key_of
 from ...metaserver.state.new_history import FIRST_TERM
 from ..admin.leader.group_view import GroupObserver
 from ..admin.leader.rpc_client import ConnectionSettings, RpcClient, run_with_client
 from ..admin.leader.target import connection_settings_of
-from ..confirmation import confirm
-from ..console import count, echo
+from ..console import confirm, count, echo
 from ..exits import Exit, Failure
 from ..local_cluster import access
 from ..local_cluster.cluster import Cluster, open_cluster
@@ -32,7 +29,7 @@ from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked, os_fail
 from . import local_members
 from .authority import trusted_in
 from .census import answers_anonymously
-from .chunkserver_terms import chunkserver_term
+from .local_members import chunkserver_term
 
 _OTHER_AUTHORITY = [
     "This machine will trust the certificate authority of that group in place of its own.",

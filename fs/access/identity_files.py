@@ -5,10 +5,13 @@
     key.pem           never changed by a renewal
     certificate.pem
     authority.pem     the trusted authorities, oldest first; may be in another directory
+    authority.key     the authority's private key, on the machine that secured the cluster
     pins              beside authority.pem: an authority fingerprint, then ``TrustState.pins`` (hex)
 
 Each file is replaced atomically. Every mixture of old and new files is a valid identity, or one
 that the next renewal completes.
+
+The first leader that finds ``authority.key`` imports the authority into the replicated state.
 """
 
 import fcntl
@@ -20,11 +23,31 @@ from typing import NamedTuple
 
 from ..errors import Code, TideError
 from ..messages.authority import Renew, Renewal
-from ..tls.certificates import Authority, fingerprint
+from ..ports.disk import Disk
+from ..tls.certificates import Authority, certificates_in, fingerprint, sign
 from ..tls.network import NEW_IDENTITY, Credentials
-from ..tls.signatures import certificates_in, sign
-from .authority_files import AUTHORITY, AUTHORITY_KEY
 from .trust import TrustState, stage_statement
+
+AUTHORITY = "authority.pem"
+AUTHORITY_KEY = "authority.key"
+
+
+class AuthorityFiles:
+    """The authority's files in one directory."""
+
+    def __init__(self, disk: Disk) -> None:
+        self.disk = disk
+
+    def text(self, path: str) -> str:
+        """Return the content of a file, or an empty string if it does not exist."""
+        if not self.disk.exists(path):
+            return ""
+        file = self.disk.open(path)
+        try:
+            return (file.read_nowait(0, file.size()) or b"").decode(errors="replace")
+        finally:
+            file.close()
+
 
 CERTIFICATE, KEY, PINS = "certificate.pem", "key.pem", "pins"
 COMMAND_IDENTITIES = "command-identities"

@@ -15,8 +15,8 @@ from ..messages.authority import Renewal
 from ..messages.hello import METASERVER
 from ..ports import Ports
 from ..ports.network import Listener, Network, Stream
+from ..tls.certificates import ParsedCertificate, examine
 from ..tls.network import Credentials, TlsNetwork
-from ..tls.signatures import ParsedCertificate, examine
 from ..tls.stream import TlsStream, UntrustedError
 from .identity_files import IdentityFiles
 from .one_request import request_once

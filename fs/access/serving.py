@@ -10,8 +10,7 @@ from ..ports import Ports
 from ..ports.disk import Disk
 from ..rpc.connection import REFUSAL
 from ..rpc.frames import encode
-from .authority_files import AUTHORITY, AuthorityFiles
-from .identity_files import IdentityFiles
+from .identity_files import AUTHORITY, AuthorityFiles, IdentityFiles
 from .identity_network import IdentityNetwork
 from .keyring import credentials_in
 

@@ -7,7 +7,7 @@ from ..codec import pack
 from ..errors import Code, TideError
 from ..messages.authority import KEY_ID_BYTES, Phase, Renewal, Trust
 from ..messages.hello import CLIENT
-from ..tls.signatures import ParsedCertificate, examine, has_signed
+from ..tls.certificates import ParsedCertificate, examine, has_signed
 
 
 def succession_statement(certificate: bytes) -> bytes:

@@ -20,7 +20,7 @@ from ..limits import CALL_TIMEOUT_MS, HELLO_TIMEOUT_MS
 from ..log import WarningLimiter
 from ..messages.hello import CLIENT
 from ..ports.network import UNAUTHENTICATED, Listener, Network, Stream
-from .signatures import ParsedCertificate, certificates_in, examine
+from .certificates import ParsedCertificate, certificates_in, examine
 from .stream import PlaintextError, TlsStream, UntrustedError
 
 NEW_IDENTITY = "`tidefs access add` gives a token for a new identity"

@@ -12,7 +12,7 @@ from typing import Any
 
 import trio
 
-from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
+from ...fs.access.identity_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
 from ...fs.access.identity_network import IdentityNetwork
 from ...fs.access.trust import wanted_stage
 from ...fs.errors import Code, TideError
@@ -31,8 +31,7 @@ from ...fs.messages.hello import CLIENT
 from ...fs.ports import Ports
 from ...fs.ports.network import Principal
 from ...fs.rpc.peer import Handler, Incoming
-from ...fs.tls.certificates import Authority, check_public_key, issue
-from ...fs.tls.signatures import examine
+from ...fs.tls.certificates import Authority, check_public_key, examine, issue
 from ..config import MetaserverConfig
 from ..replication.driver import Driver, perform_with_retry
 from ..replication.peers.transport import Transport

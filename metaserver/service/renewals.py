@@ -31,8 +31,7 @@ from ...fs.messages.authority import KEY_ID_BYTES, OWNER_ROLE, KeyRecord, Phase,
 from ...fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from ...fs.ports.network import UNAUTHENTICATED, Principal
 from ...fs.rpc.peer import Incoming
-from ...fs.tls.certificates import Authority, issue
-from ...fs.tls.signatures import ParsedCertificate, examine, has_signed, sign
+from ...fs.tls.certificates import Authority, ParsedCertificate, examine, has_signed, issue, sign
 from ..replication.driver import Driver
 from ..replication.peers.transport import Transport
 from ..state.entries import RecordKey

@@ -26,8 +26,7 @@ from ...fs.messages.base import Done
 from ...fs.messages.hello import METASERVER
 from ...fs.ports.clock import Clock
 from ...fs.rpc.peer import Incoming
-from ...fs.tls.certificates import new_authority
-from ...fs.tls.signatures import sign
+from ...fs.tls.certificates import new_authority, sign
 from ..config import MetaserverConfig
 from ..replication.driver import Driver
 from ..replication.peers.transport import Transport

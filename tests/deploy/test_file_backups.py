@@ -22,7 +22,7 @@ from tidefs.client.mount.status_file import runtime_directory
 from tidefs.deploy.admin.leader.session import in_session
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit, Failure
-from tidefs.deploy.recovery import backup_lock, manifest
+from tidefs.deploy.recovery import file_backup, manifest
 from tidefs.deploy.recovery.file_backup import PREFIX, living_volumes
 from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.docs.shell import assert_all_succeeded, run_in_shell
@@ -260,13 +260,13 @@ def paused(cluster, part="volume-root", then="true"):
 
 
 def test_a_second_run_is_refused_and_a_signal_cleans_up(cluster, old, monkeypatch):
-    monkeypatch.setattr(backup_lock, "WAIT_S", 2)
+    monkeypatch.setattr(file_backup, "WAIT_S", 2)
     with paused(cluster) as (run, program):
         assert back_up(cluster, "true").returncode == Exit.BUSY
         with pytest.raises(Failure, match=f"is running .process {run.pid} on"):  # as from elsewhere
             in_session(
                 Target(str(cluster.directory)),
-                lambda session: backup_lock.BackupLock(session).hold_during(pytest.fail),
+                lambda session: file_backup.BackupLock(session).hold_during(pytest.fail),
             )
         assert len(leftovers(old)) == 3
         run.send_signal(signal.SIGTERM)

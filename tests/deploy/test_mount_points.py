@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 import tidefs
 from tidefs.deploy.exits import Failure
-from tidefs.deploy.local_cluster import chunkserver_slots, data_directories, member_slots
+from tidefs.deploy.local_cluster import data_directories, member_slots
 from tidefs.deploy.local_cluster.cluster import open_cluster, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.tests.conftest import LiveCluster
@@ -77,8 +77,8 @@ def test_a_new_chunkserver_uses_the_disk_of_its_name(mount, tmp_path):
     cluster, _ = open_or_create(tmp_path, EMBEDDED)
     point = mount(tmp_path / "chunk-2/data")
     for _ in range(2):
-        (new,) = chunkserver_slots.add_chunkservers(cluster, 1, [])
-        chunkserver_slots.remove_chunkservers(cluster, [new.server])
+        (new,) = member_slots.add_chunkservers(cluster, 1, [])
+        member_slots.remove_chunkservers(cluster, [new.server])
         assert is_on_disk(point)
         assert str(new.server) in (point / "identity").read_text()
 

@@ -6,13 +6,12 @@ from tidefs.deploy.local_cluster.access import write_secrets
 from tidefs.deploy.local_cluster.cluster import Cluster, free_ports
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, compose
 from tidefs.deploy.recovery.authority import Keys
-from tidefs.deploy.recovery.chunkserver_terms import chunkserver_term
+from tidefs.deploy.recovery.local_members import chunkserver_term
 from tidefs.fs.access.trust import succession_statement
 from tidefs.fs.messages.access import Access
 from tidefs.fs.messages.authority import KeyRecord, Phase, Succession
 from tidefs.fs.messages.hello import CLIENT
-from tidefs.fs.tls.certificates import fingerprint, new_authority
-from tidefs.fs.tls.signatures import has_signed, sign
+from tidefs.fs.tls.certificates import fingerprint, has_signed, new_authority, sign
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.new_authority import adopt_authority
 from tidefs.metaserver.state.tables.catalog import Tables

@@ -19,7 +19,7 @@ from tidefs.deploy.recovery import backups
 from tidefs.deploy.recovery.census import find_running
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.authority import Phase
-from tidefs.fs.tls.signatures import holder_of
+from tidefs.fs.tls.certificates import holder_of
 from tidefs.tests.conftest import TIDEFS, LiveCluster, call
 from tidefs.tests.deploy.test_recovery import CHUNKED, has, lose, refused, says, write
 from tidefs.tests.deploy.test_supervision import service  # noqa: F401

@@ -11,7 +11,7 @@ import threading
 import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import open_cluster
-from tidefs.deploy.local_cluster.supervisor_state import supervisor_of
+from tidefs.deploy.local_cluster.supervisor import supervisor_of
 from tidefs.tests.waiting import wait_until
 
 

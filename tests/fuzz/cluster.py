@@ -13,7 +13,7 @@ import trio
 from msgspec.structs import replace
 from tidefs.chunkserver.config import ChunkserverConfig
 from tidefs.chunkserver.node import run_node as run_chunkserver
-from tidefs.fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
+from tidefs.fs.access.identity_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import MIB

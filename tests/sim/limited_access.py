@@ -2,7 +2,7 @@
 
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from tidefs.fs.access.authority_files import AUTHORITY_KEY, AuthorityFiles
+from tidefs.fs.access.identity_files import AUTHORITY_KEY, AuthorityFiles
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.access import OWNER, Access, AddAccess
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER

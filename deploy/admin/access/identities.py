@@ -4,8 +4,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ....chunkserver.config import ChunkserverConfig
-from ....fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
-from ....fs.access.identity_files import CERTIFICATE, KEY, PINS, IdentityFiles
+from ....fs.access.identity_files import (
+    AUTHORITY,
+    AUTHORITY_KEY,
+    CERTIFICATE,
+    KEY,
+    PINS,
+    IdentityFiles,
+)
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.errors import TideError
 from ....fs.messages.access import OWNER, Enrolled

@@ -18,7 +18,7 @@ from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_file import Member
 from ...local_cluster.data_directories import is_fenced, is_lost
 from ...local_cluster.mount_refs import MountRef
-from ...local_cluster.supervisor_state import crash_loops
+from ...local_cluster.supervisor import crash_loops
 from .. import results
 from ..leader.group_view import JOINING, LEADER, REMOVED, GroupView, full_disk
 from ..leader.target import with_names

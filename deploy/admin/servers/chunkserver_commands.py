@@ -24,7 +24,7 @@ from ....fs.messages.chunkservers import (
 from ....fs.messages.hello import CHUNKSERVER
 from ...console import count, echo
 from ...exits import Exit, Failure
-from ...local_cluster import chunkserver_slots
+from ...local_cluster import member_slots
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_directory import locked
 from ...local_cluster.processes import elapsed_ms, now_ns
@@ -44,12 +44,12 @@ def add(target: Target, cluster: Cluster, number: int, labels: Sequence[str]) ->
         check_labels(labels)
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
-    chunkserver_slots.check_number(cluster, number)
+    member_slots.check_number(cluster, number)
     _check_separates(call_leader(target, ListChunkservers()), labels)
     with locked(cluster.directory, echo):
         cluster = target.reopen()
-        chunkserver_slots.check_number(cluster, number)
-        new = chunkserver_slots.add_chunkservers(cluster, number, labels, partial(allow, target))
+        member_slots.check_number(cluster, number)
+        new = member_slots.add_chunkservers(cluster, number, labels, partial(allow, target))
         cluster.start(echo, only=[member.name for member in new])
     wait_detected(target, [member.server for member in new], up=True)
     names = ", ".join(member.name for member in new)
@@ -170,7 +170,7 @@ def remove(target: Target, selectors: Sequence[str], *, accept_loss: bool = Fals
         cluster.stop(echo, kill=True, only=[one.name for one in selected])
         wait_detected(target, [one.server for one in selected], up=False)
         call_leader(target, ForgetChunkservers(servers, accept_loss=accept_loss))
-        retired = chunkserver_slots.remove_chunkservers(cluster, servers)
+        retired = member_slots.remove_chunkservers(cluster, servers)
     return [
         f"{name} is forgotten" + (f"; its directory is kept as {path}" if path else "")
         for name, path in ((name, retired.get(name)) for name in names)

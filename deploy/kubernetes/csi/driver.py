@@ -14,16 +14,14 @@ from ...admin.library_errors import command_errors
 from ...api.admin.blocking import connect
 from . import roster, rpc, spec
 from .catalog import Catalog
-from .condition import Probes
 from .controller import Controller
-from .forwarding import Forwarder
 from .init_process import STOP_SIGNALS
 from .mount_service import MountService
 from .names import Names
-from .node import NodeDescription, NodeMounts
+from .node import Forwarder, NodeDescription, NodeMounts
 from .publishing import Publisher
 from .settings import Role, Settings
-from .targets import Targets
+from .targets import Probes, Targets
 
 log = logging.getLogger(__name__)
 

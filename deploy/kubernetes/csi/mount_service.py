@@ -15,12 +15,11 @@ from ....fs.log import WarningLimiter
 from ...console import count
 from ...local_cluster.processes import elapsed_ms, now_ns, wait_for_end
 from . import roster
-from .condition import Probes
 from .errors import CallError
 from .init_process import children
 from .node import NodeMounts
 from .publishing import Publisher
-from .targets import locked
+from .targets import Probes, locked
 
 log = logging.getLogger(__name__)
 

@@ -1,13 +1,38 @@
-"""The Node service of CSI: checks each request, and runs it as a job."""
+"""The Node service of CSI: checks each request, and runs it as a job or forwards it."""
+
+from functools import partialmethod
+from pathlib import Path
+from typing import Any
 
 from grpc import StatusCode
 
-from . import arguments, spec
-from .condition import Probes
+from . import arguments, roster, rpc, spec
 from .errors import CallError
 from .jobs import Jobs
 from .publishing import Publication, Publisher
-from .targets import resolved
+from .targets import Probes, resolved
+
+
+class Forwarder:
+    """Replaces ``NodeMounts`` in a driver that runs no clients: calls go to the mount service."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def _forward(self, name: str, request: Any, wait_s: float) -> Any:
+        for service in roster.running(self._directory):
+            if service.socket.exists():  # a new service may still be starting
+                return rpc.call(service.socket, name, request, wait_s)
+        raise CallError(
+            StatusCode.UNAVAILABLE,
+            f"no mount service runs in {self._directory}: check the pod of `tidefs csi --role"
+            " mounts` on this node",
+        )
+
+    node_publish_volume = partialmethod(_forward, "NodePublishVolume")
+    node_unpublish_volume = partialmethod(_forward, "NodeUnpublishVolume")
+    node_get_volume_stats = partialmethod(_forward, "NodeGetVolumeStats")
+
 
 CAPABILITIES = ("GET_VOLUME_STATS", "VOLUME_CONDITION", "SINGLE_NODE_MULTI_WRITER")
 INT64_MAX = 2**63 - 1

@@ -25,9 +25,8 @@ from ...admin.mounts.client import connection_of
 from ...admin.offline.connection_format import describe_backlog
 from ...local_cluster.processes import command_line, wait_for_end
 from .catalog import Catalog
-from .condition import Probes
 from .errors import CallError, invalid, of_exit_code
-from .targets import Targets, locked, options_of
+from .targets import Probes, Targets, locked, options_of
 
 log = logging.getLogger(__name__)
 

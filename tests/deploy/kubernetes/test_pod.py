@@ -13,11 +13,10 @@ from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.kubernetes import api, patience, servers
-from tidefs.deploy.kubernetes.claim import Claim
+from tidefs.deploy.kubernetes.servers import Claim
 from tidefs.deploy.local_cluster.cluster import free_ports
 from tidefs.fs.access.keyring import credentials_in
-from tidefs.fs.tls.certificates import new_authority, new_key
-from tidefs.fs.tls.signatures import holder_of
+from tidefs.fs.tls.certificates import holder_of, new_authority, new_key
 from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.kubernetes.secrets_api import secrets_api, self_signed
 from tidefs.tests.waiting import wait_until

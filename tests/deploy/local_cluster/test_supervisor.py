@@ -11,8 +11,13 @@ from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_directory import locked
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.deploy.local_cluster.mount_refs import clear_keep_running, keep_running
-from tidefs.deploy.local_cluster.supervisor import STABLE_MS, Supervisor, backoff_ms
-from tidefs.deploy.local_cluster.supervisor_state import crash_loops, supervisor_of
+from tidefs.deploy.local_cluster.supervisor import (
+    STABLE_MS,
+    Supervisor,
+    backoff_ms,
+    crash_loops,
+    supervisor_of,
+)
 from tidefs.tests.waiting import wait_until
 
 

@@ -12,7 +12,7 @@ from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
-from tidefs.deploy.local_cluster.systemd_unit import unit_name
+from tidefs.deploy.local_cluster.systemd_service import unit_name
 
 with_systemd = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
 

@@ -9,8 +9,15 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.messages.authority import Phase, Renewal, Succession, Trust
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from tidefs.fs.ports.network import Principal
-from tidefs.fs.tls.certificates import issue, new_authority, new_key, public_key_of
-from tidefs.fs.tls.signatures import examine, key_id, sign
+from tidefs.fs.tls.certificates import (
+    examine,
+    issue,
+    key_id,
+    new_authority,
+    new_key,
+    public_key_of,
+    sign,
+)
 
 OLD, NEW, FOREIGN = (new_authority(name) for name in ("old", "new", "foreign"))
 KEY, SERVER_KEY = new_key(), new_key()

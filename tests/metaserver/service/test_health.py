@@ -25,7 +25,7 @@ SOURCES = [
     ROOT / "metaserver/service/group_status.py",
     ROOT / "fs/messages/health.py",
     ROOT / "deploy/admin/reports/cluster_report.py",
-    ROOT / "deploy/local_cluster/supervisor_state.py",
+    ROOT / "deploy/local_cluster/supervisor.py",
     ROOT / "fs/messages/recovery.py",
 ]
 PATIENT = {"chunkserver_dead": Duration(5_000)}

@@ -9,7 +9,7 @@ from hashlib import sha256
 
 import msgspec
 import pytest
-from tidefs.fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
+from tidefs.fs.access.identity_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import (
     access,
