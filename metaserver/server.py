@@ -6,6 +6,7 @@ from functools import partial
 import click
 import trio
 
+from ..fs.access.identity_files import AuthorityFiles
 from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
 from ..fs.log import set_up
@@ -13,8 +14,7 @@ from ..fs.messages.hello import METASERVER
 from ..fs.ports import Ports
 from ..fs.ports.clock import RealClock
 from ..fs.ports.disk_real import RealDisk
-from ..fs.ports.network_real import RealNetwork
-from ..fs.ports.randomness import RealRandomness
+from ..fs.ports.real import real_ports
 from ..fs.process.config import load
 from ..fs.process.process import (
     locked,
@@ -101,12 +101,11 @@ async def _run_server(config_path: str) -> None:
     start_flight_recorder(RealClock())
     directory = config.data
     with locked(directory, METASERVER):
-        disk = RealDisk(directory)
-        ports, access = Ports(RealClock(), RealRandomness(), disk, RealNetwork()), None
+        ports, access = real_ports(directory), None
         if config.identity:
             trusted = config.access or config.identity
             ports, access = secured(ports, config.identity, trusted, RealDisk(trusted))
-        stores = LmdbStores(disk, directory, config.cluster)
+        stores = LmdbStores(ports.disk, directory, config.cluster)
         stopping, starting = trio.Event(), trio.CancelScope()
 
         def stop() -> None:

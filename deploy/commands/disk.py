@@ -11,6 +11,7 @@ from ..admin.servers.disks import DiskCommands, DiskReport, reports
 from ..confirmation import confirm
 from ..console import on_one_line, table
 from .common import json_option, print_json, print_lines, source_argument
+from ..console import confirm, on_one_line, table
 
 HEADING = ["CHUNKSERVER", "HOST", "PATH", "STATE", "USED", "SPACE", "CHUNKS", "CAUSE"]
 

@@ -10,9 +10,8 @@ from pathlib import Path
 
 import trio
 
-from ...fs.access.authority_files import AUTHORITY
-from ...fs.access.identity_files import CERTIFICATE, KEY, IdentityFiles
-from ...fs.access.identity_network import IdentityNetwork
+from ...fs.access.identity_files import AUTHORITY, CERTIFICATE, KEY
+from ...fs.access.identity_network import renew_directory
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.access.tokens import enrol
 from ...fs.errors import Code, TideError
@@ -20,13 +19,20 @@ from ...fs.messages.access import OWNER, Access, Enrolled, RemoveAccess
 from ...fs.messages.hello import CLIENT
 from ...fs.ports.network import Principal
 from ...fs.ports.randomness import RealRandomness
-from ...fs.tls.certificates import holder_of, issue, new_key, public_key_of
-from ...fs.tls.signatures import certificates_in, is_key_of
+from ...fs.ports.real import real_ports
+from ...fs.tls.certificates import (
+    certificates_in,
+    holder_of,
+    is_key_of,
+    issue,
+    new_key,
+    public_key_of,
+)
 from ..admin.access.enrolment import authorise, with_leader
 from ..admin.access.joining import split_token
 from ..admin.leader.target import Target
 from ..exits import Exit, Failure
-from ..local_cluster.access import real_ports, write_secrets
+from ..local_cluster.access import write_secrets
 from ..local_cluster.cluster_file import new_server_id
 from .api import Secret, Secrets
 from .cluster_secret import ClusterSecret
@@ -75,16 +81,10 @@ def _renew(secrets: Secrets, found: Secret, addresses: Sequence[str]) -> str:
     message. A failure must not keep the administration pod from starting."""
     before = {file: found.data.get(file, b"") for file in FILES}
 
-    async def renew(directory: Path) -> None:
-        network = IdentityNetwork(real_ports(), IdentityFiles(directory, directory))
-        for address in addresses:
-            if refusal := await network.renew_anonymously(address):
-                raise refusal
-
     with tempfile.TemporaryDirectory() as name:
         write_secrets(Path(name), list(before.items()))
         try:
-            trio.run(renew, Path(name))
+            trio.run(renew_directory, real_ports(), Path(name), addresses)
         except TideError as error:
             return f"warning: it cannot be renewed: {error.detail}"
         files = {file: Path(name, file).read_bytes() for file in FILES}

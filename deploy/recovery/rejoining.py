@@ -7,23 +7,21 @@ from pathlib import Path
 import trio
 from msgspec.structs import replace
 
-from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
-from ...fs.access.identity_files import PINS, IdentityFiles
-from ...fs.access.identity_network import IdentityNetwork
+from ...fs.access.identity_files import AUTHORITY, AUTHORITY_KEY, PINS
+from ...fs.access.identity_network import renew_directory
 from ...fs.access.keyring import Keyring, credentials_in
 from ...fs.access.tokens import FINGERPRINT_BYTES, Token, enrol, identify
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.raft import MemberStatus
-from ...fs.tls.certificates import fingerprint
-from ...fs.tls.signatures import is_key_of
+from ...fs.ports.real import real_ports
+from ...fs.tls.certificates import fingerprint, is_key_of
 from ...metaserver.state.new_history import FIRST_TERM
 from ..admin.leader.group_view import GroupObserver
 from ..admin.leader.rpc_client import ConnectionSettings, RpcClient, run_with_client
 from ..admin.leader.target import connection_settings_of
-from ..confirmation import confirm
-from ..console import count, echo
+from ..console import confirm, count, echo
 from ..exits import Exit, Failure
 from ..local_cluster import access
 from ..local_cluster.cluster import Cluster, open_cluster
@@ -31,7 +29,7 @@ from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked, os_fail
 from . import local_members
 from .authority import trusted_in
 from .census import answers_anonymously
-from .chunkserver_terms import chunkserver_term
+from .local_members import chunkserver_term
 
 _OTHER_AUTHORITY = [
     "This machine will trust the certificate authority of that group in place of its own.",
@@ -117,13 +115,9 @@ def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
 def _renew_machine(cluster: Cluster, addresses: Sequence[str]) -> None:
     """Renew the identity of an invited machine that has no server left to do that."""
     machine = cluster.directory / access.ACCESS / cluster.file.cluster
-    if not machine.exists():
-        return
-    network = IdentityNetwork(access.real_ports(), IdentityFiles(machine, machine))
-    for address in addresses:
-        if refusal := trio.run(network.renew_anonymously, address):
-            raise refusal
-    access.adopt_authority(cluster.directory, cluster.file.cluster)
+    if machine.exists():
+        trio.run(renew_directory, real_ports(), machine, addresses)
+        access.adopt_authority(cluster.directory, cluster.file.cluster)
 
 
 def _use_token(
@@ -132,7 +126,7 @@ def _use_token(
     """Replace all identities in the directory by those of an invited machine; returns the leader.
     Nothing in the directory changes before the group has issued all of them."""
     name, chunkservers = cluster.file.cluster, cluster.file.of(CHUNKSERVER)
-    keys, ports = cluster.directory / access.ACCESS, access.real_ports()
+    keys, ports = cluster.directory / access.ACCESS, real_ports()
     before = trusted_in(keys)
     known = [fingerprint(one)[:FINGERPRINT_BYTES] for one in before.authorities]
     if known != [token.fingerprint] or before.is_pinned:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 
 import trio
 
@@ -14,8 +15,8 @@ from ..messages.authority import Renewal
 from ..messages.hello import METASERVER
 from ..ports import Ports
 from ..ports.network import Listener, Network, Stream
+from ..tls.certificates import ParsedCertificate, examine
 from ..tls.network import Credentials, TlsNetwork
-from ..tls.signatures import ParsedCertificate, examine
 from ..tls.stream import TlsStream, UntrustedError
 from .identity_files import IdentityFiles
 from .one_request import request_once
@@ -157,6 +158,14 @@ class IdentityNetwork:
                 return TideError(Code.ACCESS_DENIED, error.detail)
             log.debug("no renewal by %s: %s", address, error)
         return None
+
+
+async def renew_directory(ports: Ports, directory: Path, addresses: Sequence[str]) -> None:
+    """Renew an identity that no process uses. Raises an error that needs attention."""
+    network = IdentityNetwork(ports, IdentityFiles(directory, directory))
+    for address in addresses:
+        if refusal := await network.renew_anonymously(address):
+            raise refusal
 
 
 def without_tls(network: Network) -> Network:

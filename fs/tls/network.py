@@ -22,6 +22,7 @@ from ..messages.hello import CLIENT
 from ..ports.network import UNAUTHENTICATED, Listener, Network, Stream
 from ..ports.resolver import not_counted
 from .signatures import ParsedCertificate, certificates_in, examine
+from .certificates import ParsedCertificate, certificates_in, examine
 from .stream import PlaintextError, TlsStream, UntrustedError
 
 NEW_IDENTITY = "`tidefs access add` gives a token for a new identity"

@@ -32,8 +32,7 @@ from ...fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from ...fs.messages.raft import Configuration
 from ...fs.ports.clock import Clock
 from ...fs.rpc.peer import Incoming
-from ...fs.tls.certificates import new_authority
-from ...fs.tls.signatures import sign
+from ...fs.tls.certificates import new_authority, sign
 from ..config import MetaserverConfig
 from ..replication.driver import Driver
 from ..replication.peers.transport import Transport

@@ -14,6 +14,7 @@ from ....fs.log import set_up
 from ....fs.messages.base import Message, Request
 from ...local_cluster.access import real_ports
 from ..tasks import background
+from ....fs.ports.real import real_ports
 from .group_view import LEADER_TIMEOUT_MS
 from .target import Target
 
