@@ -13,7 +13,7 @@ before its first use.
 
 A checksum is a sum over pieces, and is of one of two kinds. A *dense* checksum counts every piece.
 A *sparse* checksum has the bit ``SPARSE`` set, and omits pieces of zeros: holes cost no time, and
-need not be at the same offsets after a restart. Release 0.2 supports only dense checksums.
+need not be at the same offsets after a restart. Caches of release 0.2 have only dense checksums.
 """
 
 from collections.abc import Callable, Iterable

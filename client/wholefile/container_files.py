@@ -1,6 +1,7 @@
 """Names, deletes and loads the files of containers, and tracks which names are not synced."""
 
 import logging
+from contextlib import closing
 
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
@@ -114,11 +115,8 @@ class ContainerFiles:
         paths = list(self.unsynced_quarantined)
         for path in paths:
             if self._disk.exists(path):
-                file = self._disk.open(path)
-                try:
+                with closing(self._disk.open(path)) as file:
                     await file.sync()
-                finally:
-                    file.close()
         for directory in (QUARANTINE, ""):  # it may be new
             await self._disk.sync_directory(directory)
         del self.unsynced_quarantined[: len(paths)]
@@ -146,8 +144,5 @@ class ContainerFiles:
         return container
 
     def _size(self, path: str) -> int:
-        file = self._disk.open(path)
-        try:
+        with closing(self._disk.open(path)) as file:
             return file.size()
-        finally:
-            file.close()

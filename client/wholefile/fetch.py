@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
@@ -28,20 +30,14 @@ FREE_ATTEMPTS = 2
 HOLD_UP_MS = 4_000
 
 
-class _Held:
-    """Delays recalls of a file if ``holds``, so that no other client changes it."""
-
-    def __init__(self, file: File, holds: bool) -> None:
-        self._file = file
-        self._holds = holds
-
-    def __enter__(self) -> None:
-        if self._holds:
-            self._file.data.read_began()
-
-    def __exit__(self, *_: object) -> None:
-        if self._holds:
-            self._file.data.read_ended()
+@contextmanager
+def _held(file: File) -> Iterator[None]:
+    """Delay recalls of a file, so that no other client changes it."""
+    file.data.read_began()
+    try:
+        yield
+    finally:
+        file.data.read_ended()
 
 
 class _Download(NamedTuple):
@@ -60,7 +56,6 @@ class Fetcher:
     def __init__(self, core: Core, containers: Containers, transfers: Transfers) -> None:
         self._containers = containers
         self._transfers = transfers
-        self._clock = core.clock
         self._attributes = core.metadata.attributes
         self._leases = core.leases
         self._writer = core.writer
@@ -157,8 +152,9 @@ class Fetcher:
         download = self._download(file)
         container = download.container
         holds = attempt == FREE_ATTEMPTS
+        held = _held(file) if holds else nullcontext()
         try:
-            with trio.move_on_after(HOLD_UP_MS / 1000 if holds else math.inf), _Held(file, holds):
+            with trio.move_on_after(HOLD_UP_MS / 1000 if holds else math.inf), held:
                 checksum = await self._transfers.fetch(file, container, download.sums)
                 if not holds:  # else no client could change it, and one may be waiting
                     await self._leases.hold(file)

@@ -312,7 +312,7 @@ class Publisher:
                     # Only what was not committed remains to be appended.
                     version = file.version if is_exclusive else container.version
                     sent_bytes = max(0, file.server_size - at)
-                    self._containers.rebase_on(container, version, tail.start + sent_bytes)
+                    self._containers.rebase(container, version, tail.start + sent_bytes)
                     self._end_upload(container)
                 elif isinstance(error, TideError) and self._local is None:
                     in_doubt = InDoubtError(Code.DEVICE_ERROR, f"an append is in doubt: {error}")

@@ -25,6 +25,7 @@ from .container_files import ContainerFiles
 from .delta.by_size import BySize
 from .idle import NO_HOARD, Hoarded, Idle
 from .paths import DIRECTORY, NEW, Whole, is_local_only, is_named_whole, parts_of, was_synced
+from .workers import each
 
 log = logging.getLogger(__name__)
 
@@ -394,13 +395,9 @@ class Containers:
         if container in self._unsent and not container.changed:
             self.settle(container, container.version, container.checksum)
 
-    def rebase(self, container: Container, attributes: Attributes) -> None:
+    def rebase(self, container: Container, version: int, size: int) -> None:
         """Rebase a container that is being changed on the version and size that the servers now
         have."""
-        self.rebase_on(container, attributes.data_version, attributes.size)
-
-    def rebase_on(self, container: Container, version: int, size: int) -> None:
-        """Like ``rebase``."""
         container.version, container.version_size = version, size
         if container.kept:
             container.kept = False
@@ -525,20 +522,16 @@ class Containers:
         replaced, named_later = list(self.files.replaced), list(self.files.named_later)
         unsynced, self._unsynced = self._unsynced, {}
         is_renamed, self.files.is_renamed = self.files.is_renamed or bool(unsynced), False
-        left = iter(list(unsynced))
         failures: list[TideError] = []
 
-        async def work() -> None:
-            for container in left:
-                try:
-                    await self._sync(container)
-                except TideError as error:
-                    failures.append(error)
-                    self._unsynced[container] = None
+        async def sync_one(container: Container) -> None:
+            try:
+                await self._sync(container)
+            except TideError as error:
+                failures.append(error)
+                self._unsynced[container] = None
 
-        async with trio.open_nursery() as nursery:
-            for _ in range(min(len(unsynced), SYNCED_AT_ONCE)):
-                nursery.start_soon(work)
+        await each(sync_one, unsynced, SYNCED_AT_ONCE)
         if failures:
             self.files.is_renamed = True
             raise failures[0]
@@ -551,7 +544,7 @@ class Containers:
                 if not self._is_ancestor(path):
                     self.files.remove(path)
             for container in named_later:
-                if container in self.files.named_later and container.checksum is not None:
+                if container in self.files.named_later:
                     self.files.name_whole(container, container.checksum)
 
         return synced

@@ -9,7 +9,7 @@ entry.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 
 import msgspec
@@ -19,7 +19,6 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
     CHUNK_BYTES,
-    CONTAINER_PIECE_BYTES,
     CONTAINER_PIECES_IN_FLIGHT,
     INLINE_MAX_BYTES,
     SPARSE_MIN_BYTES,
@@ -38,13 +37,21 @@ from ..file_io.backend import chunk_runs
 from ..file_io.file import File
 from ..servers.slot_table import UnansweredError
 from ..vfs.core import Core
-from .container import CHECKSUM_END, Container, checksum_of, checksum_read, exactly, pieces
+from .container import (
+    CHECKSUM_END,
+    Container,
+    checksum_of,
+    checksum_read,
+    exactly,
+    is_zeros,
+    pieces,
+)
 from .delta.bases import Bases
 from .delta.receive import DeltaReceiver, without_holes
 from .delta.send import DeltaSender
+from .workers import each
 
 SOURCE_MODE = 0o600
-_ZEROS = bytes(CONTAINER_PIECE_BYTES)
 
 _LOST = frozenset({Code.SESSION_EXPIRED, Code.STALE_HANDLE})
 """Errors that mean that the session has expired, and the staging file with it: start again."""
@@ -79,24 +86,13 @@ class Transfers:
         stored = await self.stored(file, size) if is_large else whole
         remaining = await self._receiver.fill(file, container, stored)
         todo = [piece for piece in pieces(remaining) if piece not in sums]
-        failures: list[TideError] = []
 
-        async def work(left: Iterator[Range], others: trio.CancelScope) -> None:
-            try:
-                for start, end in left:
-                    buffers = await self._reader.fetch(file, start, end)
-                    container.put(start, buffers)
-                    sums[start, end] = checksum_of(start, buffers)
-            except TideError as error:
-                failures.append(error)
-                others.cancel()
+        async def fetch_piece(piece: Range) -> None:
+            buffers = await self._reader.fetch(file, *piece)
+            container.put(piece[0], buffers)
+            sums[piece] = checksum_of(piece[0], buffers)
 
-        left = iter(todo)
-        async with trio.open_nursery() as nursery:
-            for _ in range(min(len(todo), CONTAINER_PIECES_IN_FLIGHT)):
-                nursery.start_soon(work, left, nursery.cancel_scope)
-        if failures:
-            raise failures[0]
+        await each(fetch_piece, todo, CONTAINER_PIECES_IN_FLIGHT)
         container.resize(size)
         if remaining == whole:
             return sum(sums[piece] for piece in pieces(whole)) % CHECKSUM_END
@@ -232,9 +228,7 @@ class Transfers:
         for start, end in pieces(ranges):
             piece = await exactly(container, start, end)
             total += checksum_of(start, [piece])
-            if piece == _ZEROS[: end - start] and not (
-                overwrites and overwrites.intersects(start, end)
-            ):
+            if is_zeros(piece) and not (overwrites and overwrites.intersects(start, end)):
                 continue
             if not self._writer.has_space(end - start):
                 await self._writer.wait_space(end - start)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection
+from contextlib import closing
 from typing import NamedTuple
 
 from ....fs.codec import Buffer
@@ -100,13 +101,10 @@ class Ancestors:
             return
         one = Ancestor(inode, version, len(content), checksum_of_all(content))
         try:
-            file = self._disk.open(_NEW, create=True)
-            try:
+            with closing(self._disk.open(_NEW, create=True)) as file:
                 file.truncate(0)
                 if content:
                     file.write(0, [content])
-            finally:
-                file.close()
             self._disk.rename(_NEW, one.path)
         except TideError as error:
             self.failed(inode, version, error)
@@ -132,15 +130,12 @@ class Ancestors:
 
     async def _read(self, path: str, one: Ancestor) -> Buffer:
         """Read and sync a file; CORRUPT if its size or checksum differs from the ancestor's."""
-        file = self._disk.open(path)
-        try:
+        with closing(self._disk.open(path)) as file:
             content = await file.read(0, one.size + 1)
             if len(content) != one.size or checksum_of_all(content) != one.checksum:
                 raise TideError(Code.CORRUPT, path)
             await file.sync()
             return content
-        finally:
-            file.close()
 
     async def find(self, inode: int, version: int) -> str:
         """Sync an ancestor and return its path; empty if it is missing or was damaged by a

@@ -106,7 +106,7 @@ class HandOver:
         if known is None:
             self._containers.settle(container, 0, None)
         elif container.changed:  # it is being written
-            self._containers.rebase(container, known)
+            self._containers.rebase(container, known.data_version, known.size)
         else:
             self._containers.settle(container, known.data_version, container.checksum)
         self._containers.leave(container)

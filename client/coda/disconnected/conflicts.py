@@ -240,13 +240,6 @@ class Conflicts:
         for number, conflict in self._find("copy", copy):
             self.put(number, replace(conflict, our_version=version, is_pending=True))
 
-    def accepted(self, path: str, dentry: RemoteEntry) -> None:
-        """Resolve a refused file creation that has since succeeded, unless it has quarantined
-        data."""
-        for number, conflict in self._find("same", Kind.REFUSED, path, dentry, ""):
-            if conflict.redo is not None and conflict.redo.action == Action.WRITE:
-                self.resolved(number)
-
     def sent(self, version: Attributes) -> None:
         """Record the version that results from applying all logged changes of an inode."""
         for number, conflict in self._find("inode", version.inode):

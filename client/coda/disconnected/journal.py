@@ -18,6 +18,7 @@ meanwhile.
 import logging
 import re
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import closing
 from functools import partial
 from itertools import islice
 from typing import NamedTuple, Protocol, cast
@@ -327,11 +328,8 @@ class Journal:
         """Read the file."""
         if not self._disk.exists(self._path):
             return
-        file = self._disk.open(self._path)
-        try:
+        with closing(self._disk.open(self._path)) as file:
             content = await file.read(0, file.size())
-        finally:
-            file.close()
         self._check_format(content)
         frames = list(chain(content))
         mark = next((one.mark() for one in reversed(frames) if one.is_mark), Mark("", START))

@@ -400,15 +400,6 @@ class OfflineLog:
         found: Any = (0, 0) if packed is None else unpack(packed)
         return int(found[1]) if found[0] == base.data_version else base.size
 
-    def rebase_directory(self, directory: int, now: Attributes, own: int = 1) -> bool:
-        """Update the base of a directory after this mount changed ``own`` of its entries. Return
-        False if other clients changed entries too, or if there is no base."""
-        base = self.base(directory)
-        if base is None or now.data_version != base.attributes.data_version + own:
-            return False
-        self.rebase(replace(now, inode=directory))
-        return True
-
     # --- remote names of local entries
 
     def renamed(self, directory: int, name: bytes, remote: bytes) -> None:

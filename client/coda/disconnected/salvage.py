@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from contextlib import closing
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
@@ -96,11 +97,8 @@ async def unused_changes(disk: Disk, path: str) -> list[tuple[int, LoggedChange]
     name = _NAME.fullmatch(path.rpartition("/")[2])
     if name is None:
         raise TideError(Code.INVALID, f"{path} is not a quarantined damaged journal")
-    file = disk.open(path)
-    try:
+    with closing(disk.open(path)) as file:
         content = await file.read(0, file.size())
-    finally:
-        file.close()
     found = written_from(content, int(name[1]), records.LOGGED)
     return [
         (keys.last_number(key), decoded(LoggedChange, packed))

@@ -195,6 +195,13 @@ class Tree:
             names.append(name.decode(errors="backslashreplace"))
         return "/" + "/".join(reversed(names))
 
+    def upwards(self, directory: int) -> list[int]:
+        """A directory and its ancestors."""
+        path = [directory]
+        while len(path) < DEPTH_MAX and (entry := self.entry(path[-1])):
+            path.append(entry[0])
+        return path
+
     def set_entry(self, inode: int, directory: int, name: bytes) -> None:
         """Record an entry of an inode. For a directory, remove any other entry."""
         self.kv.put(_entry_key(inode, directory, name), b"")
@@ -641,3 +648,8 @@ def _entry_key(inode: int, directory: int, name: bytes) -> bytes:
 def decoded(kind: type[Any], packed: bytes) -> Any:
     """Decode a record of the local store."""
     return convert(kind, unpack(packed))
+
+
+def path_of(tree: Tree, entry: tuple[int, bytes]) -> str:
+    """The path of an entry, for display."""
+    return f"{tree.path(entry[0]).rstrip('/')}/{entry[1].decode(errors='backslashreplace')}"

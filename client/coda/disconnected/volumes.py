@@ -16,7 +16,7 @@ from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.meta import Change, Link, RemoveDirectory, Rename, RenameFlags
 from . import records
-from .tree import DEPTH_MAX, Tree
+from .tree import Tree
 
 
 def put_volume_roots(tree: Tree, roots: Iterable[int]) -> None:
@@ -84,11 +84,6 @@ class VolumeBoundaries:
     def _volume_of(self, directory: int, roots: set[int]) -> int:
         """The root of a directory's volume, or the mounted directory if nothing above it is cached;
         0: the path of the directory is unknown."""
-        for _ in range(DEPTH_MAX):
-            if directory == ROOT or directory in roots:
-                return directory
-            dentry = self._tree.entry(directory)
-            if dentry is None:
-                return directory if directory == self._tree.mounted else 0
-            directory = dentry[0]
-        return 0
+        path = self._tree.upwards(directory)
+        top = path[-1] if path[-1] == self._tree.mounted else 0
+        return next((one for one in path if one == ROOT or one in roots), top)

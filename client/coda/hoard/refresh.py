@@ -16,9 +16,7 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.leases import GetContents
 from ....fs.messages.meta import GetXattr, ListXattrs, ReadLink
 from ....fs.messages.volumes import ListVolumes
-from ...cache.attributes import AttributesCache
 from ...servers.future import settled, then
-from ...vfs.metadata import Metadata
 from ...vfs.vfs import Vfs
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import KnownInode, Tree
@@ -34,15 +32,9 @@ class Refresher:
         self._servers = servers
         self._tree = tree
         self._vfs = vfs
+        self._metadata = vfs.core.metadata
+        self._attributes = vfs.core.metadata.attributes
         self._listing_volumes = trio.Lock()
-
-    @property
-    def _metadata(self) -> Metadata:
-        return self._vfs.core.metadata
-
-    @property
-    def _attributes(self) -> AttributesCache:
-        return self._vfs.core.metadata.attributes
 
     async def catch_up(self) -> None:
         """Bring the tree up to date with this mount's own changes, and with all replies."""

@@ -25,6 +25,7 @@ from ....fs.messages.meta import (
 )
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.logged import EntryKey
+from ..disconnected.tree import path_of
 from .draft import FIRST_VERSION, Draft
 from .permissions import Permissions, may_still_write
 from .placement import Placement
@@ -35,7 +36,7 @@ from .privacy import (
     may_receive,
     opened_ancestor,
 )
-from .reports import CHANGED_TOO, REMOVED, TAKEN, entry_of, path_of, report
+from .reports import CHANGED_TOO, REMOVED, TAKEN, entry_of, report
 from .units import Item
 
 

@@ -18,13 +18,13 @@ from ....fs.messages.meta import (
 )
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.logged import EntryKey
-from ..disconnected.tree import DEPTH_MAX, NO_VERSION
+from ..disconnected.tree import DEPTH_MAX, NO_VERSION, path_of
 from .conflict_names import conflict_name_at
 from .draft import Draft
 from .facts import Ask
 from .permissions import OWNER_ONLY, may_still_write
 from .privacy import opened_ancestor
-from .reports import CHANGED_TOO, REMOVED, TAKEN, entry_of, path_of, remote_entry, report
+from .reports import CHANGED_TOO, REMOVED, TAKEN, entry_of, remote_entry, report
 
 RECREATED = "another client removed this directory; it was recreated for the local changes in it"
 OPENED = (

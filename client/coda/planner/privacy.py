@@ -2,10 +2,10 @@
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import SetAttributes
+from ..disconnected.tree import path_of
 from .draft import Draft
 from .facts import Ask
 from .permissions import OWNER_ONLY
-from .reports import path_of
 
 
 def opened_ancestor(draft: Draft, inode: int) -> int:

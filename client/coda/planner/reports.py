@@ -8,18 +8,13 @@ from ....fs.attributes import Attributes, Kind
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.logged import EntryKey
-from ..disconnected.tree import DEPTH_MAX, Tree
+from ..disconnected.tree import DEPTH_MAX, path_of
 from .draft import Draft
 from .outcomes import Listed
 
 CHANGED_TOO = "another client changed it as well"
 REMOVED = "another client removed it: the local version is kept"
 TAKEN = "another client created something else under this name"
-
-
-def path_of(tree: Tree, entry: EntryKey) -> str:
-    """The path of an entry, for display."""
-    return f"{tree.path(entry[0]).rstrip('/')}/{entry[1].decode(errors='backslashreplace')}"
 
 
 def entry_of(draft: Draft, inode: int) -> EntryKey:

@@ -35,7 +35,7 @@ from ..disconnected.logged import (
 )
 from ..disconnected.offline_log import OfflineLog
 from ..disconnected.records import LoggedChange
-from ..disconnected.tree import DEPTH_MAX, Tree
+from ..disconnected.tree import Tree
 
 
 class Item(NamedTuple):
@@ -129,9 +129,7 @@ class LocalState:
     def upwards(self, directory: int) -> list[int]:
         """A directory and its ancestors, after all changes."""
         if directory not in self._paths:
-            path = self._paths[directory] = [directory]
-            while len(path) < DEPTH_MAX and (entry := self.tree.entry(path[-1])):
-                path.append(entry[0])
+            self._paths[directory] = self.tree.upwards(directory)
         return self._paths[directory]
 
     def above(self, inode: int) -> list[int]:

@@ -28,9 +28,10 @@ from ..disconnected.local import Local
 from ..disconnected.logged import entries_of, request_of
 from ..disconnected.records import LoggedChange, Origin
 from ..disconnected.servers import DisconnectableServers
+from ..disconnected.tree import path_of
 from ..planner.conflict_names import conflict_name_at
 from ..planner.draft import is_unchanged
-from ..planner.reports import CHANGED_TOO, path_of
+from ..planner.reports import CHANGED_TOO
 from ..planner.units import LocalState
 from .ledger import Ledger
 from .owners import create_inode

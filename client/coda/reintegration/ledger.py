@@ -175,7 +175,7 @@ class Ledger:
             self._local.conflicts.sent(replace(attributes, inode=remote))
             container = self._containers.newest(inode)
             if container is not None and container.changed:
-                self._containers.rebase(container, attributes)
+                self._containers.rebase(container, attributes.data_version, attributes.size)
             elif container is not None:
                 is_current = container.version == known.data_version
                 if is_current and (known.links or not is_local_only(container)):

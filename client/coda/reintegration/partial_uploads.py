@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 
 from ....fs.codec import pack
-from ....fs.errors import Code, TideError
+from ....fs.errors import TideError
 from ....fs.messages.meta import DiscardUpload
 from ....metaserver.state import keys
 from ...cache.intervals import IntervalSet, Range
@@ -141,8 +141,7 @@ class PartialUploads:
         except TideError as error:
             if error.code in UNREACHABLE:
                 raise
-            if error.code is not Code.UNKNOWN_METHOD:
-                log.info("the servers delete an unfinished upload when it expires: %s", error)
+            log.info("the servers delete an unfinished upload when it expires: %s", error)
         del self._records[inode]
         self._journal.delete(keys.numbered(PARTIAL_UPLOAD, inode))
         self._commit()

@@ -1,18 +1,24 @@
 """Queries the metaservers about many inodes and names with few requests."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from itertools import islice
-from typing import Any
-
-import trio
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.limits import LEASE_BATCH_MAX, READDIR_ENTRIES_MAX
 from ....fs.messages.leases import Confirm
-from ....fs.messages.meta import GetAttributes, GetXattr, ListXattrs, Lookup, ReadDirectory
+from ....fs.messages.meta import (
+    DirectoryEntry,
+    GetAttributes,
+    GetXattr,
+    ListXattrs,
+    Lookup,
+    ReadDirectory,
+)
 from ....fs.messages.names import GetNames
 from ...servers.interface import MetaServers
+from ...wholefile.workers import each
 from ..disconnected.tree import DEPTH_MAX
 
 GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})
@@ -34,7 +40,7 @@ class Queries:
         self.meta = meta
 
     async def attributes(self, local_numbers: Mapping[int, int]) -> dict[int, Attributes]:
-        """The attributes of the inodes that exist. ``to_local`` maps remote numbers to the local
+        """The attributes of the inodes that exist. ``local_numbers`` maps remote numbers to the
         numbers that are the keys of the result."""
         found: dict[int, Attributes] = {}
         wanted = sorted(local_numbers)
@@ -50,7 +56,7 @@ class Queries:
                 if error.code is not Code.STALE_HANDLE:
                     raise
 
-        await each(query, [inode for inode in wanted if inode not in found])
+        await each(query, [inode for inode in wanted if inode not in found], AT_ONCE)
         return {local_numbers[inode]: attributes for inode, attributes in found.items()}
 
     async def lookup(self, directory: int, name: bytes) -> Attributes | None:
@@ -64,29 +70,19 @@ class Queries:
 
     async def listing(self, directory: int) -> dict[bytes, Attributes] | None:
         """All entries of a directory; None if it cannot be read."""
-        found: dict[bytes, Attributes] = {}
-        cookie = 0
-        while True:
-            try:
-                page = await self.meta.call(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX))
-            except TideError as error:
-                if error.code not in (*GONE, Code.ACCESS_DENIED):
-                    raise
-                return None
-            found.update((entry.name, entry.attributes) for entry in page.entries)
-            if page.end:
-                return found
-            cookie = page.entries[-1].cookie
+        try:
+            return {one.name: one.attributes for one in await entries(self.meta, directory)}
+        except TideError as error:
+            if error.code not in (*GONE, Code.ACCESS_DENIED):
+                raise
+            return None
 
     async def xattrs(self, inode: int) -> dict[bytes, bytes]:
         """The extended attributes that this machine can read."""
         found = {}
         for name in (await self.meta.call(ListXattrs(inode))).names:
-            try:
+            with ignoring_refusal():
                 found[name] = (await self.meta.call(GetXattr(inode, name))).value
-            except TideError as error:
-                if error.code in UNREACHABLE:
-                    raise
         return found
 
     async def is_below(self, now: Attributes, top: int, parent: int) -> bool:
@@ -105,24 +101,22 @@ class Queries:
         return len(left) <= DEPTH_MAX
 
 
-async def each(
-    function: Callable[[Any], Any], values: Sequence[Any], at_once: int = AT_ONCE
-) -> None:
-    """Call an async function for each value, several at a time. The first error cancels the
-    rest."""
-    left = iter(values)
-    failures: list[TideError] = []
+async def entries(meta: MetaServers, directory: int) -> list[DirectoryEntry]:
+    """The whole listing of a directory."""
+    found: list[DirectoryEntry] = []
+    while True:
+        cookie = found[-1].cookie if found else 0
+        page = await meta.call(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX))
+        found += page.entries
+        if page.end:
+            return found
 
-    async def work(others: trio.CancelScope) -> None:
-        try:
-            for value in left:
-                await function(value)
-        except TideError as error:
-            failures.append(error)
-            others.cancel()
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(at_once, len(values))):
-            nursery.start_soon(work, nursery.cancel_scope)
-    if failures:
-        raise failures[0]
+@contextmanager
+def ignoring_refusal() -> Iterator[None]:
+    """Suppress any error but those in ``UNREACHABLE``."""
+    try:
+        yield
+    except TideError as error:
+        if error.code in UNREACHABLE:
+            raise

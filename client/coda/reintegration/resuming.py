@@ -21,12 +21,13 @@ from ...wholefile.container import Container
 from ...wholefile.frozen import Frozen, frozen
 from ...wholefile.store import Containers
 from ...wholefile.transfer import Transfers
+from ..disconnected.connectivity import NS_PER_MS
 from ..disconnected.local import Local
 from ..disconnected.servers import DisconnectableServers
 from .bases import LoggedBases
 from .partial_uploads import PartialUploads, Progress
 from .queries import UNREACHABLE
-from .step_size import NS_PER_MS, StepSize
+from .step_size import StepSize
 
 log = logging.getLogger(__name__)
 
@@ -99,7 +100,6 @@ class ResumingTransfers(Transfers):
         super().__init__(
             core, LoggedBases(uploader.local, uploader.servers.numbers, uploader.containers)
         )
-        self.frozen = uploader.frozen
         self._uploader = uploader
         self._partial = uploader.partial
         self._meta = core.meta
@@ -189,7 +189,7 @@ class ResumingTransfers(Transfers):
             is_kept = self._partial.has(view.inode)
             if is_kept or self._clock.monotonic_ns() - began_ns >= RESUMABLE_AFTER_MS * NS_PER_MS:
                 self._partial.note(view, progress)
-                with suppress(TideError):  # release 0.2 keeps the file as long as the session
+                with suppress(TideError):  # the file then lasts as long as the session
                     await self._meta.call(KeepUpload(source.inode))
             if not remaining:
                 return

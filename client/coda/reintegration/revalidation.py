@@ -16,7 +16,7 @@ from ....metaserver.state import keys
 from ..disconnected.local import Local
 from ..disconnected.records import FIRST_LOCAL_INODE
 from ..disconnected.servers import DisconnectableServers
-from .queries import UNREACHABLE, Queries
+from .queries import Queries, ignoring_refusal
 
 INTERVAL_S = 10
 """The time between two passes over the cache."""
@@ -48,11 +48,8 @@ class Revalidation:
             for one in inodes
             if to_remote(one) < FIRST_LOCAL_INODE and not self._log.touches(one)
         }
-        try:
+        with ignoring_refusal():  # the next pass tries again
             await self._refresh(await self._queries.attributes(wanted))
-        except TideError as error:  # the next pass tries again
-            if error.code in UNREACHABLE:
-                raise
 
     async def _refresh(self, found: dict[int, Attributes]) -> None:
         changed = [

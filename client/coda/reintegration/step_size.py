@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from ....fs.ports.clock import Clock
+from ..disconnected.connectivity import NS_PER_MS
 
 GROWTH_MAX = 16
-NS_PER_MS = 1_000_000
 
 
 class StepSize:

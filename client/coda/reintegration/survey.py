@@ -8,11 +8,12 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.errors import TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.meta import ReadLink
+from ...wholefile.workers import each
 from ..disconnected.inode_numbers import InodeNumbers
 from ..planner.facts import Ask, Facts, Question
 from ..planner.plan import Plan
 from ..planner.units import Cache
-from .queries import AT_ONCE, UNREACHABLE, Queries, each
+from .queries import AT_ONCE, UNREACHABLE, Queries
 from .upload import Uploads
 
 LISTED_PER_QUESTION = READDIR_ENTRIES_MAX // AT_ONCE
@@ -48,7 +49,7 @@ class Survey:
             if missing := [one[1] for one in facts.open if one[0] is Ask.ATTRIBUTES]:
                 await self._fetch(missing)
             else:
-                await each(self._answer, await self._without_listed(list(facts.open)))
+                await each(self._answer, await self._without_listed(list(facts.open)), AT_ONCE)
 
     def applied(self, plan: Plan) -> None:
         """Record the entries that a plan has changed."""
@@ -103,7 +104,7 @@ class Survey:
                 self.facts.listed.add(directory)
                 self._ever_listed.add(directory)
 
-        await each(read, list(asked))
+        await each(read, list(asked), AT_ONCE)
         return [
             one for one in questions if one[0] is not Ask.ENTRY or one[1] not in self.facts.listed
         ]

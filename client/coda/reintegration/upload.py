@@ -14,9 +14,10 @@ from ....fs.messages.meta import Publish
 from ...vfs.core import Core
 from ...wholefile.container import Container, aligned, exactly, pieces
 from ...wholefile.frozen import Frozen
+from ...wholefile.workers import each
 from ..planner.outcomes import Step
 from ..planner.plan import Plan
-from .queries import UNREACHABLE, each
+from .queries import UNREACHABLE
 from .resuming import ResumingTransfers, Uploader
 
 UPLOADS_AT_ONCE = 8

@@ -28,7 +28,8 @@ from ....fs.messages.meta import Change, Node
 from ...servers.future import then
 from ...servers.interface import MetaServers
 from ...servers.retry import request_until
-from .queries import each
+from ...wholefile.workers import each
+from .queries import AT_ONCE
 
 R = TypeVar("R", bound=Message)
 
@@ -56,7 +57,9 @@ class WriteLeases:
         while missing := sorted(set(inodes) - self._held):
             for start in range(0, len(missing), LEASE_BATCH_MAX):
                 await self._acquire_free(missing[start : start + LEASE_BATCH_MAX])
-            await each(self._acquire, [inode for inode in missing if inode not in self._held])
+            await each(
+                self._acquire, [inode for inode in missing if inode not in self._held], AT_ONCE
+            )
         self._in_use, self._free = frozenset(inodes), trio.Event()
         try:
             yield

@@ -6,8 +6,7 @@ add to the local version afterwards. That digest is then renewed, unless others 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable
 
 import trio
 from msgspec.structs import replace
@@ -15,13 +14,12 @@ from msgspec.structs import replace
 from ....fs.attributes import Attributes, Kind
 from ....fs.codec import checksum, pack
 from ....fs.errors import Code, TideError
-from ....fs.limits import READDIR_ENTRIES_MAX
-from ....fs.messages.meta import DirectoryEntry, Lookup, ReadDirectory
+from ....fs.messages.meta import Lookup
 from ...servers.interface import MetaServers
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
-from ..reintegration.queries import GONE, UNREACHABLE
+from ..reintegration.queries import GONE, entries, ignoring_refusal
 
 _END = 1 << 63
 
@@ -34,17 +32,6 @@ async def lookup(meta: MetaServers, directory: int, name: bytes) -> Attributes |
         if error.code in GONE or error.code is Code.NAME_TOO_LONG:
             return None
         raise
-
-
-async def entries(meta: MetaServers, directory: int) -> list[DirectoryEntry]:
-    """The whole listing of a directory."""
-    found: list[DirectoryEntry] = []
-    while True:
-        cookie = found[-1].cookie if found else 0
-        page = await meta.call(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX))
-        found += page.entries
-        if page.end:
-            return found
 
 
 class Digests:
@@ -102,7 +89,7 @@ async def complete_records(meta: MetaServers, local: Local, numbers: InodeNumber
             if local.log:
                 continue
             digests = Digests(meta, lambda inode: inode)
-            with _unless_refused():
+            with ignoring_refusal():  # without the versions, ``resolve`` needs --force
                 renewed = await _with_ours(meta, digests, conflict)
                 if all(_is_own(local, numbers, one) for one in digests.covered):
                     conflict = renewed
@@ -127,22 +114,12 @@ async def with_versions(meta: MetaServers, conflict: Conflict) -> Conflict:
     """Add the digests to a conflict that is about to be listed."""
     digests = Digests(meta, lambda inode: inode)
     if conflict.companions or has_tree(conflict):
-        with _unless_refused():
+        with ignoring_refusal():  # without the versions, ``resolve`` needs --force
             conflict = await _with_ours(meta, digests, conflict)
             if conflict.companions and (name := await _direct(meta, conflict.entry)):
                 theirs = await digests.of_set(*name, conflict.companions)
                 conflict = replace(conflict, their_digest=theirs)
     return conflict
-
-
-@contextmanager
-def _unless_refused() -> Iterator[None]:
-    """Without the versions, ``resolve`` needs --force."""
-    try:
-        yield
-    except TideError as error:
-        if error.code in UNREACHABLE:
-            raise
 
 
 async def _with_ours(meta: MetaServers, digests: Digests, conflict: Conflict) -> Conflict:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from typing import Any
 
 from ....fs.attributes import Attributes, Kind
@@ -26,11 +27,12 @@ from ...vfs.vfs import Vfs
 from ...wholefile.container import Container, pieces
 from ...wholefile.store import Containers
 from ...wholefile.whole_files import WholeFiles
+from ...wholefile.workers import each
 from ..disconnected.conflicts import Action, Redo
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import Tree
 from ..reintegration.owners import create_inode
-from ..reintegration.queries import each
+from ..reintegration.queries import AT_ONCE
 from ..reintegration.reintegration import OpenReintegrationSession
 from ..reintegration.write_leases import WriteLeases
 from .digests import lookup
@@ -87,7 +89,7 @@ class Guarded:
 
                 write_leases = WriteLeases(core.meta)
                 async with write_leases.on(inodes):
-                    await each(check, names)
+                    await each(check, names, AT_ONCE)
                     for change in changes:
                         self._check_not_written(change.target or change.source)
                         await write_leases.send(_request(change, to_remote))
@@ -159,12 +161,9 @@ class Guarded:
             self._core.metadata.forget([target.inode])
 
     async def _fill(self, container: Container, source: str) -> None:
-        file = self._disk.open(source)
-        try:
+        with closing(self._disk.open(source)) as file:
             for start, end in pieces([(0, file.size())]):
                 container.put(start, [await file.read(start, end - start)])
-        finally:
-            file.close()
 
     async def _publish(self, container: Container, target: Located, mtime_ns: int | None) -> None:
         now = (await self._servers.call(GetAttributes(target.inode))).attributes

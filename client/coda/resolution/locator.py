@@ -17,8 +17,8 @@ from ....fs.messages.mount import Located
 from ..disconnected.conflicts import RemoteEntry
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import DEPTH_MAX, Tree
-from ..reintegration.queries import GONE
-from .digests import entries, lookup
+from ..reintegration.queries import GONE, entries
+from .digests import lookup
 
 _ESCAPED = re.compile(rb"\\x([89a-f][0-9a-f])")
 """A byte that is not UTF-8, as a display path shows it."""

@@ -1,22 +1,21 @@
 """Finds the segments of a wanted file that a basis has, too."""
 
-from functools import partial
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import trio
 
 from ....fs.fingerprints import ZEROS, Segment
+from ....fs.limits import CONTAINER_PIECES_IN_FLIGHT
 from ...cache.intervals import IntervalSet
-from .remote import together
+from ..workers import together
+from .local import LocalFile
+from .remote import RemoteFile
 
 SEGMENTS_PER_TURN = 4096
 """Matching yields to other tasks after this many segments."""
 
 
-class Segmented(Protocol):
-    """A local or a remote file."""
-
-    async def segments(self, seed: int) -> list[Segment]: ...
+Segmented = LocalFile | RemoteFile
 
 
 class Comparison(NamedTuple):
@@ -34,7 +33,7 @@ async def compare(wanted: Segmented, basis: Segmented, seed: int) -> Comparison:
     async def cut(file: Segmented) -> None:
         segments[file] = await file.segments(seed)
 
-    await together([partial(cut, wanted), partial(cut, basis)])
+    await together(cut, [wanted, basis], CONTAINER_PIECES_IN_FLIGHT)
     sources: dict[bytes, int] = {}
     for number, segment in enumerate(segments.pop(basis)):
         if not number % SEGMENTS_PER_TURN:

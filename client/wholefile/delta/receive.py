@@ -28,8 +28,8 @@ SEGMENTS_PER_TURN = 32
 
 
 async def without_holes(backend: Backend, file: File, ranges: list[Range]) -> list[Range]:
-    """The ranges of a large file, without the pieces that are holes within chunks. Chunkservers of
-    release 0.2 do not report holes: then all ranges are returned."""
+    """The ranges of a large file, without the pieces that are holes within chunks. If the holes
+    cannot be queried, all ranges are returned."""
     if sum(end - start for start, end in ranges) < SPARSE_MIN_BYTES:
         return ranges
     try:

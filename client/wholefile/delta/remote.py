@@ -5,11 +5,6 @@ Nothing is retried or cached: after a failure the whole file is transferred inst
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
-
-import trio
-
 from ....fs.errors import Code, TideError
 from ....fs.fingerprints import Segment, unpack_segments
 from ....fs.limits import (
@@ -22,29 +17,8 @@ from ....fs.messages.locations import ChunkLocation
 from ....fs.messages.meta import GetExtents
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.backend import Backend, fetch_layout
+from ..workers import together
 from .probes import PROBE_BYTES, PROBES_MAX, Sample, positions
-
-Job = Callable[[], Awaitable[None]]
-
-
-async def together(jobs: Iterable[Job], at_once: int = CONTAINER_PIECES_IN_FLIGHT) -> None:
-    """Run jobs concurrently. The first TideError cancels the others, and is raised."""
-    left = iter(jobs)
-    failures: list[TideError] = []
-
-    async def work() -> None:
-        try:
-            for job in left:
-                await job()
-        except TideError as error:
-            failures.append(error)
-            nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        for _ in range(at_once):
-            nursery.start_soon(work)
-    if failures:
-        raise failures[0]
 
 
 class RemoteFile:
@@ -77,7 +51,7 @@ class RemoteFile:
             for start, end in await self._servers.stored_ranges(location):
                 found.add(first + max(0, start), min(last, first + end))
 
-        await together(partial(query, location) for location in self.chunks.values())
+        await together(query, self.chunks.values(), CONTAINER_PIECES_IN_FLIGHT)
         return found
 
     async def sample(self, ranges: list[Range]) -> Sample:
@@ -90,7 +64,7 @@ class RemoteFile:
             found = await self._servers.read(self.chunks[index], within, length)
             sample.add(offset, b"".join(found))
 
-        await together((partial(read, offset) for offset in positions(ranges)), PROBES_MAX)
+        await together(read, positions(ranges), PROBES_MAX)
         return sample
 
     async def segments(self, seed: int) -> list[Segment]:
@@ -100,7 +74,7 @@ class RemoteFile:
         async def query(location: ChunkLocation) -> None:
             found[location.index] = await self._segments_of(location, seed)
 
-        await together(partial(query, location) for location in self.chunks.values())
+        await together(query, self.chunks.values(), CONTAINER_PIECES_IN_FLIGHT)
         return [segment for index in sorted(found) for segment in found[index]]
 
     async def _segments_of(self, location: ChunkLocation, seed: int) -> list[Segment]:
