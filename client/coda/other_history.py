@@ -32,7 +32,7 @@ _INDEPENDENT = (records.HOARDED, records.ORDER, records.NEXT_CONFLICT, records.R
 async def set_cache_aside(ports: Ports) -> None:
     """Quarantine the contents of the cache directory."""
     disk = ports.disk
-    local = await open_local(ports) if disk.exists(JOURNAL) else None
+    local = await open_local(ports, lambda: None) if disk.exists(JOURNAL) else None
     disk.make_directory(QUARANTINE)
     paths = (f"{QUARANTINE}/history.{number}" for number in count(1))
     aside = next(path for path in paths if not disk.exists(path))

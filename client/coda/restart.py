@@ -16,15 +16,15 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from functools import partial
 
 from ...fs.errors import Code, TideError
+from ...fs.ids import ROOT
 from ...fs.messages.meta import Publish
 from ...fs.ports import Ports
 from ...fs.ports.disk import Disk
 from ..takeover_record import StoreRecord
 from ..wholefile.container import Container, checksum_read
-from ..wholefile.idle import AllOrNone
+from ..wholefile.idle import AllOrNone, Hoarded
 from ..wholefile.opening import cluster_of, open_containers, versions_in
 from ..wholefile.paths import DIRECTORY, is_local_only, was_synced
 from ..wholefile.store import Containers
@@ -71,25 +71,65 @@ class DataVerifier:
             container.close()
 
 
+class LoggedWork:
+    """Implements ``OfflineWork``."""
+
+    def __init__(self, ports: Ports, local: Local, capacity_bytes: int) -> None:
+        self.ancestors = Ancestors(ports.disk, capacity_bytes, local.log.is_based_on)
+        self.hoard: Hoarded = AllOrNone(bool(hoard_entries(local.journal)))
+        self.stores, self.sync = local.log.stores, local.journal.sync
+        self.possibly_lost: list[str] = []
+        """The quarantined files that were reported before a machine crash."""
+        self._ports = ports
+        self._local = local
+
+    def is_offline(self) -> bool:
+        return self._local.connectivity.state.emulates
+
+    def reserve(self) -> None:
+        self._local.log.check_space(WRITTEN)
+        self._local.journal.reserve()
+
+    def report(
+        self,
+        inode: int,
+        path: str,
+        detail: str,
+        *,
+        is_refused: bool = False,
+        also: Iterable[str] = (),
+    ) -> None:
+        """``also``: see ``Conflicts.add``."""
+        local, kind = self._local, Kind.REFUSED if is_refused else Kind.DAMAGED
+        conflict = Conflict(kind, local.tree.path(inode), path, detail, self._ports.clock.wall_ns())
+        log.warning("%s: %s", conflict.path, detail)
+        local.conflicts.add(conflict, also)
+        try:
+            local.journal.commit()
+        except TideError as error:  # the next commit includes it
+            log.warning("the list of conflicts is not stored yet: %s", error)
+
+    def verified(self) -> None:
+        self._local.conflicts.correct(self.possibly_lost, self._ports.disk.exists)
+
+
 async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[Local, Containers]:
     """Open the cache directory of a ``coda`` mount for this cluster."""
     disk, left, count = ports.disk, "", 0
     if await cluster_of(disk) != cluster:
         left, count = await quarantine_log(disk)
-    local = await open_local(ports, DataVerifier(disk).verifies)
-    ancestors = Ancestors(disk, capacity_bytes, local.log.is_based_on)
-    hoard = AllOrNone(bool(hoard_entries(local.journal)))  # until the first walk finds its files
-    containers = await open_containers(
-        disk, cluster, capacity_bytes, local.log.stores, ancestors, hoard
-    )
-    await _resume(ports, local, containers)
-    ancestors.tidy(local.conflicts.bases())
+    containers: Containers | None = None
+    local = await open_local(ports, lambda: containers, DataVerifier(disk).verifies)
+    work = LoggedWork(ports, local, capacity_bytes)
+    containers = await open_containers(disk, cluster, capacity_bytes, work)
+    await _resume(ports, local, containers, work)
+    work.ancestors.tidy(local.conflicts.bases())
     if left:
         detail = (
             f"the cache directory belonged to another cluster, and {count} changes in it had not"
             f" reached its servers. {left}.txt in the cache directory describes them"
         )
-        _report(ports, local, "/", left, detail)
+        work.report(ROOT, left, detail)
     return local, containers
 
 
@@ -98,72 +138,21 @@ async def inherit_cache(
 ) -> tuple[Local, Containers]:
     """Read the cache directory of a paused predecessor. It needs no recovery, and is not
     changed."""
-    local = await load_local(ports)
+    local = await load_local(ports.disk, lambda: containers)
     if local.journal.damage is not None:
         raise TideError(Code.CORRUPT, "the journal in the cache directory is damaged")
-    ancestors = Ancestors(ports.disk, capacity_bytes, local.log.is_based_on)
-    hoard = AllOrNone(bool(hoard_entries(local.journal)))
-    containers = Containers(
-        ports.disk, capacity_bytes, is_pinned=local.log.stores, ancestors=ancestors, hoard=hoard
+    containers: Containers = Containers(
+        ports.disk, capacity_bytes, LoggedWork(ports, local, capacity_bytes)
     )
     containers.inherit(record)
-    _connect(ports, local, containers)
     return local, containers
 
 
-def _report(
-    ports: Ports,
-    local: Local,
-    path: str,
-    ours: str,
-    detail: str,
-    also: Iterable[str] = (),
-    kind: Kind = Kind.DAMAGED,
-) -> None:
-    log.warning("%s: %s", path, detail)
-    local.conflicts.add(Conflict(kind, path, ours, detail, ports.clock.wall_ns()), also)
-    try:
-        local.journal.commit()
-    except TideError as error:  # the next commit includes it
-        log.warning("the list of conflicts is not stored yet: %s", error)
-
-
-def _connect(ports: Ports, local: Local, containers: Containers) -> None:
-    """Let the journal and the containers call each other."""
-    journal = local.journal
-    journal.contents = containers
-    journal.make_space = containers.make_space
-
-    def reserve() -> None:
-        local.log.check_space(WRITTEN)
-        journal.reserve()
-
-    containers.reserve = reserve
-    containers.sync_log = journal.sync
-
-    def damaged(container: Container, ours: str) -> None:
-        detail = f"the unsent data is damaged on the local disk. It is kept as {ours}"
-        _report(ports, local, local.tree.path(container.inode), ours, detail)
-
-    def outdated(container: Container, ours: str) -> None:
-        detail = (
-            "it was changed elsewhere before synced local writes were published. They are kept as"
-            f" {ours}"
-        )
-        _report(ports, local, local.tree.path(container.inode), ours, detail)
-
-    def refused(container: Container, ours: str, reason: str) -> None:
-        detail = f"writes could not be published ({reason}). They are kept as {ours}"
-        _report(ports, local, local.tree.path(container.inode), ours, detail, kind=Kind.REFUSED)
-
-    containers.damaged, containers.outdated, containers.refused = damaged, outdated, refused
-
-
-async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
+async def _resume(ports: Ports, local: Local, containers: Containers, work: LoggedWork) -> None:
     """Resume from the state that an earlier mount has left."""
     journal = local.journal
-    _connect(ports, local, containers)
-    emulator = Emulator(journal, local.tree, local.log, ports.clock, ports.disk)
+    # No program runs yet, so none waits for a lock or edits a conflict copy.
+    emulator = Emulator(journal, local.log, ports.clock, ports.disk, lambda _: None, lambda _: None)
     left = Leftovers(
         emulator,
         containers,
@@ -176,17 +165,15 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
             "this machine stopped before writes to the file were synced. The file has its earlier"
             f" contents, and the remains of the writes are kept as {ours}"
         )
-        _report(ports, local, local.tree.path(inode), ours, detail)
+        work.report(inode, ours, detail)
     if kept:
         detail = f"{len(kept)} files were written just before the end of the log was lost"
         more = f", and {len(kept) - 10} more there" if len(kept) > 10 else ""
-        _report(ports, local, "/", kept[0], f"{detail}: {', '.join(kept[:10])}{more}", also=kept)
+        work.report(ROOT, kept[0], f"{detail}: {', '.join(kept[:10])}{more}", also=kept)
     if not journal.is_same_boot:
-        containers.checked = partial(
-            local.conflicts.correct, local.conflicts.reported(), ports.disk.exists
-        )
+        work.possibly_lost = local.conflicts.reported()
     for ours in local.conflicts.unreported_files(containers.files.quarantined_paths()):
-        _report(ports, local, "/", ours, f"locally written data could not be used. It is in {ours}")
+        work.report(ROOT, ours, f"locally written data could not be used. It is in {ours}")
     if not journal.is_same_boot:
         journal.is_settled = True
         await journal.sync()
@@ -333,4 +320,5 @@ async def verify(containers: Containers) -> None:
             await containers.verify(container)
         finally:
             containers.leave(container)
-    containers.checked()
+    if containers.offline is not None:
+        containers.offline.verified()

@@ -1,18 +1,15 @@
 """Opens, initialises and inspects a cache directory."""
 
 import logging
-from collections.abc import Callable
 
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
-from ..coda.contents.ancestors import Ancestors
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from .container import Container
-from .idle import NO_HOARD, Hoarded
 from .paths import DIRECTORY, IDENTITY, KEPT, OPEN, Whole, free_quarantine_path, parts_of
-from .store import COUNT_MAX, Containers
+from .store import Containers, OfflineWork
 
 log = logging.getLogger(__name__)
 
@@ -20,19 +17,14 @@ FORMAT = "TideFS cache 1"
 
 
 async def open_containers(
-    disk: Disk,
-    cluster: str,
-    capacity_bytes: int,
-    is_pinned: Callable[[int], bool] = lambda inode: False,
-    ancestors: Ancestors | None = None,
-    hoard: Hoarded = NO_HOARD,
+    disk: Disk, cluster: str, capacity_bytes: int, offline: OfflineWork | None
 ) -> Containers:
     """Open the containers in the directory if they belong to this cluster; otherwise initialise the
     directory."""
     identity = f"{FORMAT}\n{cluster}\n".encode()
     if await _read(disk, IDENTITY) != identity:
         await _begin(disk, identity)
-    containers = Containers(disk, capacity_bytes, COUNT_MAX, is_pinned, ancestors, hoard)
+    containers = Containers(disk, capacity_bytes, offline)
     containers.find_all()
     return containers
 
@@ -75,7 +67,7 @@ async def _read(disk: Disk, path: str) -> bytes:
 def versions_in(disk: Disk) -> dict[tuple[int, int], Container]:
     """All complete containers in the directory, by inode and data version, for inspection."""
     found = {}
-    space = Containers(disk, 0)
+    space = Containers(disk, 0, None)
     for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
         path = f"{DIRECTORY}/{name}"
         parts = parts_of(path)

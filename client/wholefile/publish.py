@@ -16,7 +16,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import BUFFERED_FILE_MAX_BYTES, INLINE_MAX_BYTES, MERGED_MAX_BYTES, WRITE_BACK_MS
 from ...fs.messages.meta import Node, Publish
 from ..coda.contents.base_versions import BaseVersions
-from ..coda.contents.tails import Tail, Tails
+from ..coda.contents.tails import Tail
 from ..coda.disconnected.records import Doubt, Origin
 from ..file_io.file import File
 from ..servers.fenced import fenced
@@ -31,14 +31,16 @@ _NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})
 """Errors that mean that no metaserver or no chunkserver is reachable."""
 
 
-async def _nothing(file: File, container: Container) -> None:
-    pass
-
-
 class Publisher:
     """Publishes all files of a mount."""
 
-    def __init__(self, core: Core, containers: Containers, transfers: Transfers) -> None:
+    def __init__(
+        self,
+        core: Core,
+        containers: Containers,
+        transfers: Transfers,
+        overtaken: Callable[[File, Container], Awaitable[None]],
+    ) -> None:
         self._containers = containers
         self._transfers = transfers
         self._delta_bases = MountBases(core.metadata, containers)
@@ -56,9 +58,8 @@ class Publisher:
         self.bases = BaseVersions(core)
         if core.local is not None:
             core.local.interrupted, core.local.log_writes = self.bases.interrupted, self._log_writes
-        self.tails = Tails()
-        """The unsent appends to containers."""
-        self.overtaken: Callable[[File, Container], Awaitable[None]] = _nothing
+        self._tails = containers.tails
+        self._overtaken = overtaken
         """Called when a tail was appended to a version other than the container's base."""
 
     def publish_locally(self, file: File, container: Container) -> bool:
@@ -106,7 +107,7 @@ class Publisher:
 
     def _has_all(self, file: File, container: Container) -> bool:
         """Whether an appended container includes all appends of other clients."""
-        tail = self.tails.of(container)
+        tail = self._tails.of(container)
         known = self._attributes.peek(file.inode)
         if tail is None or known is None:
             return tail is None
@@ -127,7 +128,7 @@ class Publisher:
                 return
             if await self._store_locally(file, container, always=container in self._uploads):
                 return
-            tail = self.tails.of(container)
+            tail = self._tails.of(container)
             # a tail must reach current readers on other clients
             is_free = not (base or sync or tail)
             if is_free and self._replace_locally(file, container):
@@ -160,7 +161,7 @@ class Publisher:
             if tail is not None:
                 if not container.version and container.openings:
                     with suppress(TideError):  # the data has been sent
-                        await self.overtaken(file, container)
+                        await self._overtaken(file, container)
                 return
             await self._settle(container, reply.attributes, checksum)
 
@@ -174,7 +175,7 @@ class Publisher:
     async def _settle(
         self, container: Container, published: Attributes, checksum: int | None
     ) -> None:
-        self.tails.forget(container)
+        self._tails.forget(container)
         self._metadata.absorb(published, own=True)
         local = self._local if container.kept else None
         if local is not None:
@@ -197,7 +198,7 @@ class Publisher:
             copy = self._containers.make(container.inode, 0)
             await copy_into(container, copy)
             await copy.sync()
-            self._containers.outdated(container, self._containers.quarantine(copy))
+            self._containers.quarantine_outdated(copy)
         self._containers.settle(container, 0, None)
 
     def _begin_upload(
@@ -234,7 +235,7 @@ class Publisher:
         """Implements ``LogWrites``."""
         file = self._files.peek(inode)
         for container in self._containers.changed(inode):
-            if file is not None and (appends or self.tails.of(container) is None):
+            if file is not None and (appends or self._tails.of(container) is None):
                 await self.publish(file, container)
 
     async def _store_locally(
@@ -245,12 +246,12 @@ class Publisher:
         if self._local is None or not (always or self._local.emulates):
             return False
         container.fill()
-        checksum = await self.tails.checksum(container)
+        checksum = await self._tails.checksum(container)
         return self._store(file, container, checksum, always=always)
 
     def _store_at_once(self, file: File, container: Container) -> bool:
         """Log a small container synchronously: a task would cost more than the operation."""
-        is_small = container.size <= SMALL_BYTES and self.tails.of(container) is None
+        is_small = container.size <= SMALL_BYTES and self._tails.of(container) is None
         content = container.content() if is_small else None
         if content is None:
             return False
@@ -286,14 +287,14 @@ class Publisher:
         self._metadata.absorb(reply.attributes, own=True, leased=True)
         self._containers.settle(container, reply.attributes.data_version, checksum)
         self._end_upload(container)
-        self.tails.forget(container)
+        self._tails.forget(container)
         self._containers.prefer(container)
         return True
 
     async def _send_tail(self, file: File, container: Container, tail: Tail, *, sync: bool) -> None:
         """Append the tail of a container to the remote file. If other clients have changed the file
         too, the container then has no version; otherwise it has the new one."""
-        checksum = await self.tails.checksum(container)
+        checksum = await self._tails.checksum(container)
         if file.lost is not None:
             await file.lost.over.wait()
         # In mode ``coda``, the expiry of the session cancels this call instead.
@@ -323,7 +324,7 @@ class Publisher:
             is_exclusive &= file.version == base + 1 or self._attributes.has_write_lease(file.inode)
             version = file.version if is_exclusive else 0
             self._containers.settle(container, version, checksum if is_exclusive else None)
-            self.tails.forget(container)
+            self._tails.forget(container)
 
     async def _write_tail(self, file: File, container: Container, begin: int, at: int) -> None:
         """Buffer the container's data after offset ``begin`` as writes to ``file`` at ``at``.

@@ -31,9 +31,6 @@ class Recovery:
     ) -> None:
         self._containers = containers
         self._local = core.local
-        if core.local is not None:
-            local = core.local
-            containers.is_offline = lambda: local.emulates
         self._fetcher = fetcher
         self._publisher = publisher
         self._meta = core.meta
@@ -133,8 +130,7 @@ class Recovery:
             if may_be_sent and await self._is_on_servers(container):
                 self._containers.drop(container)
                 return True
-            path = self._containers.quarantine(container)
-            self._containers.outdated(container, path)
+            path = self._containers.quarantine_outdated(container)
             log.warning(
                 "inode %d was changed elsewhere before synced local writes were published (%s):"
                 " they are kept in the cache directory, as %s",

@@ -8,9 +8,8 @@ mount. Others exist only for files that were open when another client published 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable
-
-import trio
+from collections.abc import Callable, Iterable
+from typing import Protocol
 
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
@@ -18,6 +17,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import KIB, MIB
 from ...fs.ports.disk import Disk, File
 from ..coda.contents.ancestors import Ancestor, Ancestors
+from ..coda.contents.tails import Tails
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from ..takeover_record import StoreRecord
 from .container import Container, checksum_of, checksum_read, inherited_container
@@ -40,63 +40,68 @@ SYNCED_AT_ONCE = 8
 SMALL_BYTES = 256 * KIB
 
 
+class OfflineWork(Protocol):
+    """The offline log and the conflict list, which refer to containers in mode ``coda``."""
+
+    ancestors: Ancestors
+    hoard: Hoarded
+    """It applies until ``Containers.hoard_changed``."""
+
+    def is_offline(self) -> bool: ...
+
+    def stores(self, inode: int) -> bool:
+        """Whether a file has unsent data, and so must stay cached regardless of its size."""
+
+    def reserve(self) -> None:
+        """Raise NO_SPACE if the log cannot take the write of one more file."""
+
+    async def sync(self) -> None: ...
+
+    def report(self, inode: int, path: str, detail: str, *, is_refused: bool = False) -> None:
+        """List the data of a file that was quarantined as ``path``."""
+
+    def verified(self) -> None:
+        """Record that all local-only data has been verified once."""
+
+
 class Containers:
     """All containers of a mount. Created by ``open_containers``."""
 
-    def __init__(
-        self,
-        disk: Disk,
-        capacity_bytes: int,
-        count_max: int = COUNT_MAX,
-        is_pinned: Callable[[int], bool] = lambda inode: False,
-        ancestors: Ancestors | None = None,
-        hoard: Hoarded = NO_HOARD,
-    ) -> None:
-        """``is_pinned``: whether a file must stay cached regardless of its size. ``ancestors``:
-        only in mode ``coda``. ``hoard``: applies until ``hoard_changed``."""
-        self.ancestors = ancestors
+    def __init__(self, disk: Disk, capacity_bytes: int, offline: OfflineWork | None) -> None:
+        """``offline``: None in mode ``afs``."""
+        self.offline = offline
+        self.ancestors = None if offline is None else offline.ancestors
         self._disk = disk
-        self._is_pinned = is_pinned
         self.capacity_bytes = capacity_bytes
-        self._count_max = count_max
         self.bytes = 0
         self._of: dict[int, list[Container]] = {}
         """By inode; the newest is the last."""
-        self._idle = Idle(hoard)
+        self._idle = Idle(NO_HOARD if offline is None else offline.hoard)
         self.by_size = BySize()
         self._changed: dict[Container, None] = {}
         self.files = ContainerFiles(disk)
         self._unsent: dict[Container, None] = {}
-        self.is_offline: Callable[[], bool] = _no
-        """Whether the mount is offline, so that writes stay local."""
-        self.reserve: Callable[[], None] = _nothing
-        """Called before a container is changed. Raises NO_SPACE if the offline log is full."""
-        self.sync_log: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
-        """Syncs the offline log."""
-        self.damaged: Callable[[Container, str], None] = _ignore
-        """Called with the quarantine path when local-only data is damaged."""
-        self.outdated: Callable[[Container, str], None] = _ignore
-        """Called with the quarantine path when synced writes are based on a superseded version."""
-        self.refused: Callable[[Container, str, str], None] = _log_refused
-        """Called with the quarantine path and the reason when writes cannot be published."""
+        self.tails = Tails()
         self._abandoned: dict[Container, str] = {}
         """The open containers whose writes cannot be published, with the reason."""
         self._invalidated: dict[Container, int] = {}
         """The open containers whose version was raised without a change, with the earlier one."""
-        self.checked: Callable[[], None] = _nothing
-        """Called when all local-only data has been verified once."""
         self._broken: set[Container] = set()
         """The damaged containers that are still open."""
         self._unsynced: dict[Container, None] = {}
         """The containers with local-only data that may not be on stable storage."""
-        self.rebased: Callable[[Container, int], None] = lambda container, size: None
-        """Called with the size that the servers have received of a container that is being
-        changed."""
         self._unwatched_bytes = 0
         """How much may be written before the free disk space is checked again."""
         self.left: list[Container] = []
         """Containers that were synced but not published when the last mount ended. They are
         published or quarantined before they can be opened."""
+
+    def is_offline(self) -> bool:
+        """Whether the mount is offline, so that writes stay local."""
+        return self.offline is not None and self.offline.is_offline()
+
+    def _is_pinned(self, inode: int) -> bool:
+        return self.offline is not None and self.offline.stores(inode)
 
     # --- the Space protocol of the containers
 
@@ -107,7 +112,7 @@ class Containers:
         self.bytes += new_bytes
         if self.is_offline():
             return  # offline, evicted files cannot be fetched again; see ``on_disk_full``
-        while victim := self._idle.victim(0 if self._is_over_capacity else self._count_max):
+        while victim := self._idle.victim(0 if self._is_over_capacity else COUNT_MAX):
             self.drop(victim)
 
     @property
@@ -141,19 +146,19 @@ class Containers:
     async def make_space_later(self) -> bool:
         """Sync the log so that those files are deleted, as ext4 commits its journal when it is
         full. Return whether there were any."""
-        if not self.files.replaced:
+        if self.offline is None or not self.files.replaced:
             return False
-        await self.sync_log()
+        await self.offline.sync()
         return True
 
     def mark_dirty(self, container: Container) -> None:
         self._changed[container] = None
 
     def admit(self, container: Container, new_bytes: int) -> None:
-        if not self.is_offline():
+        if self.offline is None or not self.offline.is_offline():
             return
         if not container.changed:
-            self.reserve()
+            self.offline.reserve()
             self.keeps_ancestor(container)
         if not container.kept:
             self.files.protect(container)  # the written data exists nowhere else
@@ -273,10 +278,10 @@ class Containers:
             container.close()  # otherwise ``sync`` does
         if container in self._broken:
             self._broken.discard(container)
-            self.damaged(container, self.quarantine(container))
+            self._quarantine_damaged(container)
             return
         if (reason := self._abandoned.get(container)) is not None:
-            self.refused(container, self.quarantine(container), reason)
+            self._quarantine_refused(container, reason)
             return
         is_usable = container.version > 0 and (container.verified or is_local_only(container))
         if not is_usable or self.newest(container.inode) is not container:
@@ -403,7 +408,7 @@ class Containers:
             container.kept = False
             # Its name contains the version.
             self.files.protect(container, synced=was_synced(container))
-        self.rebased(container, size)
+        self.tails.rebased(container, size)
 
     async def keep(self, container: Container) -> None:
         """Sync a container, and name it so that it is found after a restart."""
@@ -468,6 +473,28 @@ class Containers:
         """Quarantine a container for the user. Return its new path in the cache directory."""
         self._detach(container)
         return self.files.quarantine(container)
+
+    def quarantine_outdated(self, container: Container) -> str:
+        """Quarantine and report synced writes that are based on a superseded version."""
+        path = self.quarantine(container)
+        if self.offline is not None:
+            cause = "it was changed elsewhere before synced local writes were published"
+            self.offline.report(container.inode, path, f"{cause}. They are kept as {path}")
+        return path
+
+    def _quarantine_damaged(self, container: Container) -> None:
+        path = self.quarantine(container)
+        if self.offline is not None:
+            detail = f"the unsent data is damaged on the local disk. It is kept as {path}"
+            self.offline.report(container.inode, path, detail)
+
+    def _quarantine_refused(self, container: Container, reason: str) -> None:
+        inode, path = container.inode, self.quarantine(container)
+        cause = f"writes could not be published ({reason})"
+        if self.offline is None:
+            log.warning("inode %d: %s; they are in the cache, as %s", inode, cause, path)
+        else:
+            self.offline.report(inode, path, f"{cause}. They are kept as {path}", is_refused=True)
 
     def forget(self, inode: int, *, keeps_basis: bool = False) -> None:
         """Delete the closed containers of a removed file. ``keeps_basis``: another client may have
@@ -666,20 +693,3 @@ class Containers:
             elif self._is_pinned(container.inode):
                 self._idle.discard(container)
         self.account(0)
-
-
-def _no() -> bool:
-    return False
-
-
-def _nothing() -> None:
-    pass
-
-
-def _ignore(container: Container, path: str) -> None:
-    pass
-
-
-def _log_refused(container: Container, path: str, reason: str) -> None:
-    text = "inode %d: writes could not be published (%s); they are in the cache, as %s"
-    log.warning(text, container.inode, reason, path)

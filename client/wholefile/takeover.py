@@ -43,7 +43,7 @@ def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRec
     }
     return (
         contents.containers.export(one.container for one in sessions.values()),
-        WholeFilesRecord(uses, publisher.tails.export(), publisher.bases.export()),
+        WholeFilesRecord(uses, contents.containers.tails.export(), publisher.bases.export()),
     )
 
 
@@ -52,7 +52,7 @@ def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
     restores one handle."""
     containers = contents.containers.by_path()
     for path in record.tails.keys() & containers.keys():
-        contents.publisher.tails.inherit(containers[path], *record.tails[path])
+        contents.containers.tails.inherit(containers[path], *record.tails[path])
         contents.appended.set()
     for path in record.bases.keys() & containers.keys():
         contents.publisher.bases.inherit(containers[path], record.bases[path])

@@ -68,10 +68,8 @@ class WholeFiles:
         self._opening, self._bypassing = InProgress(), InProgress()
         transfers = Transfers(core, MountBases(core.metadata, containers))
         self._fetcher = Fetcher(core, containers, transfers)
-        self.publisher = Publisher(core, containers, transfers)
-        self._tails = self.publisher.tails
-        self.publisher.overtaken = self._switch_to_newest
-        containers.rebased = self._tails.rebased
+        self.publisher = Publisher(core, containers, transfers, self._switch_to_newest)
+        self._tails = containers.tails
         self.appended = trio.Event()
         """Set when there may be a new tail."""
         self.recovery = self._recovery = Recovery(core, containers, self._fetcher, self.publisher)

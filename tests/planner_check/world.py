@@ -14,7 +14,6 @@ from tidefs.client.coda.disconnected.inode_numbers import InodeNumbers
 from tidefs.client.coda.disconnected.local import Local
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
 from tidefs.client.coda.disconnected.replies import Replies
-from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.client.coda.planner.plan import Setting
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.coda.reintegration.ledger import Ledger
@@ -148,10 +147,12 @@ class Cache:
 
     def _open(self, pairs):
         journal = Journal(pairs)
-        tree = Tree(journal)
-        self.local = Local(journal, tree, OfflineLog(journal, tree), Conflicts(journal))
-        self.tables, self.numbers = tree.tables, InodeNumbers(journal)
-        self._emulator = Emulator(journal, tree, self.local.log, self.clock, None)
+        log = OfflineLog(journal)
+        self.local = Local(journal, log.tree, log, Conflicts(journal), None)
+        self.tables, self.numbers = log.tree.tables, InodeNumbers(journal)
+        self._emulator = Emulator(
+            journal, self.local.log, self.clock, None, lambda _: None, lambda _: None
+        )
         self.do = self._emulator.answer
 
     def read(self, inode):
@@ -232,7 +233,7 @@ def walk(tables, path="", chain=None):
 def hoarded(servers):
     """The journal of a cache that has the whole tree."""
     journal = Journal()
-    replies = Replies(Tree(journal))
+    replies = Replies(OfflineLog(journal).tree)
     for inode in (
         ROOT,
         *(one.number for _, (*_, one) in walk(servers.tables) if one.kind is Kind.DIRECTORY),

@@ -140,7 +140,8 @@ class Conflicts:
         for number, conflict in self.all():
             self._next = max(self._next, number + 1)
             self._enter(number, conflict)
-        self.added: Callable[[int, Conflict], None] = lambda number, conflict: None
+        self.watchers: list[Callable[[int, Conflict], None]] = []
+        """Each is called with every new conflict."""
 
     def all(self, after: int = 0) -> Iterator[tuple[int, Conflict]]:
         """The conflicts with higher numbers than ``after``, the oldest first."""
@@ -170,7 +171,8 @@ class Conflicts:
         if not number:
             number, self._next = self._next, self._next + 1
         self.put(number, conflict)
-        self.added(number, conflict)
+        for watcher in self.watchers:
+            watcher(number, conflict)
         return number
 
     def _superseded(self, new: Conflict) -> int:

@@ -70,6 +70,10 @@ class Connectivity:
     """The state and the measurements that determine it. All times are monotonic."""
 
     def __init__(self, now_ns: int, state: State = State.CONNECTED) -> None:
+        self.start(now_ns, state)
+
+    def start(self, now_ns: int, state: State) -> None:
+        """Begin in a state, without an order or measurements."""
         self.state = state
         self.since_ns = now_ns
         self.order = Order.NONE

@@ -29,6 +29,7 @@ from ....fs.messages.leases import (
     GetContents,
     Nodes,
 )
+from ....fs.messages.locks import LocksGranted
 from ....fs.messages.meta import (
     Change,
     Commit,
@@ -79,7 +80,7 @@ from . import records
 from .local_locks import REQUESTS, LocalLocks
 from .offline_log import OfflineLog
 from .records import Doubt, Origin
-from .tree import Named, Tree
+from .tree import Named
 from .volumes import VolumeBoundaries
 
 READ = (Lookup, GetAttributes, ReadLink, ReadDirectory, ListXattrs, GetXattr, Open, GetContent)
@@ -111,11 +112,20 @@ class Emulator:
     """Answers all requests that a mount sends to metaservers."""
 
     def __init__(
-        self, storage: Storage, tree: Tree, log: OfflineLog, clock: Clock, disk: Disk
+        self,
+        storage: Storage,
+        log: OfflineLog,
+        clock: Clock,
+        disk: Disk,
+        granted: Callable[[LocksGranted], None],
+        edited: Callable[[Change[Any]], None],
     ) -> None:
-        self.tree = tree
+        """``granted``: see ``LocalLocks``. ``edited``: called with logged changes, including all
+        that write data or give a name."""
+        self._edited = edited
+        self.tree = tree = log.tree
         self.log = log
-        self.locks = LocalLocks(tree.tables.inodes, log.sets.locked)
+        self.locks = LocalLocks(tree.tables.inodes, log.sets.locked, granted)
         self._volumes = VolumeBoundaries(tree)
         self.unnamed = self._volumes.unnamed
         self._storage = storage
@@ -371,6 +381,7 @@ class Emulator:
         return target, self.tree.find(request.new_parent, request.new_name) or 0
 
     def _record_entries(self, request: Change[Any], inode: int) -> None:
+        self._edited(request)
         if isinstance(request, Rename):
             self.tree.set_entry(inode, request.new_parent, request.new_name)
             if exchanged := self.tree.find(request.parent, request.name):
@@ -458,6 +469,7 @@ class Emulator:
             self.log.add(
                 request, now_ns, is_in_doubt=is_in_doubt, is_sent=is_sent, is_append=is_append
             )
+            self._edited(request)
         return Node(inode.attributes(), leased=True)
 
     # --- taking over the write-back log

@@ -74,22 +74,14 @@ class Contents(Protocol):
         """The files whose unlogged writes the next mount would find and log."""
         ...
 
+    def make_space(self) -> bool:
+        """Delete expendable data, because the disk is full. Return whether there was any."""
+        ...
+
     async def sync(self) -> Callable[[], None]:
         """Sync all data to which the store currently refers. The returned function is called once
         the store is synced too, when superseded data can be deleted."""
         ...
-
-
-class NoContents:
-    """The store refers to nothing."""
-
-    def unlogged(self) -> list[int]:
-        """There are no files."""
-        return []
-
-    async def sync(self) -> Callable[[], None]:
-        """Do nothing."""
-        return _nothing
 
 
 def _nothing() -> None:
@@ -105,20 +97,15 @@ async def always(writes: Writes, before: Writes) -> bool:
     return True
 
 
-def _never() -> bool:
-    return False
-
-
 class Journal:
-    """Implements ``KeyValue``. Call ``load``, then ``begin``; ``open_journal`` does both."""
+    """Implements ``KeyValue``. Call ``load``, then ``begin``."""
 
-    def __init__(self, disk: Disk, path: str) -> None:
+    def __init__(self, disk: Disk, path: str, contents: Callable[[], Contents | None]) -> None:
+        """``contents`` returns None until the data is opened, which needs the journal."""
         self.damage: Damage | None = None
         self.recent: dict[bytes, bytes | None] = {}
         """The loaded writes that may not be on stable storage."""
-        self.contents: Contents = NoContents()
-        self.make_space: Callable[[], bool] = _never
-        """Called when the disk is full. Returns whether it deleted expendable data."""
+        self._contents = contents
         self._disk = disk
         self._path = path
         self._boot = disk.boot_id()
@@ -189,14 +176,16 @@ class Journal:
             try:
                 write()
             except TideError as error:
-                if error.code is not Code.NO_SPACE or not self.make_space():
+                contents = self._contents()
+                if error.code is not Code.NO_SPACE or contents is None or not contents.make_space():
                     raise
             else:
                 return
 
     def unlogged(self) -> list[int]:
         """See ``Contents.unlogged``."""
-        return self.contents.unlogged()
+        contents = self._contents()
+        return [] if contents is None else contents.unlogged()
 
     def commit(self) -> None:
         """Make all writes so far survive a process crash. Raises NO_SPACE only without a prior
@@ -230,8 +219,8 @@ class Journal:
 
     async def _sync(self, file: FrameFile) -> Callable[[], None]:
         self.commit()
-        end = file.end
-        synced = await self.contents.sync()
+        end, contents = file.end, self._contents()
+        synced = _nothing if contents is None else await contents.sync()
         file.append(Mark(self._boot if self.is_settled else "", end))
         self._synced_end = file.end
         try:
@@ -397,11 +386,3 @@ class Journal:
         self._file = FrameFile(file, *self._found)
         if not self.is_same_boot:  # after a reboot, the loaded data came from stable storage
             await self.sync()
-
-
-async def open_journal(disk: Disk, path: str) -> Journal:
-    """Open a journal, creating its file if necessary."""
-    journal = Journal(disk, path)
-    await journal.load()
-    await journal.begin()
-    return journal

@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import count
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ....fs.attributes import Kind as FileKind
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
+from ....fs.messages.locks import LocksGranted
+from ....fs.messages.meta import Change, Publish
 from ....fs.ports import Ports
 from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file
 from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import decoded
-from .conflicts import Conflict, Conflicts, Kind
+from .conflicts import Conflict, Conflicts, Kind, RemoteEntry
 from .connectivity import Connectivity, Order, State
 from .emulator import Emulator
 from .frames import Writes
 from .inode_numbers import InodeNumbers
-from .journal import Journal, Verifier, always
+from .journal import Contents, Journal, Verifier, always
+from .logged import entry_given_by
 from .offline_log import OfflineLog
 from .records import HISTORY, LOCAL_VERSIONS, ORDER
 from .salvage import QUARANTINE, described, unused_changes
@@ -36,6 +40,8 @@ class Local(NamedTuple):
     tree: Tree
     log: OfflineLog
     conflicts: Conflicts
+    connectivity: Connectivity
+    """It is in memory only, and counts as connected until ``servers`` is called."""
 
     @property
     def order(self) -> Order:
@@ -71,30 +77,51 @@ class Local(NamedTuple):
             state = State.WEAK
         elif self.log:
             state = State.REINTEGRATING
-        connectivity = Connectivity(now_ns, state)
-        connectivity.order = self.order
-        return DisconnectableServers(
-            remote,
-            Emulator(self.journal, self.tree, self.log, ports.clock, ports.disk),
-            connectivity,
-            InodeNumbers(self.journal),
-            ports.clock,
-            self.journal,
+        self.connectivity.start(now_ns, state)
+        self.connectivity.order = self.order
+        numbers = InodeNumbers(self.journal)
+
+        def granted(notice: LocksGranted) -> None:
+            servers.granted_locally(notice)
+
+        edited = partial(self._note_edit, numbers)
+        emulator = Emulator(self.journal, self.log, ports.clock, ports.disk, granted, edited)
+        servers = DisconnectableServers(
+            remote, emulator, self.connectivity, numbers, ports.clock, self.journal
         )
+        return servers
+
+    def _note_edit(self, numbers: InodeNumbers, request: Change[Any]) -> None:
+        """Mark the conflicts to whose local version a new change adds data or a name. Such an edit
+        is sent like the offline changes before it, and becomes part of the recorded version."""
+        if self.conflicts.is_empty:
+            return
+        given = entry_given_by(request)
+        written = self.tree.names_of(request.inode) if isinstance(request, Publish) else []
+        for entry in [given] if given else written:
+            files = self.log.sets.of(entry)
+            above = map(self.tree.entry, self.tree.upwards(entry[0]))
+            for directory, name in filter(None, (entry, files and files.main, *above)):
+                remote_name = self.log.remote_name(directory, name)
+                self.conflicts.edited(RemoteEntry(numbers.to_remote(directory), remote_name))
 
 
-async def load_local(ports: Ports, verifier: Verifier = always) -> Local:
+async def load_local(
+    disk: Disk, contents: Callable[[], Contents | None], verifier: Verifier = always
+) -> Local:
     """Read the journal and its tables. Nothing is committed before ``Journal.begin``."""
-    journal = Journal(ports.disk, JOURNAL)
+    journal = Journal(disk, JOURNAL, contents)
     await journal.load(verifier)
-    tree = Tree(journal)
-    return Local(journal, tree, OfflineLog(journal, tree), Conflicts(journal))
+    log = OfflineLog(journal)
+    return Local(journal, log.tree, log, Conflicts(journal), Connectivity(0))
 
 
-async def open_local(ports: Ports, verifier: Verifier = always) -> Local:
-    """Open the journal and its tables. ``verifier``: see ``Journal.load``. After a machine crash,
-    the caller must still complete recovery."""
-    local = await load_local(ports, verifier)
+async def open_local(
+    ports: Ports, contents: Callable[[], Contents | None], verifier: Verifier = always
+) -> Local:
+    """Open the journal and its tables. ``contents`` and ``verifier``: see ``Journal``. After a
+    machine crash, the caller must still complete recovery."""
+    local = await load_local(ports.disk, contents, verifier)
     journal = local.journal
     journal.is_settled = journal.is_same_boot
     if journal.damage is not None and journal.damage.kept:
@@ -125,10 +152,10 @@ async def quarantine_log(disk: Disk) -> tuple[str, int]:
         return "", 0
     lines = []
     try:
-        journal = Journal(disk, JOURNAL)
+        journal = Journal(disk, JOURNAL, lambda: None)
         await journal.load()
-        tree = Tree(journal)
-        lines += [described(change, tree) for _, change in OfflineLog(journal, tree).all()]
+        log = OfflineLog(journal)
+        lines += [described(change, log.tree) for _, change in log.all()]
         lines += [f"conflict: {one.path}: {one.detail}" for _, one in Conflicts(journal).all()]
     except TideError as error:
         lines.append(str(error))
@@ -166,12 +193,8 @@ async def check_cluster(disk: Disk, known: str, found: str) -> None:
     changes or conflicts of cluster ``known``."""
     if found == known or not disk.exists(JOURNAL):
         return
-    journal = Journal(disk, JOURNAL)
-    await journal.load()
-    changes, conflicts = (
-        len(OfflineLog(journal, Tree(journal))),
-        len(list(Conflicts(journal).all())),
-    )
+    local = await load_local(disk, lambda: None)
+    changes, conflicts = len(local.log), len(list(local.conflicts.all()))
     if changes or conflicts:
         raise TideError(
             Code.FOREIGN_FOLDER,

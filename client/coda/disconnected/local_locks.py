@@ -45,11 +45,13 @@ FIRST_TICKET = 1 << 60
 class LocalLocks:
     """The locks of one session."""
 
-    def __init__(self, inodes: Inodes, locked: Callable[[int], None]) -> None:
-        """``inodes``: the inodes that can be locked. ``locked``: called with each locked inode."""
+    def __init__(
+        self, inodes: Inodes, locked: Callable[[int], None], granted: Callable[[LocksGranted], None]
+    ) -> None:
+        """``inodes``: the inodes that can be locked. ``locked``: called with each locked inode.
+        ``granted``: called when waiting locks are granted."""
         self._locked = locked
-        self.granted: Callable[[LocksGranted], None] = lambda notice: None
-        """Called when waiting locks are granted."""
+        self._granted = granted
         self._inodes = inodes
         self._tables = Tables(MemoryKeyValue())
         self._session = 0
@@ -94,7 +96,7 @@ class LocalLocks:
         reply = perform(Context(self._ticket, 0, happened))
         for effect in happened:
             if isinstance(effect, effects.LocksGranted):
-                self.granted(LocksGranted(effect.session, effect.grants))
+                self._granted(LocksGranted(effect.session, effect.grants))
         if not isinstance(reply, Message):
             raise reply
         if isinstance(request, SetLock):

@@ -7,7 +7,7 @@ remote state at the first local change. Reintegration uses the base to detect re
 All writes of one change are in one journal commit.
 """
 
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -62,15 +62,14 @@ class Fill(NamedTuple):
 
 
 class OfflineLog:
-    """All logged changes, in order."""
+    """All logged changes, in order, and the ``tree`` to which they were applied."""
 
-    def __init__(self, kv: KeyValue, tree: Tree, *, optimises: bool = True) -> None:
+    def __init__(self, kv: KeyValue, *, optimises: bool = True) -> None:
         self.trails = Trails()
-        self.added: Callable[[Change[Any]], None] = lambda request: None
+        self.tree = tree = Tree(kv, self.touches)
         self.sets = FileSets(tree, lambda dentry: bool(self.trails.at(dentry)))
         self.deletions = Deletions(tree, self.base)
         self._kv = kv
-        self._tree = tree
         self._optimises = optimises
         packed = kv.get(records.SETTINGS)
         self._settings = Settings() if packed is None else decoded(Settings, packed)
@@ -87,7 +86,6 @@ class OfflineLog:
         sending = self.sending
         self._frozen = {*(() if sending is None else sending.changes), *self.channel.changes}
         """The changes in flight, which must not be modified."""
-        tree.has_local_changes = self.touches
 
     def __len__(self) -> int:
         return self._count
@@ -118,7 +116,7 @@ class OfflineLog:
         """The inode that had a name before all changes except those ``done``; 0: none."""
         first = next((one for one in self.trails.at(dentry) if one not in done), 0)
         if not first:
-            return self._tree.find(*dentry) or 0
+            return self.tree.find(*dentry) or 0
         change = self.change(first)
         return change.displaced if entry_given_by(request_of(change)) == dentry else change.target
 
@@ -152,12 +150,12 @@ class OfflineLog:
         base = self.base(number)
         if base is None or base.attributes.data_version != version:
             return False
-        inode = self._tree.inode(number)
+        inode = self.tree.inode(number)
         exists_locally = inode is not None and inode.links > 0
-        if exists_locally or self._tree.find(base.parent, base.name):
+        if exists_locally or self.tree.find(base.parent, base.name):
             return True
         is_small = base.attributes.size <= REF_MAX_BYTES
-        return is_small and git_directory_of(self._tree, base.parent) is not None
+        return is_small and git_directory_of(self.tree, base.parent) is not None
 
     # --- making changes
 
@@ -191,10 +189,10 @@ class OfflineLog:
             key = keys.numbered(records.BASE, number)
             if self._kv.get(key) is not None or not self._is_on_servers(number):
                 continue
-            inode = self._tree.inode(number)
+            inode = self.tree.inode(number)
             if inode is not None:
-                dentry = self._tree.entry(number) or (0, b"")
-                xattrs = dict(self._tree.tables.xattrs.of(number))
+                dentry = self.tree.entry(number) or (0, b"")
+                xattrs = dict(self.tree.tables.xattrs.of(number))
                 self._kv.put(key, pack(Base(inode.attributes(), *dentry, xattrs)))
 
     def _is_on_servers(self, number: int) -> bool:
@@ -241,13 +239,12 @@ class OfflineLog:
         deleted = target if isinstance(request, Unlink) else displaced
         if deleted in self.trails:
             self._deleted.add(deleted)
-        self.added(request)
 
     def skip_superseded(self) -> None:
         """Apply ``optimise.skip_superseded`` to the deleted files. No change may be in flight."""
         deleted, self._deleted = self._deleted, set()
         for inode in sorted(deleted) if self._optimises else ():
-            base, known = self.base(inode), self._tree.inode(inode)
+            base, known = self.base(inode), self.tree.inode(inode)
             is_file = known is not None and known.kind is Kind.FILE
             if is_file and (base is None or not base.attributes.size):
                 optimise.skip_superseded(self, inode)
@@ -294,7 +291,7 @@ class OfflineLog:
 
     def inode(self, number: int) -> Inode | None:
         """The local state of an inode."""
-        return self._tree.inode(number)
+        return self.tree.inode(number)
 
     def _write(self, number: int, change: LoggedChange) -> None:
         self._kv.put(keys.numbered(records.LOGGED, number), pack(change))
@@ -379,7 +376,7 @@ class OfflineLog:
         """Update the base of an inode after local changes were applied remotely. ``entry``
         (directory and name) and ``xattrs`` are given if they changed."""
         inode = attributes.inode
-        base = self.base(inode) or Base(attributes, *(self._tree.entry(inode) or (0, b"")))
+        base = self.base(inode) or Base(attributes, *(self.tree.entry(inode) or (0, b"")))
         parent, name = dentry or (base.parent, base.name)
         before, key = base.attributes, keys.numbered(records.COMMON_SIZE, inode)
         if attributes.data_version > before.data_version:

@@ -16,15 +16,23 @@ from .servers import DisconnectableServers
 class Overview:
     """The connection status and offline availability of one mount."""
 
-    def __init__(self, local: Local, servers: DisconnectableServers, clock: Clock) -> None:
+    def __init__(
+        self,
+        local: Local,
+        servers: DisconnectableServers,
+        clock: Clock,
+        trouble: Callable[[], str],
+        obstacle: Callable[[], str],
+        paused: Callable[[], tuple[str, bool]],
+    ) -> None:
         self._tree, self._log, self._conflicts = local.tree, local.log, local.conflicts
         self._servers = servers
         self._clock = clock
-        self.trouble: Callable[[], str] = str
+        self._trouble = trouble
         """Why no metaserver is reachable; empty if one is."""
-        self.obstacle: Callable[[], str] = str
+        self._obstacle = obstacle
         """Why the sender makes no progress; empty: no reason is known."""
-        self.paused: Callable[[], tuple[str, bool]] = lambda: ("", False)
+        self._paused = paused
         """Why changes wait for space or quota, and whether all do."""
 
     @property
@@ -39,7 +47,7 @@ class Overview:
         age_ns = 0 if first is None else max(0, self._clock.wall_ns() - first[1].time_ns)
         backlog = self.backlog
         may_send = connectivity.state in (State.REINTEGRATING, State.WEAK)
-        paused, only_paused = self.paused() if may_send else ("", False)
+        paused, only_paused = self._paused() if may_send else ("", False)
         return ConnectionStatus(
             state=connectivity.state.value,
             order=connectivity.order.value,
@@ -50,10 +58,10 @@ class Overview:
             oldest_ms=age_ns // NS_PER_MS,
             limit_percent=self._log.fill.percent,
             conflicts=backlog.conflicts,
-            trouble=self.trouble(),
+            trouble=self._trouble(),
             warning=self._log.fill.warning,
             refused=backlog.refused,
-            obstacle=self.obstacle() if may_send else "",
+            obstacle=self._obstacle() if may_send else "",
             paused=paused,
             only_paused=only_paused,
         )

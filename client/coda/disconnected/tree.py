@@ -60,7 +60,7 @@ class Wanted(NamedTuple):
 class Tree:
     """The cached part of the namespace."""
 
-    def __init__(self, kv: KeyValue) -> None:
+    def __init__(self, kv: KeyValue, has_local_changes: Callable[[int], bool]) -> None:
         self.kv = kv
         self.mounted: int = ROOT
         """The directory at the mount point. Like the root, it needs no name."""
@@ -68,7 +68,7 @@ class Tree:
         self.tables = self.state.tables
         self.tables.totals.version = records.STATE_VERSION
         self.tables.totals.next_inode = INODES_END
-        self.has_local_changes: Callable[[int], bool] = lambda inode: False
+        self.has_local_changes = has_local_changes
         """Whether an inode has unsent changes, which make the servers' replies about it stale."""
         self.replaced: dict[int, bool] = {}
         """The files that got another data version, each with whether the servers have stated its

@@ -44,8 +44,8 @@ class Pauses:
     def __init__(self, local: Local) -> None:
         self.held: set[int] = set()
         """The changes that must wait."""
-        self.began: Callable[[str, TideError], None] = lambda path, error: None
-        """Called when a volume is paused, but not when a further attempt fails."""
+        self.watchers: list[Callable[[str, TideError], None]] = []
+        """Each is called when a volume is paused, but not when a further attempt fails."""
         self._local = local
         self._paused: dict[int, Pause] = {}
         self._retried: set[int] = set()
@@ -80,7 +80,8 @@ class Pauses:
         self._retried.discard(volume)
         self._reset()
         if before is None:
-            self.began(path, error)
+            for watcher in self.watchers:
+                watcher(path, error)
 
     def resume(self) -> None:
         """Try all volumes again, after any attempt that is in progress."""

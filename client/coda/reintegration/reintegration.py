@@ -15,7 +15,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
-from functools import partial
 
 import trio
 
@@ -26,9 +25,7 @@ from ....fs.messages.meta import (
     CloseSession,
     Create,
 )
-from ...feed.closes import CloseReports
 from ...vfs.core import Core
-from ...vfs.metadata import Metadata
 from ...wholefile.store import Containers
 from ..disconnected.connectivity import AGEING_MS, NS_PER_MS, State
 from ..disconnected.local import Local
@@ -37,7 +34,6 @@ from ..disconnected.records import LoggedChange
 from ..disconnected.servers import DisconnectableServers
 from ..planner.plan import Setting
 from ..resolution.digests import complete_records
-from ..resolution.edits import note_edit
 from . import in_doubt
 from .channel import Channel
 from .git_refs import GitReferences
@@ -69,15 +65,15 @@ class Reintegration:
         local: Local,
         servers: DisconnectableServers,
         containers: Containers,
-        metadata: Metadata,
+        mount: Core,
         host: str,
         open_session: OpenReintegrationSession,
     ) -> None:
-        """``metadata``: the mount's cache, which is invalidated when versions change."""
+        """``mount``: the mount's own client, whose cache is invalidated when versions change."""
         self._local = local
         self._servers = servers
         self._containers = containers
-        self._metadata = metadata
+        self._metadata = mount.metadata
         self._host = host
         self._open_session = open_session
         self._uploader = Uploader(local, servers, containers)
@@ -87,11 +83,10 @@ class Reintegration:
         self._has_warned = False
         self.is_suspended = False
         """Whether sending stops after the current change, for a takeover."""
-        local.log.added = partial(note_edit, local, servers.numbers)
         servers.sync_with_log = containers.sync_with_log
         self._review = OpenFileReview(local, servers, containers)
         servers.must_review = lambda: bool(self._review.pending())
-        self.closes: CloseReports | None = None
+        self._closes = mount.closes
         self._reported_for: set[int] = set()
         self.failure = ""
         """Why the last attempt to send has failed; empty once a change has left the log."""
@@ -227,13 +222,13 @@ class Reintegration:
     def _report_closes(self) -> None:
         """Have the logged files reported to change feeds once they are sent, including those that
         were closed in an earlier mount, or before this mount knew of a feed."""
-        if self.closes is None or self.closes.volumes == self._reported_for:
+        if self._closes is None or self._closes.volumes == self._reported_for:
             return
-        self._reported_for = set(self.closes.volumes)
+        self._reported_for = set(self._closes.volumes)
         logged = ((change, request_of(change)) for _, change in self._local.log.all())
         created = [
             change.made
             for change, request in logged
             if isinstance(request, Create) and request.kind is Kind.FILE
         ]
-        self.closes.all_closed([*created, *self._local.log.stored()])
+        self._closes.all_closed([*created, *self._local.log.stored()])

@@ -217,7 +217,7 @@ async def on_a_link(cluster, *, disk=None, linked=True, **options):
                     forget_leases(cluster, meta)
                     own.cancel_scope.cancel()
 
-        sender = Reintegration(local, servers, containers, vfs.core.metadata, "laptop", courier)
+        sender = Reintegration(local, servers, containers, vfs.core, "laptop", courier)
         nursery.start_soon(servers.run)
         nursery.start_soon(sender.run)
         nursery.start_soon(local.journal.run)

@@ -4,7 +4,6 @@ from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.logged import request_of
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
 from tidefs.client.coda.disconnected.replies import Replies
-from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
@@ -47,9 +46,9 @@ class Offline:
 
     def __init__(self, state, *, optimises=True):
         self.kv = Storage()
-        self.tree = Tree(self.kv)
-        self.log = OfflineLog(self.kv, self.tree, optimises=optimises)
-        self.emulator = Emulator(self.kv, self.tree, self.log, Clock(), None)
+        self.log = OfflineLog(self.kv, optimises=optimises)
+        self.tree = self.log.tree
+        self.emulator = Emulator(self.kv, self.log, Clock(), None, lambda _: None, lambda _: None)
         self.bytes = {}  # contents of the files written locally
         self.tree.node(state.attributes(ROOT))
         self.learn(state, ROOT)

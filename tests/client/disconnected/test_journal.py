@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 from tidefs.client.coda.disconnected import frames, journal, records
-from tidefs.client.coda.disconnected.journal import Journal, open_journal
+from tidefs.client.coda.disconnected.journal import Journal
 from tidefs.client.coda.disconnected.salvage import written_from
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
@@ -40,6 +40,13 @@ def state(of):
 
 def logged(number):
     return keys.numbered(records.LOGGED, number)
+
+
+async def open_journal(disk, path, contents=lambda: None):
+    one = Journal(disk, path, contents)
+    await one.load()
+    await one.begin()
+    return one
 
 
 async def reopened(disk):
@@ -227,7 +234,7 @@ async def test_a_truncated_tail_never_reappears(disk):
     damaged = bytearray(content)
     damaged[ends[5] - 1] ^= 1
     put_back(disk, damaged)
-    one = Journal(disk, PATH)
+    one = Journal(disk, PATH, lambda: None)
     await one.load()
     assert len(state(one)) == 5
     again = await open_journal(CrashDisk(SimulatedRandomness("other")), PATH)
@@ -378,10 +385,9 @@ class Bytes:
 
 
 async def test_a_record_is_not_synced_before_the_data_it_refers_to(disk):
-    one = Journal(disk, PATH)
-    await one.load()
-    await one.begin()
-    one.contents = contents = Bytes(one)
+    contents = None
+    one = await open_journal(disk, PATH, lambda: contents)
+    contents = Bytes(one)
     for number in range(50):
         one.put(b"%d" % (number % 7), b"%d" % number)
         one.commit()
@@ -398,13 +404,13 @@ async def test_a_record_is_not_synced_before_the_data_it_refers_to(disk):
         return b"48" not in writes.values()
 
     disk.kill()
-    again = Journal(disk, PATH)
+    again = Journal(disk, PATH, lambda: None)
     await again.load(verifier)
     assert state(again) == state(one)
     assert asked == [], "the machine has not stopped"
     assert again.recent == {b"%d" % (number % 7): b"%d" % number for number in range(46, 50)}
     disk._boots += 1
-    again = Journal(disk, PATH)
+    again = Journal(disk, PATH, lambda: None)
     await again.load(verifier)
     assert asked == [{b"4": b"46"}, {b"5": b"47"}, {b"6": b"48"}]
     assert set(state(again).values()) == before - {b"39", b"40"} | {b"46", b"47"}

@@ -26,14 +26,14 @@ def create(local, number):
 
 
 async def test_changes_after_a_damaged_record_are_listed_as_conflicts(ports):
-    local = await open_local(ports)
+    local = await open_local(ports, lambda: None)
     for number in range(1, 6):
         create(local, number)
         if number == 2:
             damaged_at = local.journal._file.end + 30
     ports.disk.kill()
     ports.disk.flip_bit(JOURNAL, damaged_at)
-    local = await open_local(ports)
+    local = await open_local(ports, lambda: None)
     assert len(local.log) == 2
     ((_, conflict),) = local.conflicts.all()
     assert (conflict.kind, conflict.path) == ("damaged", "/")
@@ -43,5 +43,5 @@ async def test_changes_after_a_damaged_record_are_listed_as_conflicts(ports):
     lines = (await text.read(0, 1 << 20)).decode().splitlines()
     assert ["Create parent=/ name=b'file 4'" in lines[0], len(lines)] == [True, 2]
     ports.disk.kill()
-    local = await open_local(ports)
+    local = await open_local(ports, lambda: None)
     assert len(list(local.conflicts.all())) == 1, "it is said once"

@@ -30,7 +30,7 @@ def known(inode, kind):
 
 
 def opened(directory):
-    return open_local(Ports(TrioClock(), None, RealDisk(str(directory)), None))
+    return open_local(Ports(TrioClock(), None, RealDisk(str(directory)), None), lambda: None)
 
 
 async def write(directory):
@@ -40,7 +40,14 @@ async def write(directory):
     local.tree.node(known(ROOT, attributes.Kind.DIRECTORY))
     local.tree.all_names(known(ROOT, attributes.Kind.DIRECTORY), names)
     local.tree.node(known(2, attributes.Kind.FILE))
-    emulator = Emulator(local.journal, local.tree, local.log, TrioClock(), RealDisk(str(directory)))
+    emulator = Emulator(
+        local.journal,
+        local.log,
+        TrioClock(),
+        RealDisk(str(directory)),
+        lambda _: None,
+        lambda _: None,
+    )
     emulator.answer(Create(ROOT, b"new", attributes.Kind.FILE, 0o644, 1, 2, 0, True, False))
     emulator.store(NEW, 5, 5, 6)
     emulator.answer(Unlink(ROOT, b"old"))

@@ -3,7 +3,6 @@
 import pytest
 from tidefs.client.coda.disconnected import offline_log
 from tidefs.client.coda.disconnected.offline_log import Fill, OfflineLog
-from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
 from tidefs.fs.ids import ROOT
@@ -53,7 +52,7 @@ def test_a_log_is_the_same_after_a_restart(machine):
     machine.write(inode, b"1")
     old = machine.tree.find(ROOT, b"old")
     machine.do(meta.SetAttributes(old, mode=0o600))
-    again = OfflineLog(machine.kv, Tree(machine.kv))
+    again = OfflineLog(machine.kv)
     assert list(again.all()) == list(machine.log.all())
     assert (again.fill, again.end) == (machine.log.fill, machine.log.end)
     assert again.stores(inode)

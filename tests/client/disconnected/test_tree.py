@@ -54,7 +54,7 @@ class Client:
 
     def __init__(self, servers, late=0, seed=0):
         self.servers = servers
-        self.tree = Tree(MemoryKeyValue())
+        self.tree = Tree(MemoryKeyValue(), lambda inode: False)
         self.replies = Replies(self.tree)
         self.random = random.Random(seed)
         self.late = late

@@ -85,7 +85,7 @@ class Laptop:
             self.local,
             self.servers,
             self.containers,
-            self.vfs.core.metadata,
+            self.vfs.core,
             self.name,
             self._courier,
         )

@@ -209,7 +209,7 @@ async def test_a_pause_is_reported_once_and_uploads_nothing_in_vain(autojump_clo
     async with two() as (anna, _):
         await leave(anna)
         pauses, began = anna.reintegration.pauses, []
-        pauses.began = lambda path, error: began.append(path)
+        pauses.watchers.append(lambda path, error: began.append(path))
         await anna.put("/full/large", LARGE)
         await anna.come_back_paused()
         pauses.resume()

@@ -33,7 +33,7 @@ async def test_synced_writes_are_listed_after_a_refused_close(
     async with two() as (anna, bert):
         file = await locked_and_synced(anna, flock=flock)
         listed = trio.Event()
-        anna.local.conflicts.added = lambda number, conflict: listed.set()
+        anna.local.conflicts.watchers.append(lambda number, conflict: listed.set())
         with pytest.raises(TideError):
             await file.close()
         with trio.fail_after(TIMEOUT_S):
@@ -60,7 +60,7 @@ async def test_a_new_file_whose_close_has_failed_is_listed_by_its_name(autojump_
     async with two() as (anna, _):
         set_quota(anna, bytes_max=2_000)
         listed = trio.Event()
-        anna.local.conflicts.added = lambda number, conflict: listed.set()
+        anna.local.conflicts.watchers.append(lambda number, conflict: listed.set())
         with pytest.raises(TideError):
             await anna.put(F, LARGE)
         await listed.wait()

@@ -6,7 +6,9 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.records import LOCAL_VERSIONS
 from tidefs.client.servers.future import settled
+from tidefs.client.wholefile import store
 from tidefs.client.wholefile.container import Container, checksum_read
+from tidefs.client.wholefile.idle import NO_HOARD
 from tidefs.client.wholefile.opening import open_containers
 from tidefs.client.wholefile.store import Containers
 from tidefs.fs.errors import Code, TideError
@@ -30,8 +32,27 @@ def crashing():
     return CrashDisk(SimulatedRandomness("crashing"))
 
 
-async def opened(disk, cluster="ours", capacity_bytes=10 * MIB):
-    return await open_containers(disk, cluster, capacity_bytes)
+async def opened(disk, cluster="ours", capacity_bytes=10 * MIB, offline=None):
+    return await open_containers(disk, cluster, capacity_bytes, offline)
+
+
+class Work:
+    """The ``OfflineWork`` of an empty log."""
+
+    ancestors, hoard = None, NO_HOARD
+
+    def __init__(self, *, is_offline):
+        self.is_offline = lambda: is_offline
+        self.told = []
+
+    def stores(self, inode):
+        return False
+
+    def reserve(self):
+        pass
+
+    def report(self, inode, path, detail):
+        self.told.append((inode, path))
 
 
 async def fetched(containers, inode, content, version=1):
@@ -69,8 +90,7 @@ async def test_bytes(disk):
 
 
 async def test_a_container_closed_during_a_sync_keeps_its_file_open(disk, monkeypatch):
-    containers, sync, found = await opened(disk), Container.sync, []
-    containers.is_offline = lambda: True
+    containers, sync, found = await opened(disk, offline=Work(is_offline=True)), Container.sync, []
     container = containers.make(7, 1)
     container.write(0, b"bytes", NOW)
 
@@ -165,9 +185,10 @@ async def test_the_least_recently_used_are_evicted_first(disk):
     assert containers.bytes == 30 + 230
 
 
-async def test_the_number_of_containers_is_limited(disk):
+async def test_the_number_of_containers_is_limited(disk, monkeypatch):
     disk.make_directory("c")
-    containers = Containers(disk, 10 * MIB, count_max=3)
+    monkeypatch.setattr(store, "COUNT_MAX", 3)
+    containers = Containers(disk, 10 * MIB, None)
     found = [await fetched(containers, inode, b"small") for inode in range(1, 6)]
     for container in found:
         containers.leave(container)
@@ -374,13 +395,11 @@ async def test_damaged_local_only_data_is_quarantined(disk):
     file = disk.open(f"c/{name}")
     file.write(0, [b"W"])
     file.close()
-    again = await opened(disk)
-    told = []
-    again.damaged = lambda container, path: told.append((container.inode, path))
+    again = await opened(disk, offline=Work(is_offline=False))
     found = again.newest(7)
     again.enter(found)
     assert not await again.verify(found)
     again.leave(found)
-    assert told == [(7, "aside/inode-7.1")]
+    assert again.offline.told == [(7, "aside/inode-7.1")]
     assert disk.names("aside") == ["inode-7.1"]
     assert again.newest(7) is None

@@ -14,7 +14,9 @@ SIZE = 1_000
 
 
 async def sparse_container(chance):
-    containers = await open_containers(CrashDisk(SimulatedRandomness("disk")), "test", 1 << 20)
+    containers = await open_containers(
+        CrashDisk(SimulatedRandomness("disk")), "test", 1 << 20, None
+    )
     container = containers.make(7, 1)
     for start in (100, 600):
         container.put(start, [chance.randbytes(300)])

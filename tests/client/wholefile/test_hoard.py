@@ -8,7 +8,7 @@ import trio
 from tidefs.client.coda.disconnected.records import HoardCheck
 from tidefs.client.coda.hoard import used_inodes
 from tidefs.client.coda.hoard.hoard import open_hoard
-from tidefs.client.wholefile import opening
+from tidefs.client.wholefile import store
 from tidefs.client.wholefile.transfer import Transfers
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import HOARD_CHANGED_MS, HOARD_WALK_MS, KIB, MIB, OFFLINE_PREFETCH_DELAY_MS
@@ -287,7 +287,7 @@ async def test_a_file_larger_than_the_cache_evicts_only_other_files(autojump_clo
 
 
 async def test_the_count_limit_applies_to_other_files(autojump_clock, cluster, monkeypatch):
-    monkeypatch.setattr(opening, "COUNT_MAX", 2)
+    monkeypatch.setattr(store, "COUNT_MAX", 2)
     async with hoarding(cluster) as (mount, other):
         await hoard_files(mount, other)
         for name in "abcd":

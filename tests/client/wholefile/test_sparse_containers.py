@@ -19,7 +19,7 @@ def disk(tmp_path):
 
 
 async def opened(disk):
-    return await open_containers(disk, "ours", 100 * MIB)
+    return await open_containers(disk, "ours", 100 * MIB, None)
 
 
 async def stored(containers):
