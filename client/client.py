@@ -211,7 +211,7 @@ async def open_client(
         if mode.disconnects:
             local, containers = await open_cache(ports, cluster, capacity_bytes)
         elif mode.sessions:
-            containers = await open_containers(ports.disk, cluster, capacity_bytes)
+            containers = await open_containers(ports.disk, cluster, capacity_bytes, None)
         if own_history is not None:
             await own_history.adopt_other()
     except BaseException:
@@ -266,7 +266,14 @@ def assemble(
         if inherited is not None:
             servers.inherit(inherited)
         feed = FeedLink(meta, servers.numbers.to_remote, local.log.touches)
-        overview = Overview(local, servers, ports.clock)
+        overview = Overview(
+            local,
+            servers,
+            ports.clock,
+            lambda: meta.trouble or lost.obstacle,
+            lambda: sessions.obstacle(sender.failure or sender.pauses.description),
+            lambda: (sender.pauses.description, sender.pauses.hold_all),
+        )
     connections = Connections(ports, identity.host, cluster, tasks)
     chunks = ChunkClient(
         *(ports, servers or meta, connections, identity.host),
@@ -298,15 +305,10 @@ def assemble(
     if local is not None and servers is not None and containers is not None:
         assert overview is not None
         sessions = ReintegrationSessions(ports, identity, options, tasks, meta)
-        metadata = vfs.core.metadata
-        sender = Reintegration(local, servers, containers, metadata, identity.host, sessions.open)
-        sender.closes = vfs.core.closes
+        sender = Reintegration(local, servers, containers, vfs.core, identity.host, sessions.open)
         lost = LostHistory(
             local, servers, containers, sessions.open, lambda: meta.history, ports.disk
         )
-        overview.trouble = lambda: meta.trouble or lost.obstacle
-        overview.obstacle = lambda: sessions.obstacle(sender.failure or sender.pauses.description)
-        overview.paused = lambda: (sender.pauses.description, sender.pauses.hold_all)
 
         async def send() -> None:
             await verify(containers)  # never send corrupt data

@@ -61,8 +61,8 @@ class ConflictNotifier:
             log.warning("unsent changes of an earlier mount: %d", len(local.log))
         if local.order is not Order.NONE:
             log.warning("%s, as ordered in an earlier mount", local.order.value)
-        pauses.began = self._pause_began
-        local.conflicts.added = self._added
+        pauses.watchers.append(self._pause_began)
+        local.conflicts.watchers.append(self._added)
         for number, conflict in local.conflicts.all():
             self._added(number, conflict)
 

@@ -593,7 +593,7 @@ async def mounted(cluster, *modes, disk=None, **options):
         for mode in modes:
             if MODES[mode].sessions:
                 own = disk or CrashDisk(SimulatedRandomness("a mount's disk"))
-                options["containers"] = await open_containers(own, "test", FILE_CACHE_BYTES)
+                options["containers"] = await open_containers(own, "test", FILE_CACHE_BYTES, None)
             mounts.append(Mount(cluster, mode, nursery, **options))
             options.pop("containers", None)
         yield mounts if len(mounts) > 1 else mounts[0]

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -158,7 +158,7 @@ class DisconnectableServers:
         clock: Clock,
         storage: Storage,
     ) -> None:
-        self.connectivity = connectivity
+        self.connectivity: Final = connectivity  # the file cache reads it too
         self.numbers = numbers
         self.counters: Counters = remote.counters
         self.changed = trio.Event()
@@ -198,7 +198,6 @@ class DisconnectableServers:
         self._replies: list[tuple[Request[Any], Message]] = []
         """The replies that have not been applied to the tree yet."""
         emulator.locks.begin(self._session, [])  # the mount may start offline
-        emulator.locks.granted = self._granted_locally
         self.doubts = Doubts(storage, numbers.to_local, lambda: bool(self._opened))
         remote.observe(self.doubts)
         remote.listen(self)
@@ -356,7 +355,8 @@ class DisconnectableServers:
     def inherit(self, record: OfflineRecord) -> None:
         """Adopt the state of a predecessor, before the vfs is created."""
         order, now_ns = self.connectivity.order, self.clock.monotonic_ns()
-        connectivity = self.connectivity = Connectivity(now_ns, State(record.state))
+        connectivity = self.connectivity
+        connectivity.start(now_ns, State(record.state))
         connectivity.order, connectivity.is_flushing = order, record.is_flushing
         connectivity.round_trip_ms = record.round_trip_ms
         self._session = record.session
@@ -849,7 +849,7 @@ class DisconnectableServers:
         self._learn(len(self._replies))
         await self._recall(list(inodes))
 
-    def _granted_locally(self, notice: LocksGranted) -> None:
+    def granted_locally(self, notice: LocksGranted) -> None:
         if self._events is not None:
             self._events.granted(replace(notice, session=self.session))
 

@@ -129,7 +129,7 @@ async def inherit(
     if record.store is not None and options.mode.disconnects:
         local, containers = await inherit_cache(ports, capacity_bytes, record.store)
     elif record.store is not None:
-        containers = Containers(ports.disk, capacity_bytes)
+        containers = Containers(ports.disk, capacity_bytes, None)
         containers.inherit(record.store)
     tasks: trio.Nursery = await nursery.start(hold_tasks)
     foundation = Foundation(meta, record.cluster, local, containers, tasks)

@@ -29,7 +29,9 @@ with open(sys.argv[1], "a") as file:
 @pytest.fixture
 async def local(monkeypatch):
     monkeypatch.setattr(conflict_notifier, "PAUSE_S", 0.01)
-    return await open_local(Ports(TrioClock(), None, CrashDisk(SimulatedRandomness("")), None))
+    return await open_local(
+        Ports(TrioClock(), None, CrashDisk(SimulatedRandomness("")), None), lambda: None
+    )
 
 
 def conflict(path, kind=Kind.UPDATE_UPDATE):

@@ -22,10 +22,15 @@ class Mount:
     point = "/mnt"
 
     def __init__(self, laptop):
-        overview = Overview(laptop.local, laptop.servers, TrioClock())
-        overview.obstacle = lambda: laptop.reintegration.failure
         pauses = laptop.reintegration.pauses
-        overview.paused = lambda: (pauses.description, pauses.hold_all)
+        overview = Overview(
+            laptop.local,
+            laptop.servers,
+            TrioClock(),
+            str,
+            lambda: laptop.reintegration.failure,
+            lambda: (pauses.description, pauses.hold_all),
+        )
         parts = laptop.local, laptop.servers, laptop.containers, laptop.reintegration
         self.parts = Disconnection(
             *parts, hoard=None, overview=overview, guarded=None, sessions=None
