@@ -5,6 +5,7 @@ file; existing files never change.
 """
 
 from pathlib import Path
+from unittest.mock import Mock
 
 from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
 from tidefs.client.coda.disconnected.emulator import Emulator
@@ -52,7 +53,7 @@ async def write(directory):
     emulator.store(NEW, 5, 5, 6)
     emulator.answer(Unlink(ROOT, b"old"))
     local.conflicts.add(CONFLICT)
-    Hoard(local, None, None, None).add("/project", 10, recursive=True)
+    Hoard(local, None, None, Mock()).add("/project", 10, recursive=True)
     await local.journal.close()
 
 
@@ -70,7 +71,7 @@ async def check(directory):
     assert local.tree.find(ROOT, b"none") == 0
     assert local.tree.inode(NEW).size == 5
     assert [one for _, one in local.conflicts.all()] == [CONFLICT]
-    hoard = Hoard(local, None, None, None)
+    hoard = Hoard(local, None, None, Mock())
     assert hoard.all() == [HoardEntry("/project", 10, recursive=True)]
     await local.journal.close()
 
