@@ -14,7 +14,7 @@ from ...fs.codec import pack
 from ...fs.ports import Ports
 from ...fs.ports.replace_file import replace_file
 from ...metaserver.state import keys
-from ..wholefile.paths import DIRECTORY, QUARANTINE, parts_of
+from ..wholefile.container_files import DIRECTORY, QUARANTINE, parts_of
 from .contents.ancestors import DIRECTORY as ANCESTORS
 from .disconnected import records
 from .disconnected.conflicts import Conflict, Kind

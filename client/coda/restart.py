@@ -24,17 +24,23 @@ from ...fs.ports import Ports
 from ...fs.ports.disk import Disk
 from ..takeover_record import StoreRecord
 from ..wholefile.container import Container, checksum_read
+from ..wholefile.container_files import DIRECTORY, is_local_only, was_synced
 from ..wholefile.idle import AllOrNone, Hoarded
 from ..wholefile.opening import cluster_of, open_containers, versions_in
-from ..wholefile.paths import DIRECTORY, is_local_only, was_synced
 from ..wholefile.store import Containers
 from .contents.ancestors import Ancestor, Ancestors
 from .disconnected.conflicts import Conflict, Kind
 from .disconnected.doubts import forget_in_flight, left_in_flight
 from .disconnected.emulator import Emulator
 from .disconnected.frames import Writes
-from .disconnected.hoard_list import hoard_entries
-from .disconnected.local import Local, load_local, open_local, quarantine_log, stored_files
+from .disconnected.local import (
+    Local,
+    hoard_entries,
+    load_local,
+    open_local,
+    quarantine_log,
+    stored_files,
+)
 from .disconnected.records import FIRST_LOCAL_INODE, LOCAL_VERSIONS, Doubt
 
 log = logging.getLogger(__name__)

@@ -17,14 +17,22 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import KIB, MIB
 from ...fs.ports.disk import Disk, File
 from ..coda.contents.ancestors import Ancestor, Ancestors
-from ..coda.contents.tails import Tails
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from ..takeover_record import StoreRecord
 from .container import Container, checksum_of, checksum_read, inherited_container
-from .container_files import ContainerFiles
+from .container_files import (
+    DIRECTORY,
+    NEW,
+    ContainerFiles,
+    Whole,
+    is_local_only,
+    is_named_whole,
+    parts_of,
+    was_synced,
+)
 from .delta.by_size import BySize
 from .idle import NO_HOARD, Hoarded, Idle
-from .paths import DIRECTORY, NEW, Whole, is_local_only, is_named_whole, parts_of, was_synced
+from .tails import Tails
 from .workers import each
 
 log = logging.getLogger(__name__)

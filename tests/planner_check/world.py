@@ -15,8 +15,7 @@ from tidefs.client.coda.disconnected.local import Local
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
 from tidefs.client.coda.disconnected.replies import Replies
 from tidefs.client.coda.planner.plan import Setting
-from tidefs.client.coda.reintegration.channel import Channel
-from tidefs.client.coda.reintegration.ledger import Ledger
+from tidefs.client.coda.reintegration.channel import Channel, Ledger
 from tidefs.client.coda.reintegration.pauses import Pauses
 from tidefs.client.coda.reintegration.queries import Queries
 from tidefs.client.coda.reintegration.sender import Sender

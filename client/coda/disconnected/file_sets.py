@@ -16,7 +16,7 @@ from ....fs.codec import pack, unpack
 from ....fs.limits import NAME_MAX_BYTES
 from ....metaserver.state import keys
 from . import records
-from .logged import EntryKey
+from .records import EntryKey
 from .tree import Tree
 
 SUFFIXES = (b"-wal", b"-shm", b"-journal")

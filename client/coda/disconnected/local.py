@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import os
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
@@ -17,18 +18,36 @@ from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file
 from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import decoded
+from . import records
 from .conflicts import Conflict, Conflicts, Kind, RemoteEntry
 from .connectivity import Connectivity, Order, State
 from .emulator import Emulator
 from .frames import Writes
 from .inode_numbers import InodeNumbers
 from .journal import Contents, Journal, Verifier, always
-from .logged import entry_given_by
 from .offline_log import OfflineLog
-from .records import HISTORY, LOCAL_VERSIONS, ORDER
+from .records import HISTORY, LOCAL_VERSIONS, ORDER, HoardEntry, entry_given_by
 from .salvage import QUARANTINE, described, unused_changes
 from .servers import DisconnectableServers, RemoteServers
 from .tree import Tree
+
+
+def hoard_entries(journal: Journal) -> list[HoardEntry]:
+    """The list, the highest priority first."""
+    packed = journal.get(records.HOARDED)
+    entries = [] if packed is None else unpack(packed)
+    return [
+        HoardEntry(os.fsdecode(path), priority, recursive)
+        for path, priority, recursive, *_ in entries
+    ]
+
+
+def put_hoard_entries(journal: Journal, entries: Iterable[HoardEntry]) -> None:
+    """Replace the list. The caller commits."""
+    ordered = sorted(entries, key=lambda entry: (-entry.priority, entry.path))
+    rows = [(os.fsencode(one.path), one.priority, one.recursive) for one in ordered]
+    journal.put(records.HOARDED, pack(rows))
+
 
 JOURNAL = "journal"
 

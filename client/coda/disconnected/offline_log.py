@@ -7,12 +7,13 @@ remote state at the first local change. Reintegration uses the base to detect re
 All writes of one change are in one journal commit.
 """
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import islice
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from ....fs import acl
 from ....fs.attributes import Attributes, Kind
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
@@ -23,18 +24,64 @@ from ....fs.limits import (
     OFFLINE_WARNING_PERCENT,
 )
 from ....fs.messages.base import to_version_1
-from ....fs.messages.meta import Change, RemoveDirectory, Unlink
+from ....fs.messages.meta import Change, RemoveDirectory, Rename, RenameFlags, Unlink
+from ....fs.messages.modlog import Ancestor
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.tables.inode import Inode
 from . import optimise, records
-from .deletions import Deletions, deletes_in
 from .file_sets import FileSets
 from .git_directory import REF_MAX_BYTES, git_directory_of
-from .logged import entry_freed_by, entry_given_by, inodes_of, request_of
 from .optimise import Trails
-from .records import Base, ChannelRecord, LoggedChange, Sending, Settings
-from .tree import Tree, decoded
+from .records import (
+    Base,
+    ChannelRecord,
+    LoggedChange,
+    Sending,
+    Settings,
+    entry_freed_by,
+    entry_given_by,
+    inodes_of,
+    request_of,
+)
+from .tree import DEPTH_MAX, Tree, decoded
+
+
+def deletes_in(request: Change[Any], displaced: int) -> int:
+    """The directory in which a change removes or replaces a name; 0: none."""
+    if isinstance(request, Rename) and displaced and not request.flags & RenameFlags.EXCHANGE:
+        return request.new_parent
+    return request.parent if isinstance(request, Unlink | RemoveDirectory) else 0
+
+
+class Deletions:
+    """The permissions that protect a name when it is deleted offline.
+
+    The deletion states them when it is sent, so that the trash grants no more access, whatever
+    other clients have changed meanwhile. Inode numbers are local.
+    """
+
+    def __init__(self, tree: Tree, base: Callable[[int], Base | None]) -> None:
+        self._tree = tree
+        self._base = base
+
+    def ancestors(self, directory: int) -> list[Ancestor]:
+        """A directory and those above it, as far as they are cached."""
+        found: list[Ancestor] = []
+        while len(found) < DEPTH_MAX and (known := self._tree.inode(directory)):
+            directory, _ = self._tree.entry(directory) or (0, b"")
+            found.append(self.described(known, directory))
+        return found
+
+    def described(self, known: Inode, directory: int) -> Ancestor:
+        """An inode in a directory. Local changes do not count as those on the servers do, so only
+        an ACL that is not cached is stated by a revision: that of the base."""
+        seen = Ancestor.of(known.attributes(), directory if known.kind is Kind.DIRECTORY else 0)
+        xattrs = dict(self._tree.tables.xattrs.of(known.number)) if known.xattrs else {}
+        if xattrs or not known.xattrs:
+            return seen.with_acl(xattrs.get(acl.ACCESS, b""))
+        base = self._base(known.number)
+        return replace(seen, revision=Ancestor.of(base.attributes, 0).revision) if base else seen
 
 
 class Fill(NamedTuple):

@@ -42,8 +42,9 @@ from ....fs.messages.meta import (
     Unlink,
 )
 from ....metaserver.state.tables.inode import Inode
-from .logged import (
+from .records import (
     EntryKey,
+    LoggedChange,
     directories_of,
     entries_of,
     entry_given_by,
@@ -52,7 +53,6 @@ from .logged import (
     subject_of,
     with_request,
 )
-from .records import LoggedChange
 
 _CONTENT_CHANGES = (Publish, SetAttributes, SetXattr, RemoveXattr)
 """Changes that have no visible effect once the inode is deleted."""

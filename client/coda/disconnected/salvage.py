@@ -21,8 +21,7 @@ from ....metaserver.state.kv_memory import MemoryKeyValue
 from . import records
 from .conflicts import Conflict, Kind
 from .frames import FIRST_LINE, START, chain, valid_frames_from
-from .logged import request_of
-from .records import LoggedChange
+from .records import LoggedChange, request_of
 from .tree import Tree, decoded
 
 QUARANTINE = "aside"

@@ -6,7 +6,7 @@ executes requests on the tree by the servers' own rules (`emulator.py`).
 A directory is *complete* when all its entries are cached. The data version at which that held is
 stored with it. If the servers have a later version, the entries may be stale. They are retained
 until newer ones arrive, because an old listing is better than none, and the directory is marked as
-*wanted*, so that it is listed again (`client/coda/hoard/used_inodes.py`). Extended attributes are
+*wanted*, so that it is listed again (`client/coda/hoard/refresh.py`). Extended attributes are
 handled in the same way.
 
 Each entry change increments the data version of its directory. So if the number of entries that

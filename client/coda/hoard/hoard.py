@@ -3,7 +3,7 @@
 Kistler and Satyanarayanan (1992, section 4.3) use a list of paths with priorities, and a *hoard
 walk* (`walk.py`), which periodically fetches what is missing or stale.
 
-Files that a walk finds within the hoard's share of the cache (`members.py`) are never evicted, even
+Files that a walk finds within the hoard's share of the cache (``Members``) are never evicted, even
 on a full disk. Only a later, complete walk ends that protection. Priorities decide which files get
 the share.
 """
@@ -26,16 +26,13 @@ from ...wholefile.container import Container
 from ...wholefile.store import Containers
 from ..disconnected import records
 from ..disconnected.connectivity import State
-from ..disconnected.hoard_list import hoard_entries, put_hoard_entries
-from ..disconnected.local import Local
+from ..disconnected.local import Local, hoard_entries, put_hoard_entries
 from ..disconnected.records import HoardCheck, HoardEntry
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import decoded
 from .cached_versions import CachedVersions
-from .members import Members
-from .refresh import Refresher
-from .used_inodes import UsedInodes
-from .walk import Walk, Walked
+from .refresh import Refresher, UsedInodes
+from .walk import Members, Walk, Walked
 
 log = logging.getLogger(__name__)
 

@@ -10,8 +10,8 @@ from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr
 from ..disconnected.conflicts import Kind as ConflictKind
 from .draft import Draft
 from .permissions import Permissions
+from .placement import entry_of, report
 from .privacy import conceal_superseded, has_remote_work, lacks_protection
-from .reports import entry_of, report
 from .units import Item
 
 _SET = {"mode": "the permissions were", "uid": "the owner was", "gid": "the group was"}

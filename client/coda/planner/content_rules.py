@@ -6,14 +6,12 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.limits import MERGED_MAX_BYTES
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.file_sets import SUFFIXES, FileSet
-from ..disconnected.logged import EntryKey
+from ..disconnected.records import EntryKey
 from .attribute_rules import change_attributes
-from .draft import Draft
-from .facts import Ask
+from .draft import Ask, Draft
 from .permissions import may_still_write
-from .placement import Placement
+from .placement import CHANGED_TOO, REMOVED, Placement, entry_of, report
 from .privacy import may_receive
-from .reports import CHANGED_TOO, REMOVED, entry_of, report
 from .units import Item
 
 

@@ -1,27 +1,141 @@
 """The planner's working copy: the remote state and the bases, as the steps so far leave them.
 
-Arguments are local inode numbers and entries. Remote inodes are passed as their attributes.
+``Draft`` reads ``Facts``, and produces an ``Outcome`` for each change. Its arguments are local
+inode numbers and entries. Remote inodes are passed as their attributes.
+
+The planner does no I/O. If it needs a fact that is missing, it notes the question and continues
+with an assumption. A plan is valid only if no question is open; `reintegration/survey.py` answers
+the questions in bulk.
 """
 
 from collections.abc import Callable, Iterable, Iterator
 from copy import copy
 from dataclasses import dataclass, field, fields
-from typing import Any, Protocol
+from enum import IntEnum
+from typing import Any, NamedTuple, Protocol, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from ....fs import acl
 from ....fs.attributes import Attributes, Kind, was_only_invalidated
 from ....fs.messages.meta import Change, Publish, RemoveXattr, SetAttributes, SetXattr
 from ....fs.messages.modlog import Ancestor, Guard
+from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.inode_numbers import InodeNumbers
-from ..disconnected.logged import EntryKey, entries_of
-from ..disconnected.records import FIRST_LOCAL_INODE, Base
+from ..disconnected.records import FIRST_LOCAL_INODE, Base, EntryKey, entries_of
 from ..disconnected.tree import DEPTH_MAX, decoded
-from .facts import Ask, Facts
-from .outcomes import Effects, Outcome, Step
 from .permissions import Permissions
 from .units import Item, LocalState
+
+
+class Step(NamedTuple):
+    """One request, with remote inode numbers, for the logged change ``change``.
+
+    ``inode``, ``ancestors``: see ``BatchedChange``. ``source``: the local file whose data a Publish
+    sends. ``appended_from``: only the data from this offset on is sent, behind the remote data.
+    """
+
+    change: int
+    time_ns: int
+    request: Change[Any]
+    inode: int = 0
+    source: int = 0
+    appended_from: int | None = None
+    ancestors: tuple[Ancestor, ...] = ()
+
+
+class Listed(msgspec.Struct, array_like=True, frozen=True):
+    """A new conflict. ``ancestor``: the base whose contents it refers to. ``retained``: the local
+    file whose data moves to the quarantine."""
+
+    conflict: Conflict
+    ancestor: Attributes | None = None
+    retained: int = 0
+
+
+class Effects(msgspec.Struct, array_like=True):
+    """Updates of the journal, by local inode numbers. They are stored before the steps are sent."""
+
+    changes: list[int] = []
+    """The changes that leave the log."""
+    numbers: list[tuple[int, int]] = []
+    """New remote numbers; 0: the local inode no longer stands for a remote one."""
+    names: list[tuple[int, bytes, bytes]] = []
+    """See ``OfflineLog.renamed``."""
+    bases: list[tuple[Base, bool]] = []
+    """New bases, each with whether it has the remote permissions."""
+    conflicts: list[Listed] = []
+    moved_copies: list[tuple[RemoteEntry, RemoteEntry | None, str]] = []
+    """See ``Conflicts.moved``."""
+    diverged: list[int] = []
+    """The directories whose remote entries differ from the local ones."""
+    forked: list[tuple[int, bytes]] = []
+    """The entries of a file set that now has a conflict name."""
+    refused_entries: list[tuple[int, int, bytes]] = []
+    """See ``Tree.set_refused_entry``."""
+
+
+class Outcome(NamedTuple):
+    """What becomes of one logged change. ``unit``: the position of its unit in the plan."""
+
+    unit: int
+    steps: list[Step]
+    effects: Effects
+
+
+T = TypeVar("T")
+
+
+class Ask(IntEnum):
+    """The kinds of questions, each with its arguments and its answer."""
+
+    ATTRIBUTES = 1
+    """(inode): its attributes; None if it has no name."""
+    ENTRY = 2
+    """(directory, name): the inode, or 0."""
+    XATTRS = 3
+    """(inode): its extended attributes."""
+    TARGET = 4
+    """(symbolic link): its target."""
+    IS_BELOW = 5
+    """(inode, directory, its last known parent): whether all its names are below the directory."""
+    STARTS_ALIKE = 6
+    """(file, local inode, local version, length): whether both begin with the same bytes."""
+
+
+Question = tuple[Any, ...]
+
+
+class Facts:
+    """The answers so far, and the ``open`` questions. All inode numbers are remote."""
+
+    def __init__(self) -> None:
+        self.answers: dict[Question, Any] = {}
+        self.open: dict[Question, None] = {}
+        self.entries: dict[int, dict[bytes, int]] = {}
+        self.listed: set[int] = set()
+        """The directories that have no further ``entries``."""
+        self.as_cached: set[int] = set()
+        """The directories whose further entries are those of the base."""
+
+    def ask(self, question: Question, assumed: T) -> T:
+        """The answer to a question, or ``assumed``."""
+        if question not in self.answers:
+            self.open[question] = None
+        answer: T = self.answers.get(question, assumed)
+        return answer
+
+    def entry(self, entry: EntryKey, in_base: int) -> int:
+        """The inode of a name, or 0."""
+        directory, name = entry
+        found = self.entries.get(directory, {}).get(name)
+        if found is not None or directory in self.listed:
+            return found or 0
+        if directory not in self.as_cached:
+            self.open[Ask.ENTRY, *entry] = None
+        return in_base
+
 
 Xattrs = dict[bytes, bytes]
 FIRST_VERSION = 1

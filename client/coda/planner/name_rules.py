@@ -24,11 +24,11 @@ from ....fs.messages.meta import (
     Unlink,
 )
 from ..disconnected.conflicts import Kind as ConflictKind
-from ..disconnected.logged import EntryKey
+from ..disconnected.records import EntryKey
 from ..disconnected.tree import path_of
 from .draft import FIRST_VERSION, Draft
 from .permissions import Permissions, may_still_write
-from .placement import Placement
+from .placement import CHANGED_TOO, REMOVED, TAKEN, Placement, entry_of, report
 from .privacy import (
     conceal_superseded,
     has_remote_work,
@@ -36,7 +36,6 @@ from .privacy import (
     may_receive,
     opened_ancestor,
 )
-from .reports import CHANGED_TOO, REMOVED, TAKEN, entry_of, report
 from .units import Item
 
 

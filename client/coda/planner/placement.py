@@ -1,13 +1,16 @@
-"""Finds a remote directory and a free name for a local inode, and creates copies."""
+"""Finds a remote directory and a free name for a local inode, and creates and lists copies."""
 
 from collections.abc import Mapping
+from datetime import UTC, datetime
 from itertools import count
+from typing import Any
 
 from msgspec.structs import replace
 
 from ....fs import acl
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
+from ....fs.limits import NAME_MAX_BYTES
 from ....fs.messages.meta import (
     Create,
     MakeDirectory,
@@ -16,15 +19,128 @@ from ....fs.messages.meta import (
     SetAttributes,
     SetXattr,
 )
+from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
-from ..disconnected.logged import EntryKey
-from ..disconnected.tree import DEPTH_MAX, NO_VERSION, path_of
-from .conflict_names import conflict_name_at
-from .draft import Draft
-from .facts import Ask
+from ..disconnected.git_directory import git_directory_of
+from ..disconnected.records import EntryKey
+from ..disconnected.tree import DEPTH_MAX, NO_VERSION, Tree, path_of
+from .draft import Ask, Draft, Listed
 from .permissions import OWNER_ONLY, may_still_write
 from .privacy import opened_ancestor
-from .reports import CHANGED_TOO, REMOVED, TAKEN, entry_of, remote_entry, report
+
+CHANGED_TOO = "another client changed it as well"
+REMOVED = "another client removed it: the local version is kept"
+TAKEN = "another client created something else under this name"
+
+
+def entry_of(draft: Draft, inode: int) -> EntryKey:
+    """The entry under which an inode is listed. The top directory has an empty name in itself."""
+    if inode == draft.tree.top:
+        return inode, b""
+    return draft.entry(inode) or (draft.tree.top, f"inode {inode}".encode())
+
+
+def remote_entry(draft: Draft, entry: EntryKey) -> RemoteEntry:
+    """An entry as a conflict records it."""
+    directory, name = entry
+    for _ in range(DEPTH_MAX):
+        if draft.number(directory):
+            break
+        directory, above = entry_of(draft, directory)
+        name = above + b"/" + name
+    return RemoteEntry(draft.number(directory), name)
+
+
+def report(
+    draft: Draft,
+    kind: ConflictKind,
+    entry: EntryKey,
+    detail: str,
+    *,
+    has_ours: bool = False,
+    ancestor: Attributes | None = None,
+    retained: int = 0,
+    **fields: Any,
+) -> None:
+    """List a conflict. ``has_ours``: the local version has the remote name of the entry. For the
+    rest, see ``Listed`` and ``Conflict``."""
+    path, at = path_of(draft.tree, entry), remote_entry(draft, entry)
+    conflict = Conflict(
+        kind, path, "", detail, draft.time_ns, entry=at, until=draft.log.end, **fields
+    )
+    if has_ours:
+        copy = entry[0], draft.remote_name(entry)
+        conflict = replace(
+            conflict,
+            ours=path_of(draft.tree, copy),
+            our_entry=remote_entry(draft, copy),
+            our_version=None if conflict.companions else draft.lookup(entry),
+        )
+        if copy != entry:
+            conflict = replace(conflict, their_version=draft.lookup(entry, entry[1]))
+    if kind != ConflictKind.REFUSED and _is_own_work(draft, conflict.their_version, entry):
+        detail += "; the remote file was written on this machine under another name"
+        conflict = replace(conflict, detail=detail, has_own_work=True)
+    conflict = replace(conflict, is_pending=has_ours or bool(conflict.companions))
+    draft.effects.conflicts.append(Listed(conflict, ancestor, retained))
+    draft.effects.diverged.append(entry[0])
+
+
+def _is_own_work(draft: Draft, theirs: Attributes | None, entry: EntryKey) -> bool:
+    """Whether another client has moved to this entry a file that this mount wrote elsewhere."""
+    if theirs is None or theirs.kind is not Kind.FILE:
+        return False
+    inode = draft.to_local(theirs.inode)
+    is_elsewhere = entry not in (*draft.entries(inode), *draft.tree.names_of(inode))
+    is_ours = is_elsewhere and draft.number(inode) == theirs.inode
+    return is_ours and draft.tree.was_written_locally(inode, theirs.data_version)
+
+
+def conflict_name(
+    name: bytes, host: str, date: str, attempt: int, *, reserved: int = 0, is_ref: bool = False
+) -> bytes:
+    """A name for the local version of a file: ``report (conflict, laptop 2026-12-21).txt``.
+
+    Each ``attempt``, from 1 on, gives a different name. ``reserved``: the length of a suffix that
+    must still fit. ``is_ref``: the name must be valid as a Git reference, which has no space and no
+    two dots in a row (git-check-ref-format(1)): ``main.conflict-laptop-2026-12-21-143005``.
+    """
+    stem, dot, suffix = name.rpartition(b".")
+    if not stem or len(suffix) > 16:
+        stem, dot, suffix = name, b"", b""
+    again = [str(attempt)] if attempt > 1 else []
+    allowed = "-_" if is_ref else "-_."
+    clean = "".join(c if c.isascii() and (c.isalnum() or c in allowed) else "_" for c in host)[:64]
+    if is_ref:
+        note = "-".join([".conflict", clean, date, *again]).encode()
+    else:
+        note = f" (conflict, {' '.join([clean, date, *again])})".encode()
+    space = max(1, NAME_MAX_BYTES - len(note) - len(dot) - len(suffix) - reserved)
+    return _shortened(stem, space) + note + dot + suffix
+
+
+def conflict_name_at(
+    tree: Tree, entry: EntryKey, host: str, time_ns: int, attempt: int, reserved: int = 0
+) -> bytes:
+    """The ``conflict_name`` for an entry of the local tree."""
+    is_ref = git_directory_of(tree, entry[0]) is not None
+    # Git may have packed an earlier copy of the same day, which a file of its name would hide.
+    form = "%Y-%m-%d-%H%M%S" if is_ref else "%Y-%m-%d"
+    date = datetime.fromtimestamp(time_ns // 10**9, UTC).strftime(form)
+    return conflict_name(entry[1], host, date, attempt, reserved=reserved, is_ref=is_ref)
+
+
+def is_conflict_name(name: bytes) -> bool:
+    """Whether a name has one of the forms of ``conflict_name``."""
+    return b" (conflict, " in name or b".conflict-" in name
+
+
+def _shortened(stem: bytes, length: int) -> bytes:
+    """At most ``length`` bytes, without splitting a UTF-8 sequence."""
+    while 0 < length < len(stem) and stem[length] & 0xC0 == 0x80:
+        length -= 1
+    return stem[:length]
+
 
 RECREATED = "another client removed this directory; it was recreated for the local changes in it"
 OPENED = (

@@ -16,10 +16,8 @@ from ..disconnected.file_sets import FileSet
 from ..disconnected.inode_numbers import InodeNumbers
 from .attribute_rules import change_attributes
 from .content_rules import ContentRules
-from .draft import Contents, Draft, Progress
-from .facts import Facts
+from .draft import Contents, Draft, Facts, Outcome, Progress, Step
 from .name_rules import NameRules
-from .outcomes import Outcome, Step
 from .placement import Placement
 from .refusals import Refusals
 from .units import Item, LocalState, Unit

@@ -3,8 +3,7 @@
 from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import SetAttributes
 from ..disconnected.tree import path_of
-from .draft import Draft
-from .facts import Ask
+from .draft import Ask, Draft
 from .permissions import OWNER_ONLY
 
 

@@ -27,11 +27,11 @@ from ....fs.messages.meta import (
 from ....fs.process.quantities import format_size
 from ..disconnected.conflicts import Action, Redo
 from ..disconnected.conflicts import Kind as ConflictKind
-from ..disconnected.logged import entries_of, entry_freed_by
+from ..disconnected.records import entries_of, entry_freed_by
 from ..disconnected.tree import path_of
 from .attribute_rules import is_directory_time
 from .draft import Draft
-from .reports import entry_of, remote_entry, report
+from .placement import entry_of, remote_entry, report
 from .units import Item, Unit
 
 _MESSAGES = {

@@ -24,8 +24,10 @@ from ....fs.messages.meta import (
 )
 from ..disconnected.conflicts import Conflicts
 from ..disconnected.file_sets import FileSet
-from ..disconnected.logged import (
+from ..disconnected.offline_log import OfflineLog
+from ..disconnected.records import (
     EntryKey,
+    LoggedChange,
     directories_of,
     entries_of,
     entry_freed_by,
@@ -33,8 +35,6 @@ from ..disconnected.logged import (
     request_of,
     subject_of,
 )
-from ..disconnected.offline_log import OfflineLog
-from ..disconnected.records import LoggedChange
 from ..disconnected.tree import Tree
 
 

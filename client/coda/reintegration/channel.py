@@ -3,9 +3,14 @@
 A cache has one log on the servers, which remembers the reply to its last batch
 (`fs/messages/modlog.py`). The number and the effects of a batch are on stable storage before it is
 sent. After any interruption, a probe either returns the reply or consumes the number.
+
+``Ledger`` records in the journal what the servers have applied, in one commit. When an inode has no
+further changes in the log, the mount adopts its base as the remote version, and caches its data
+under that version.
 """
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from itertools import pairwise
 from typing import Any
@@ -13,6 +18,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from ....fs.attributes import Attributes, Kind
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
 from ....fs.limits import REINTEGRATED_AT_ONCE_MAX
@@ -34,13 +40,247 @@ from ....fs.messages.modlog import (
     Reintegrated,
 )
 from ...modlog.sender import BatchSender
+from ...wholefile.container import copy_into
+from ...wholefile.container_files import is_local_only
+from ...wholefile.store import Containers
+from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.local import Local
-from ..planner.outcomes import Effects, Outcome, Step
+from ..disconnected.records import (
+    FIRST_LOCAL_INODE,
+    Base,
+    EntryKey,
+    Sending,
+    entries_of,
+    inodes_of,
+    request_of,
+)
+from ..disconnected.servers import DisconnectableServers
+from ..planner.draft import Effects, Listed, Outcome, Step
 from ..planner.plan import Plan
-from .ledger import Ledger
+from ..resolution.digests import with_versions
 from .queries import UNREACHABLE, Queries
 from .upload import Prepared, RefusedError
 from .write_leases import WriteLeases
+
+_CONTENTS = ("data_version", "size", "stored_bytes", "mtime_ns")
+_PERMISSIONS = ("mode", "uid", "gid")
+
+
+class Ledger:
+    """``forget`` invalidates the mount's cache of inodes."""
+
+    def __init__(
+        self,
+        queries: Queries,
+        local: Local,
+        servers: DisconnectableServers,
+        containers: Containers,
+        forget: Callable[[list[int]], None],
+    ) -> None:
+        self.done = 0
+        """How many changes have left the log."""
+        self._queries = queries
+        self._local, self._log, self._tree = local, local.log, local.tree
+        self._servers, self._numbers = servers, servers.numbers
+        self._containers = containers
+        self._forget = forget
+
+    async def record(self, effects: Sequence[Effects], reply: Reintegrated) -> None:
+        """Record the effects of an applied transaction."""
+        numbers = dict(pair for one in effects for pair in one.numbers)
+        bases = {pair[0].attributes.inode: pair for one in effects for pair in one.bases}
+        remote = {one: numbers.get(one, self._numbers.to_remote(one)) for one in bases}
+        alive = [
+            number
+            for inode, number in remote.items()
+            if number and bases[inode][0].attributes.links
+        ]
+        found = await self._queries.attributes({number: number for number in alive})
+        conflicts = [[await self._completed(listed) for listed in one.conflicts] for one in effects]
+        # Nothing waits from here on.
+        self._renumber(numbers)
+        for one, listed in zip(effects, conflicts, strict=True):
+            self._note(one, listed)
+        changes = {inode: change for inode, change, _ in reply.versions}
+        settled: dict[int, Base | None] = {}
+        for inode, (base, is_same) in bases.items():
+            now = found.get(remote[inode])
+            is_exact = (
+                is_same and now is not None and changes.get(now.inode, now.change) == now.change
+            )
+            settled |= self._rebase(
+                replace(base, attributes=_as_based(base.attributes, now, is_exact=is_exact)), now
+            )
+        for number in (number for one in effects for number in one.changes):
+            settled |= self._log.done(number, self._log.change(number))
+            self.done += 1
+        self._log.sent()
+        for one in effects:
+            settled |= self._rename_set(one.forked, settled)
+        self.settle(settled)
+
+    async def _completed(self, listed: Listed) -> Conflict:
+        conflict, ancestor = (
+            await with_versions(self._queries.meta, listed.conflict),
+            listed.ancestor,
+        )
+        if ancestor is not None and ancestor.kind is Kind.FILE:
+            conflict = replace(
+                conflict, base=await self._containers.ancestor(ancestor.inode, ancestor)
+            )
+        if listed.retained:
+            self._log.note_channel(refused_until=self._log.end)
+            conflict = replace(conflict, ours=await self._quarantine(listed.retained))
+        return conflict
+
+    async def _quarantine(self, inode: int) -> str:
+        """Move the data of a file out of the cache, and return its path in the cache directory."""
+        container = original = self._containers.newest(inode)
+        if container is None or original is None:
+            return ""
+        if original.openings:  # open handles continue to use it
+            container = self._containers.make(inode, 0)
+            async with original.write_lock:
+                await copy_into(original, container)
+            if not original.changed:
+                self._containers.settle(original, 0, None)
+        await container.sync()
+        return self._containers.quarantine(container)
+
+    def _renumber(self, new: Mapping[int, int]) -> None:
+        numbers = self._numbers
+        former = [numbers.to_remote(one) for one in new if not numbers.is_local_only(one)]
+        for inode, remote in sorted(new.items(), key=lambda pair: pair[1]):
+            numbers.add(inode, remote or self._log.next_inode())  # a number that no server has
+        for remote in former:
+            if numbers.to_remote(numbers.to_local(remote)) != remote:
+                numbers.add(self._log.next_inode(), remote)  # two files need two local numbers
+
+    def _note(self, effects: Effects, conflicts: list[Conflict]) -> None:
+        for name in effects.names:
+            self._log.renamed(*name)
+        for moved in effects.moved_copies:
+            self._local.conflicts.moved(*moved)
+        for conflict in conflicts:
+            self._local.conflicts.add(conflict)
+        for directory in effects.diverged:
+            self._tree.mark_incomplete(directory)
+        for refused in effects.refused_entries:
+            self._tree.set_refused_entry(*refused)
+
+    def _rebase(self, base: Base, now: Attributes | None) -> dict[int, Base | None]:
+        """Store a base, or return it if the log has no change of its inode."""
+        attributes, entry = base.attributes, (base.parent, base.name)
+        if now is not None:
+            at = RemoteEntry(self._numbers.to_remote(base.parent), self._log.remote_name(*entry))
+            if at.name != base.name:
+                self._local.conflicts.replaced(at, replace(attributes, inode=now.inode))
+            if now.kind is Kind.DIRECTORY and now.data_version != attributes.data_version:
+                self._tree.mark_incomplete(attributes.inode)
+        if not self._log.touches(attributes.inode):
+            return {attributes.inode: base}
+        self._log.rebase(attributes, entry, base.xattrs)
+        return {}
+
+    def _rename_set(
+        self, entries: list[EntryKey], settled: Mapping[int, Base | None]
+    ) -> dict[int, Base | None]:
+        """Give a forked set its conflict name locally too, so that a program which has the set open
+        notices that before it creates the next journal."""
+        log, tree = self._log, self._tree
+        if not entries or any(map(log.trails.at, entries)):
+            return {}
+        directory = entries[0][0]
+        before = Base(tree.tables.inodes.require(directory).attributes())
+        for entry in entries:
+            tree.set_name(directory, log.remote_name(*entry), tree.find(*entry) or 0)
+            if log.remote_name(*entry) != entry[1]:
+                tree.set_name(*entry, 0)
+                log.renamed(*entry, entry[1])
+        self._servers.corrected([directory])
+        return {} if directory in settled or log.touches(directory) else {directory: before}
+
+    def settle(self, inodes: Mapping[int, Base | None]) -> None:
+        """Adopt the bases of inodes that have no further changes in the log, and commit."""
+        for inode, base in inodes.items():
+            known, remote = self._tree.inode(inode), self._numbers.to_remote(inode)
+            if base is None or known is None or remote >= FIRST_LOCAL_INODE:
+                continue
+            attributes = replace(base.attributes, inode=inode)
+            if attributes.links and not known.links:  # a lookup finds it again if it was kept
+                attributes = replace(attributes, links=0, change=attributes.change - 1)
+            self._tree.adopt(attributes)
+            self._local.conflicts.sent(replace(attributes, inode=remote))
+            container = self._containers.newest(inode)
+            if container is not None and container.changed:
+                self._containers.rebase(container, attributes.data_version, attributes.size)
+            elif container is not None:
+                is_current = container.version == known.data_version
+                if is_current and (known.links or not is_local_only(container)):
+                    self._containers.settle(container, attributes.data_version, container.checksum)
+                elif is_local_only(container):  # its data was never sent
+                    self._containers.settle(container, 0, None)
+                self._containers.review(container)
+        self._forget(list(inodes))
+        self._local.journal.commit()
+
+    async def record_batch(self, sending: Sending, reply: Reintegrated | None) -> None:
+        """Record a batch without effects of its own: one of the write-back log, or of an earlier
+        release. Its refused changes stay in the log."""
+        if reply is None or (sending.group is not None and reply.refused):
+            self._log.sent()
+            return
+        refused = {one.at for one in reply.refused}
+        done = {
+            one: self._log.change(one)
+            for at, one in enumerate(sending.changes)
+            if one and at not in refused
+        }
+        made = {change.made for change in done.values()}
+        numbers = {inode: remote for inode, remote in sending.made if inode in made}
+        numbers |= {
+            inode: remote for inode, remote, *_ in (sending.group.files if sending.group else ())
+        }
+        versions = {remote: version for remote, _, version in reply.versions}
+        requests = [request_of(change) for change in done.values()]
+        written = {one.inode: one for one in requests if isinstance(one, Publish)}
+        own = Counter(directory for one in requests for directory, _ in entries_of(one))
+        effects = Effects(list(done), list(numbers.items()))
+        for inode in sorted(
+            {one for pair in zip(done.values(), requests, strict=True) for one in inodes_of(*pair)}
+        ):
+            known = self._tree.tables.inodes.require(inode).attributes()
+            base = self._log.base(inode) or Base(
+                replace(known, size=0), *self._tree.entry(inode) or ()
+            )
+            before = replace(base.attributes, links=max(1, known.links))
+            version = versions.get(numbers.get(inode) or self._numbers.to_remote(inode))
+            if version and (
+                inode in numbers or inode in written or version == before.data_version + own[inode]
+            ):
+                before = replace(before, data_version=version, size=written.get(inode, before).size)
+            effects.bases.append((replace(base, attributes=before), True))
+        await self.record([effects], reply)
+
+
+def _as_based(base: Attributes, now: Attributes | None, *, is_exact: bool) -> Attributes:
+    """The remote attributes, without the changes of other clients that are not merged yet.
+    ``is_exact``: there are none of the permissions."""
+    if now is None:
+        return base
+    fields = (*_CONTENTS * (now.data_version != base.data_version), *_PERMISSIONS * (not is_exact))
+    fields += ("links",) * (now.kind is Kind.FILE and now.links > base.links)
+    if not fields:
+        return replace(now, inode=base.inode)
+    # The servers never had this state, so their next reply must count as a real change.
+    hidden = {field: getattr(base, field) for field in fields}
+    return replace(
+        now,
+        inode=base.inode,
+        change=now.change - 1,
+        ctime_ns=now.ctime_ns - (not now.content_version),
+        **hidden,
+    )
 
 
 class Channel:

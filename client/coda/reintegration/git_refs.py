@@ -25,15 +25,13 @@ from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.git_directory import PACKED, REFS, Name, git_directory_of, parse_packed
 from ..disconnected.local import Local
-from ..disconnected.logged import entries_of, request_of
-from ..disconnected.records import LoggedChange, Origin
+from ..disconnected.records import LoggedChange, Origin, entries_of, request_of
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import path_of
-from ..planner.conflict_names import conflict_name_at
 from ..planner.draft import is_unchanged
-from ..planner.reports import CHANGED_TOO
+from ..planner.placement import CHANGED_TOO, conflict_name_at
 from ..planner.units import LocalState
-from .ledger import Ledger
+from .channel import Ledger
 from .owners import create_inode
 from .queries import UNREACHABLE, Queries
 

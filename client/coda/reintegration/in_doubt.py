@@ -33,9 +33,17 @@ from ....metaserver.state import keys
 from ...servers.interface import MetaServers
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
-from ..disconnected.logged import entries_of, inodes_of, request_of
 from ..disconnected.offline_log import OfflineLog
-from ..disconnected.records import DOUBT, Attempt, Base, Doubt, LoggedChange
+from ..disconnected.records import (
+    DOUBT,
+    Attempt,
+    Base,
+    Doubt,
+    LoggedChange,
+    entries_of,
+    inodes_of,
+    request_of,
+)
 from ..disconnected.tree import decoded
 
 Applied = list[tuple[Attempt, Any]]

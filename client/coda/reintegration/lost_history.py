@@ -31,7 +31,7 @@ from ....fs.ports.disk import Disk
 from ....metaserver.state import keys
 from ...vfs.core import Core
 from ...wholefile.container import Container
-from ...wholefile.paths import is_local_only
+from ...wholefile.container_files import is_local_only
 from ...wholefile.store import Containers
 from ..disconnected.conflicts import Action, Conflict, Redo, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind

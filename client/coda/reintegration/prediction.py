@@ -19,11 +19,15 @@ from ....fs.messages.meta import (
 )
 from ....fs.process.quantities import format_size
 from ..disconnected.local import Local
-from ..disconnected.logged import inodes_of, request_of, subject_of
-from ..disconnected.records import FIRST_LOCAL_INODE, LoggedChange
+from ..disconnected.records import (
+    FIRST_LOCAL_INODE,
+    LoggedChange,
+    inodes_of,
+    request_of,
+    subject_of,
+)
 from ..disconnected.tree import Tree, path_of
-from ..planner.draft import Progress
-from ..planner.facts import Facts
+from ..planner.draft import Facts, Progress
 from ..planner.plan import Plan, Setting, plan
 from ..planner.units import LocalState, units_of
 from .survey import Survey

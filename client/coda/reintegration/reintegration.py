@@ -29,21 +29,18 @@ from ...vfs.core import Core
 from ...wholefile.store import Containers
 from ..disconnected.connectivity import AGEING_MS, NS_PER_MS, State
 from ..disconnected.local import Local
-from ..disconnected.logged import request_of
-from ..disconnected.records import LoggedChange
+from ..disconnected.records import LoggedChange, request_of
 from ..disconnected.servers import DisconnectableServers
 from ..planner.plan import Setting
 from ..resolution.digests import complete_records
 from . import in_doubt
-from .channel import Channel
+from .channel import Channel, Ledger
 from .git_refs import GitReferences
-from .ledger import Ledger
 from .open_files import OpenFileReview
-from .pauses import RETRY_MIN_S, Pauses
+from .pauses import RETRY_MIN_S, Pauses, Revalidation
 from .prediction import Planned, Prediction
 from .queries import Queries
 from .resuming import Uploader
-from .revalidation import Revalidation
 from .sender import Sender
 from .survey import Survey
 from .upload import Uploads

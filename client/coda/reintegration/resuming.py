@@ -2,34 +2,259 @@
 
 An upload reads a frozen view of its container (`client/wholefile/frozen.py`). It writes the staging
 file in steps of a few seconds, each synced and committed, so an interruption loses at most one step
-(`partial_uploads.py`). It is interrupted as soon as the mount is disconnected.
+(``PartialUploads``). It is interrupted as soon as the mount is disconnected.
+
+The data is in a staging file, which the leader retains beyond the session (``KeepUpload``). If the
+container changes before the upload is resumed, the changed ranges are sent again.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Sequence
-from contextlib import ExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from itertools import islice
 
+import trio
+
+from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.limits import KIB, MIB
-from ....fs.messages.meta import KeepUpload
+from ....fs.messages.meta import DiscardUpload, KeepUpload
+from ....fs.ports.clock import Clock
+from ....metaserver.state import keys
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.file import File
+from ...servers.interface import MetaServers
 from ...vfs.core import Core
 from ...wholefile.container import Container
+from ...wholefile.delta.bases import lookalike
+from ...wholefile.delta.by_size import is_large, is_similar
 from ...wholefile.frozen import Frozen, frozen
 from ...wholefile.store import Containers
 from ...wholefile.transfer import Transfers
 from ..disconnected.connectivity import NS_PER_MS
+from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
+from ..disconnected.records import PARTIAL_UPLOAD, Base, PartialUpload
 from ..disconnected.servers import DisconnectableServers
-from .bases import LoggedBases
-from .partial_uploads import PartialUploads, Progress
+from ..disconnected.tree import decoded
 from .queries import UNREACHABLE
-from .step_size import StepSize
+
+GROWTH_MAX = 16
+
+
+class StepSize:
+    """A step size that starts small and adapts to the duration of the steps."""
+
+    def __init__(self, clock: Clock, first_bytes: int, max_bytes: int, target_ms: int) -> None:
+        self.bytes = min(first_bytes, max_bytes)
+        self._clock = clock
+        self._min_bytes = self.bytes // 4
+        self._max_bytes = max_bytes
+        self._target_ns = target_ms * NS_PER_MS
+
+    @contextmanager
+    def step(self, length: int) -> Iterator[None]:
+        """Measure a step of ``length`` bytes. A step that fails is not counted."""
+        began_ns = self._clock.monotonic_ns()
+        yield
+        took_ns = max(1, self._clock.monotonic_ns() - began_ns)
+        fitting = min(length * self._target_ns // took_ns, length * GROWTH_MAX)
+        if took_ns <= self._target_ns:
+            fitting = max(fitting, self.bytes)
+        self.bytes = max(self._min_bytes, min(fitting, self._max_bytes))
+
 
 log = logging.getLogger(__name__)
+
+
+class Progress:
+    """The state of one staging file, relative to the frozen view that was written last."""
+
+    def __init__(self, container: Container, source: int, done: IntervalSet) -> None:
+        self.container = container
+        self.source = source
+        self.source_size = 0
+        self.done = done
+        """The staging file has these ranges, committed and synced."""
+        self.stale = IntervalSet()
+        """The staging file has older data in these ranges, so zeros must be written too."""
+        self.doubtful = IntervalSet()
+        """Writes to these ranges were interrupted, and may still arrive."""
+        self._changed = IntervalSet()
+
+    def follow(self, view: Frozen) -> None:
+        """Collect the changes of the container since ``view`` was made, until ``close``."""
+        self.close()
+        self._changed = IntervalSet(view.modified)
+        self.container.watch(self._note_change)
+
+    def _note_change(self, start: int, end: int) -> None:
+        self._changed.add(start, end)
+
+    def catch_up(self, view: Frozen) -> bool:
+        """Continue with a newer view. Return False if the staging file is unusable, because a late
+        write could overwrite newer data."""
+        if any(self.doubtful.intersects(start, end) for start, end in self._changed):
+            return False
+        for start, end in self._changed:
+            for outdated in self.done.within(start, end):
+                self.stale.add(*outdated)
+            self.done.remove(start, end)
+        self.follow(view)
+        return True
+
+    def remaining(self, view: Frozen) -> list[Range]:
+        """The ranges that must still be written."""
+        wanted = IntervalSet([*view.data, *self.stale.within(0, view.size)])
+        return [gap for start, end in wanted for gap in self.done.gaps(start, end)]
+
+    def close(self) -> None:
+        """Stop following the container."""
+        self.container.unwatch(self._note_change)
+
+
+class PartialUploads:
+    """The partial uploads of one mount, by local inode number."""
+
+    def __init__(self, local: Local) -> None:
+        self._journal = local.journal
+        self._log = local.log
+        self._live: dict[int, Progress] = {}
+        self._records = {
+            keys.last_number(key): decoded(PartialUpload, packed)
+            for key, packed in self._journal.scan(PARTIAL_UPLOAD)
+        }
+
+    def resume(self, view: Frozen) -> Progress | None:
+        """The progress of an earlier upload of the same container, if it is usable."""
+        progress, record = self._live.get(view.inode), self._records.get(view.inode)
+        if progress is None and record is not None and record.content == _content_of(view):
+            done = IntervalSet(record.done)
+            progress = self._live[view.inode] = Progress(view.original, record.source, done)
+            progress.source_size = record.source_size
+            progress.doubtful = IntervalSet(progress.done.gaps(0, view.size))
+        if progress is None or progress.container is not view.original:
+            return None
+        return progress if progress.catch_up(view) else None
+
+    async def before_writing(self, view: Frozen) -> None:
+        """Durably invalidate a record of different contents, which must not be found after a power
+        loss once the staging file has newer data."""
+        record = self._records.get(view.inode)
+        if record is not None and record.done and record.content != _content_of(view):
+            self._put(view.inode, PartialUpload(record.source, 0, _NO_CONTENT, []))
+            await self._journal.sync()
+
+    def note(self, view: Frozen, progress: Progress) -> None:
+        """Record the progress. After a restart it is valid only for a closed container with the
+        same version and checksum."""
+        self._live[view.inode] = progress
+        progress.follow(view)
+        is_durable = not (view.changed or progress.stale)
+        content = (is_durable and _content_of(view)) or _NO_CONTENT
+        done = list(progress.done) if is_durable else []
+        self._put(view.inode, PartialUpload(progress.source, progress.source_size, content, done))
+
+    def _put(self, inode: int, record: PartialUpload) -> None:
+        self._records[inode] = record
+        self._journal.put(keys.numbered(PARTIAL_UPLOAD, inode), pack(record))
+        self._commit()
+
+    def _commit(self) -> None:
+        try:
+            self._journal.commit()
+        except TideError as error:  # the next commit includes the record
+            log.debug("the progress of an upload is not stored yet: %s", error)
+
+    def has(self, inode: int) -> bool:
+        """Whether there is a staging file for an inode."""
+        return inode in self._records
+
+    async def discard(self, meta: MetaServers, inode: int) -> None:
+        """Let the servers delete the staging file of an inode, if there is one."""
+        progress = self._live.pop(inode, None)
+        if progress is not None:
+            progress.close()
+        record = self._records.get(inode)
+        if record is None:
+            return
+        self._put(inode, PartialUpload(record.source, 0, _NO_CONTENT, []))
+        try:
+            await meta.call(DiscardUpload(record.source))
+        except TideError as error:
+            if error.code in UNREACHABLE:
+                raise
+            log.info("the servers delete an unfinished upload when it expires: %s", error)
+        del self._records[inode]
+        self._journal.delete(keys.numbered(PARTIAL_UPLOAD, inode))
+        self._commit()
+
+    async def discard_obsolete(self, meta: MetaServers) -> None:
+        """Discard the staging files of all files whose data has left the log."""
+        for inode in [inode for inode in self._records if not self._log.stores(inode)]:
+            await self.discard(meta, inode)
+
+
+_NO_CONTENT = 0, 0, 0
+
+
+def _content_of(view: Frozen) -> tuple[int, int, int] | None:
+    """The identity of the contents across a restart; None if they have none."""
+    return None if view.changed else (view.version, view.size, view.checksum)
+
+
+CHANGES_PER_TURN = 500
+REPLACED_MAX = 3
+
+
+class LoggedBases:
+    """Implements ``Bases`` for reintegration.
+
+    A save that renames or removes the old file deletes its container, but the servers have the file
+    until that change is sent. The offline log identifies it.
+    """
+
+    def __init__(self, local: Local, numbers: InodeNumbers, containers: Containers) -> None:
+        self._log = local.log
+        self._tree = local.tree
+        self._numbers = numbers
+        self._containers = containers
+        self._replaced: dict[int, Base] = {}
+        """Large files that lose a name in the changes up to ``_read``."""
+        self._read = 0
+
+    def cached(self, inode: int, size: int) -> list[Container]:
+        """Reintegration fetches no containers."""
+        return []
+
+    async def on_servers(self, container: Container) -> list[int]:
+        await self._read_log()
+        dentry = self._tree.entry(container.inode)
+        ranked = sorted(
+            ((base.parent, base.name) != dentry, abs(base.attributes.size - container.size), inode)
+            for inode, base in self._replaced.items()
+            if (base.parent, base.name) == dentry
+            or is_similar(container.size, base.attributes.size)
+        )
+        found = [container.inode, *(inode for *_, inode in ranked[:REPLACED_MAX])]
+        similar = lookalike(container, self._containers.by_size.near(container.size))
+        if similar is not None:
+            found.append(similar.inode)
+        known = (inode for inode in dict.fromkeys(found) if not self._numbers.is_local_only(inode))
+        return [self._numbers.to_remote(inode) for inode in known]
+
+    async def _read_log(self) -> None:
+        while changes := list(islice(self._log.all(self._read), CHANGES_PER_TURN)):
+            self._read = changes[-1][0]
+            for _, change in changes:
+                for inode in filter(None, (change.target, change.displaced)):
+                    base = self._log.base(inode)
+                    if base is not None and is_large(base.attributes.stored_bytes):
+                        self._replaced[inode] = base
+            await trio.lowlevel.checkpoint()
+
 
 STEP_MS = 3_000
 STEP_FIRST_BYTES = 256 * KIB

@@ -30,11 +30,9 @@ from ....fs.replicated_limits import GUARDS_MAX
 from ...vfs.core import Core
 from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
-from ..disconnected.logged import inodes_of
-from ..disconnected.records import LoggedChange
+from ..disconnected.records import LoggedChange, inodes_of
 from ..disconnected.tree import DEPTH_MAX
-from ..planner.draft import Progress
-from ..planner.facts import Ask, Facts
+from ..planner.draft import Ask, Facts, Progress
 from ..planner.plan import Plan, Setting, plan, plan_open_set
 from ..planner.units import LocalState, Unit, units_of
 from .channel import Channel
@@ -42,7 +40,7 @@ from .git_refs import GitReferences
 from .owners import limited_owner
 from .pauses import Pauses
 from .queries import UNREACHABLE, Queries
-from .step_size import StepSize
+from .resuming import StepSize
 from .survey import Survey
 from .upload import RefusedError, Uploads
 

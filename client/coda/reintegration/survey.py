@@ -1,4 +1,4 @@
-"""Answers the planner's questions about the remote state (`planner/facts.py`)."""
+"""Answers the planner's questions about the remote state (``Facts``)."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -10,7 +10,7 @@ from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.meta import ReadLink
 from ...wholefile.workers import each
 from ..disconnected.inode_numbers import InodeNumbers
-from ..planner.facts import Ask, Facts, Question
+from ..planner.draft import Ask, Facts, Question
 from ..planner.plan import Plan
 from ..planner.units import Cache
 from .queries import AT_ONCE, UNREACHABLE, Queries

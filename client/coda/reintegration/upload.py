@@ -15,7 +15,7 @@ from ...vfs.core import Core
 from ...wholefile.container import Container, aligned, exactly, pieces
 from ...wholefile.frozen import Frozen
 from ...wholefile.workers import each
-from ..planner.outcomes import Step
+from ..planner.draft import Step
 from ..planner.plan import Plan
 from .queries import UNREACHABLE
 from .resuming import ResumingTransfers, Uploader

@@ -2,7 +2,7 @@
 
 A program that saves by renaming closes the new file before the rename reveals which file it
 replaces, and other mounts see only that a name has another inode. So candidates are chosen by size
-and directory, and tested with probes (`probes.py`).
+and directory, and tested with probes (`matching.py`).
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from ....fs.errors import TideError
 from ....fs.limits import BUFFERED_FILE_MAX_BYTES
 from ...vfs.metadata import Metadata
 from ..container import Container
-from ..paths import is_local_only
+from ..container_files import is_local_only
 from ..store import Containers
 from .by_size import is_large, is_similar
-from .local import LocalFile
+from .matching import LocalFile
 
 CACHED_MAX = 4
 SIBLINGS_MAX = 2

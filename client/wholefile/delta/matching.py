@@ -1,15 +1,225 @@
-"""Finds the segments of a wanted file that a basis has, too."""
+"""Finds the segments of a wanted file that a basis has, too.
 
+Before two files are fingerprinted, a cheap test guesses whether they have data in common.
+A few short *probes* of one file are searched for in the other, near the same distance from the
+start and from the end. A wrong guess costs time or bandwidth, never correctness.
+
+No remote read is retried or cached: after a failure the whole file is transferred instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 import trio
 
-from ....fs.fingerprints import ZEROS, Segment
-from ....fs.limits import CONTAINER_PIECES_IN_FLIGHT
-from ...cache.intervals import IntervalSet
+from ....fs.errors import Code, TideError
+from ....fs.fingerprints import ZEROS, Segment, split_segments, unpack_segments
+from ....fs.limits import (
+    CHUNK_BYTES,
+    CONTAINER_PIECES_IN_FLIGHT,
+    FINGERPRINTED_MAX_BYTES,
+    KIB,
+    LAYOUT_CHUNKS_MAX,
+    MIB,
+)
+from ....fs.messages.locations import ChunkLocation
+from ....fs.messages.meta import GetExtents
+from ...cache.intervals import IntervalSet, Range
+from ...file_io.backend import Backend, fetch_layout
+from ..container import Container
 from ..workers import together
-from .local import LocalFile
-from .remote import RemoteFile
+
+
+class RemoteFile:
+    """A remote file, created by ``find_remote``. ``chunks``: by index; empty for inline data."""
+
+    def __init__(
+        self, backend: Backend, size: int, version: int, chunks: list[ChunkLocation]
+    ) -> None:
+        self._servers = backend.chunks
+        self.size = size
+        self.version = version
+        self.chunks = {
+            location.index: location for location in chunks if location.index * CHUNK_BYTES < size
+        }
+
+    def _range(self, index: int) -> Range:
+        return index * CHUNK_BYTES, min(self.size, (index + 1) * CHUNK_BYTES)
+
+    @property
+    def chunk_ranges(self) -> list[Range]:
+        """The range of each chunk in the file."""
+        return [self._range(index) for index in sorted(self.chunks)]
+
+    async def stored(self) -> IntervalSet:
+        """The ranges that are not holes, by blocks."""
+        found = IntervalSet()
+
+        async def query(location: ChunkLocation) -> None:
+            first, last = self._range(location.index)
+            for start, end in await self._servers.stored_ranges(location):
+                found.add(first + max(0, start), min(last, first + end))
+
+        await together(query, self.chunks.values(), CONTAINER_PIECES_IN_FLIGHT)
+        return found
+
+    async def sample(self, ranges: list[Range]) -> Sample:
+        """Probes from these ranges, which are within chunks of the file."""
+        sample = Sample(self.size)
+
+        async def read(offset: int) -> None:
+            index, within = divmod(offset, CHUNK_BYTES)
+            length = min(PROBE_BYTES, CHUNK_BYTES - within)
+            found = await self._servers.read(self.chunks[index], within, length)
+            sample.add(offset, b"".join(found))
+
+        await together(read, positions(ranges), PROBES_MAX)
+        return sample
+
+    async def segments(self, seed: int) -> list[Segment]:
+        """The segments of all chunks, in order. None of them crosses the end of a chunk."""
+        found: dict[int, list[Segment]] = {}
+
+        async def query(location: ChunkLocation) -> None:
+            found[location.index] = await self._segments_of(location, seed)
+
+        await together(query, self.chunks.values(), CONTAINER_PIECES_IN_FLIGHT)
+        return [segment for index in sorted(found) for segment in found[index]]
+
+    async def _segments_of(self, location: ChunkLocation, seed: int) -> list[Segment]:
+        first, last = self._range(location.index)
+        found: list[Segment] = []
+        start = first
+        while True:
+            end = min(last, start + FINGERPRINTED_MAX_BYTES)
+            packed = await self._servers.fingerprints(location, start - first, end - start, seed)
+            more = unpack_segments(packed, start)
+            if more and more[-1].end > end:
+                raise TideError(Code.MALFORMED, f"too many segments of chunk {location.handle:x}")
+            found += more
+            if end == last or not more or more[-1].end < end:
+                return found
+            start = found.pop().start  # its boundary is the end of the request, not content-defined
+
+
+async def find_remote(backend: Backend, inode: int) -> RemoteFile:
+    """The current version of a file; LAYOUT_CHANGED if it changes meanwhile."""
+    layout = await fetch_layout(backend, inode, 0, LAYOUT_CHUNKS_MAX)
+    size, version = layout.attributes.size, layout.attributes.data_version
+    chunks = list(layout.chunks)
+    at = LAYOUT_CHUNKS_MAX * CHUNK_BYTES
+    while at < size:
+        extents = await backend.meta.call(GetExtents(inode, at))
+        versions = {extents.attributes.data_version}
+        for start, end in [] if extents.inline else extents.ranges:
+            stop = -(-end // CHUNK_BYTES)
+            for first in range(start // CHUNK_BYTES, stop, LAYOUT_CHUNKS_MAX):
+                count = min(LAYOUT_CHUNKS_MAX, stop - first)
+                layout = await fetch_layout(backend, inode, first, count)
+                versions.add(layout.attributes.data_version)
+                chunks += layout.chunks
+        if versions != {version}:
+            raise TideError(Code.LAYOUT_CHANGED, f"inode {inode} is being changed")
+        at = max(extents.until, at + 1)
+    return RemoteFile(backend, size, version, chunks)
+
+
+PROBE_BYTES = 256
+PROBES_MIN, PROBES_MAX = 2, 8
+BYTES_PER_PROBE = 2 * MIB
+REACH_MIN_BYTES, REACH_MAX_BYTES = 32 * KIB, MIB
+"""How far a probe may have moved: 1/256 of the file, within these limits."""
+
+
+def positions(ranges: Sequence[Range]) -> list[int]:
+    """Where to take probes: evenly spread over the ranges."""
+    total = sum(end - start for start, end in ranges)
+    count = min(PROBES_MAX, max(PROBES_MIN, total // BYTES_PER_PROBE))
+    wanted = [total * (2 * number + 1) // (2 * count) for number in range(count)]
+    found, before = [], 0
+    for start, end in ranges:
+        found += [start + at - before for at in wanted if 0 <= at - before < end - start]
+        before += end - start
+    return found
+
+
+class Sample:
+    """The probes of a file of ``size`` bytes. It is false if it has none."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._probes: dict[int, bytes] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._probes)
+
+    def add(self, offset: int, probe: bytes) -> None:
+        """Add a probe, unless it is one repeated byte: unrelated files have such runs, too."""
+        if probe.strip(probe[:1]):
+            self._probes[offset] = probe
+
+    def searches(self, size: int) -> Iterator[tuple[bytes, int, int]]:
+        """Each probe, with the offset and length of its search window in a file of this size."""
+        reach = min(REACH_MAX_BYTES, max(REACH_MIN_BYTES, size // 256))
+        growth = size - self._size
+        for offset, probe in sorted(self._probes.items()):
+            for shift in (0, growth) if abs(growth) > reach else (0,):
+                start = max(0, offset + shift - reach)
+                end = min(size, offset + shift + reach + len(probe))
+                if start < end:
+                    yield probe, start, end - start
+
+
+class LocalFile:
+    """A container opened through a separate descriptor, so it may be renamed or evicted meanwhile,
+    and does not count as used. Its data may change too: the caller must check the fingerprints."""
+
+    def __init__(self, container: Container) -> None:
+        self.size = container.size
+        self._data = IntervalSet(container.data)
+        self._file = container.open_again()
+
+    def __enter__(self) -> LocalFile:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._file.close()
+
+    async def read(self, offset: int, length: int) -> bytes:
+        """Read data, less at the end of the file."""
+        found = self._file.read_nowait(offset, length)
+        return await self._file.read(offset, length) if found is None else found
+
+    async def segments(self, seed: int) -> list[Segment]:
+        """The segments of all data, in order."""
+        found: list[Segment] = []
+        for start, end in self._data:
+            found += await split_segments(self.read, start, end, seed)
+        return found
+
+    async def resembles(self, sample: Sample) -> bool:
+        """Whether the file has one of the probes."""
+        for probe, offset, length in sample.searches(self.size):
+            if probe in await self.read(offset, length):
+                return True
+        return False
+
+    def resembles_nowait(self, sample: Sample) -> bool:
+        """Whether the part of the file in the page cache has one of the probes."""
+        return any(
+            probe in (self._file.read_nowait(offset, length) or b"")
+            for probe, offset, length in sample.searches(self.size)
+        )
+
+    def sample_nowait(self) -> Sample:
+        """The probes that are in the page cache."""
+        sample = Sample(self.size)
+        for offset in positions(list(self._data)):
+            sample.add(offset, self._file.read_nowait(offset, PROBE_BYTES) or b"")
+        return sample
+
 
 SEGMENTS_PER_TURN = 4096
 """Matching yields to other tasks after this many segments."""

@@ -16,10 +16,7 @@ from ...file_io.file import File
 from ..container import Container, aligned
 from .bases import Bases
 from .by_size import is_large
-from .local import LocalFile
-from .matching import compare
-from .probes import Sample
-from .remote import RemoteFile, find_remote
+from .matching import LocalFile, RemoteFile, Sample, compare, find_remote
 
 log = logging.getLogger(__name__)
 

@@ -24,9 +24,7 @@ from ...vfs.core import Core
 from ..container import Container, exactly, pieces
 from .bases import Bases
 from .by_size import is_large
-from .local import LocalFile
-from .matching import compare
-from .remote import RemoteFile, find_remote
+from .matching import LocalFile, RemoteFile, compare, find_remote
 
 log = logging.getLogger(__name__)
 

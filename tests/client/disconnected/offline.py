@@ -1,8 +1,8 @@
 """An offline client for tests: the real emulator on a fully cached tree."""
 
 from tidefs.client.coda.disconnected.emulator import Emulator
-from tidefs.client.coda.disconnected.logged import request_of
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
+from tidefs.client.coda.disconnected.records import request_of
 from tidefs.client.coda.disconnected.replies import Replies
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack

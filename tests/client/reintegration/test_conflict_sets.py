@@ -2,8 +2,7 @@
 
 import pytest
 from tidefs.client.coda.planner import content_rules
-from tidefs.client.coda.resolution.inspection import Inspector
-from tidefs.client.coda.resolution.locator import Locator
+from tidefs.client.coda.resolution.inspection import Inspector, Locator
 from tidefs.fs.ids import ROOT
 
 

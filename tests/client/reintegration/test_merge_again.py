@@ -4,8 +4,7 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.reintegration import sender
-from tidefs.client.coda.reintegration.channel import Channel
-from tidefs.client.coda.reintegration.ledger import Ledger
+from tidefs.client.coda.reintegration.channel import Channel, Ledger
 from tidefs.tests.client.reintegration.test_merge_table import ROWS, play
 
 

@@ -4,8 +4,7 @@ import struct
 
 import pytest
 from msgspec.structs import astuple
-from tidefs.client.coda.disconnected.logged import request_of
-from tidefs.client.coda.disconnected.records import DOUBT, Attempt, Doubt
+from tidefs.client.coda.disconnected.records import DOUBT, Attempt, Doubt, request_of
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs import acl

@@ -3,7 +3,7 @@
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.coda.reintegration.ledger import Ledger
+from tidefs.client.coda.reintegration.channel import Ledger
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.volumes import Settings, SetVolume

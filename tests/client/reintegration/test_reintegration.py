@@ -4,9 +4,8 @@ kills."""
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order, State
-from tidefs.client.coda.disconnected.logged import request_of
-from tidefs.client.coda.planner.placement import RECREATED
-from tidefs.client.coda.planner.reports import CHANGED_TOO
+from tidefs.client.coda.disconnected.records import request_of
+from tidefs.client.coda.planner.placement import CHANGED_TOO, RECREATED
 from tidefs.client.coda.reintegration import sender
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.coda.reintegration.sender import Sender

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 from tidefs.client.coda.disconnected.records import HoardCheck
-from tidefs.client.coda.hoard import used_inodes
+from tidefs.client.coda.hoard import refresh
 from tidefs.client.coda.hoard.hoard import open_hoard
 from tidefs.client.wholefile import store
 from tidefs.client.wholefile.transfer import Transfers
@@ -222,7 +222,7 @@ async def test_the_number_of_cached_inodes_is_limited(autojump_clock, cluster, m
         await mount.hoard.walk()
         await trio.sleep(SOON)
         assert mount.local.tree.count == 111
-        monkeypatch.setattr(used_inodes, "OFFLINE_INODES_MAX", 50)
+        monkeypatch.setattr(refresh, "OFFLINE_INODES_MAX", 50)
         monkeypatch.setattr("tidefs.client.coda.hoard.refresh.RECENT", 0)
         await trio.sleep(SOON)
         assert mount.local.tree.count <= 50

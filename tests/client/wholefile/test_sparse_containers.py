@@ -2,10 +2,10 @@
 
 import pytest
 import xxhash
-from tidefs.client.coda.contents.tails import Tails
 from tidefs.client.coda.disconnected.records import LOCAL_VERSIONS
 from tidefs.client.wholefile.container import checksum_read
 from tidefs.client.wholefile.opening import open_containers, versions_in
+from tidefs.client.wholefile.tails import Tails
 from tidefs.fs.limits import MIB
 from tidefs.fs.ports.disk_real import RealDisk
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ....fs.limits import CONTAINER_PIECE_BYTES
-from ...wholefile.container import CHECKSUM_END, SPARSE, Container, checksum_read, sum_of
-from ...wholefile.paths import is_named_whole
+from ...fs.limits import CONTAINER_PIECE_BYTES
+from .container import CHECKSUM_END, SPARSE, Container, checksum_read, sum_of
+from .container_files import is_named_whole
 
 
 class Tail(NamedTuple):
