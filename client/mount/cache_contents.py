@@ -14,11 +14,10 @@ from typing import NamedTuple
 from ...fs.attributes import Kind
 from ...fs.messages.meta import Publish
 from ..coda.disconnected.local import JOURNAL
-from ..coda.disconnected.logged import request_of
-from ..coda.disconnected.records import LOCAL_VERSIONS
+from ..coda.disconnected.records import LOCAL_VERSIONS, request_of
 from ..coda.disconnected.salvage import QUARANTINE, Backlog, JournalImage
 from ..wholefile.cache_dir import OFFLINE_SUFFIX
-from ..wholefile.paths import DIRECTORY
+from ..wholefile.container_files import DIRECTORY
 
 _CONTAINER = re.compile(r"(kept\.|open\.)?([0-9a-f]+)\.([0-9a-f]+)\.(?:[0-9a-f]+\.)*([0-9a-f]+)")
 _SET_ASIDE = re.compile(r"inode-(\d+)\.\d+")

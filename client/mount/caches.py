@@ -12,7 +12,7 @@ from ...fs.process.identity import LOCK
 from ..coda.disconnected.salvage import QUARANTINE, Backlog
 from ..fuse.mountinfo import mount_at
 from ..wholefile.cache_dir import OFFLINE_SUFFIX, all_directories, default_directory
-from ..wholefile.paths import IDENTITY
+from ..wholefile.container_files import IDENTITY
 from .cache_contents import CacheContents, Origin
 from .remembered import remembered_in
 

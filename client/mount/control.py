@@ -51,11 +51,11 @@ from ...fs.ports import Ports
 from ...fs.rpc.peer import Identity, Incoming, serve
 from ..client import Client, Disconnection
 from ..coda.disconnected.connectivity import Order
-from ..coda.disconnected.logged import inodes_of, request_of
+from ..coda.disconnected.records import inodes_of, request_of
 from ..coda.hoard.hoard import Hoard
 from ..coda.hoard.walk import Walked
 from ..coda.planner.units import LocalState
-from ..wholefile.paths import was_synced
+from ..wholefile.container_files import was_synced
 from .clients import Clients
 from .control_conflicts import ConflictControl
 from .control_lists import MountPaths, first_part

@@ -27,8 +27,7 @@ from ...fs.messages.mount import (
 from ..client import Disconnection
 from ..coda.disconnected.conflicts import Action, Conflict
 from ..coda.disconnected.salvage import QUARANTINE
-from ..coda.resolution.inspection import Inspector, Versions, shown
-from ..coda.resolution.locator import Found, Locator
+from ..coda.resolution.inspection import Found, Inspector, Locator, Versions, shown
 from .control_lists import MountPaths, first_part
 
 LISTED_AT_ONCE = 100

@@ -13,7 +13,7 @@ from ...fs.limits import INOTIFY_FEEDS_MAX, INOTIFY_RETRY_MS
 from ...fs.messages.feed import Event, EventKind
 from ...fs.messages.volumes import ListVolumes
 from ..client import Client
-from ..coda.planner.conflict_names import is_conflict_name
+from ..coda.planner.placement import is_conflict_name
 from ..feed.reader import FeedReader, open_feed
 from .backlog import Change, Names, names_of
 from .inodes import Inodes

@@ -13,7 +13,7 @@ from ...fs.errors import TideError
 from ...fs.messages.base import Message
 from ...fs.messages.meta import Change, Entry, Lookup, Rename, Unlink
 from ..cache.dentries import Absence
-from ..coda.disconnected.logged import entries_of
+from ..coda.disconnected.records import entries_of
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
 from .local_servers import LocalServers

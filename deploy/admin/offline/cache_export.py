@@ -9,8 +9,7 @@ from pathlib import Path
 
 from ....client.coda.disconnected.conflicts import Conflict
 from ....client.coda.disconnected.inode_numbers import InodeNumbers
-from ....client.coda.disconnected.logged import request_of
-from ....client.coda.disconnected.records import LoggedChange
+from ....client.coda.disconnected.records import LoggedChange, request_of
 from ....client.coda.disconnected.salvage import QUARANTINE
 from ....client.coda.disconnected.tree import DEPTH_MAX
 from ....client.coda.reintegration.prediction import described

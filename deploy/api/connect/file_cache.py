@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from ....client.wholefile.cache_dir import default_directory
-from ....client.wholefile.paths import IDENTITY
+from ....client.wholefile.container_files import IDENTITY
 from ....fs.errors import TideError
 from ....fs.process.process import locked
 
