@@ -14,7 +14,7 @@ from ...fs.codec import pack
 from ...fs.ports import Ports
 from ...fs.ports.replace_file import replace_file
 from ...metaserver.state import keys
-from ..wholefile.paths import DIRECTORY, QUARANTINE, parts_of
+from ..wholefile.container_files import DIRECTORY, QUARANTINE, parts_of
 from .contents.ancestors import DIRECTORY as ANCESTORS
 from .disconnected import records
 from .disconnected.conflicts import Conflict, Kind
@@ -32,7 +32,7 @@ _INDEPENDENT = (records.HOARDED, records.ORDER, records.NEXT_CONFLICT, records.R
 async def set_cache_aside(ports: Ports) -> None:
     """Quarantine the contents of the cache directory."""
     disk = ports.disk
-    local = await open_local(ports) if disk.exists(JOURNAL) else None
+    local = await open_local(ports, lambda: None) if disk.exists(JOURNAL) else None
     disk.make_directory(QUARANTINE)
     paths = (f"{QUARANTINE}/history.{number}" for number in count(1))
     aside = next(path for path in paths if not disk.exists(path))

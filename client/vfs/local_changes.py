@@ -25,6 +25,8 @@ from ..cache.dentries import Absence
 from ..coda.disconnected.logged import entries_of
 from ..coda.disconnected.servers import DisconnectableServers
 from ..modlog.write_back import WriteBack
+from ..coda.disconnected.records import entries_of
+from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from .leases import Leases

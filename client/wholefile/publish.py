@@ -2,6 +2,11 @@
 
 Under a write lease, a file is published locally first (`client/modlog/write_back.py`), and is sent
 soon after with the other changes.
+
+In session semantics the last close replaces what other clients have published since the open. That
+is acceptable for a short overlap, but not for a laptop that was offline for a day. So a container
+that was open across an interruption is published only over its base version. In any other case it
+goes through the offline log, which preserves both versions.
 """
 
 from __future__ import annotations
@@ -11,34 +16,105 @@ from contextlib import AbstractContextManager, asynccontextmanager, nullcontext,
 
 import trio
 
-from ...fs.attributes import Attributes
+from ...fs.attributes import Attributes, was_only_invalidated
 from ...fs.errors import Code, TideError
 from ...fs.limits import BUFFERED_FILE_MAX_BYTES, INLINE_MAX_BYTES, MERGED_MAX_BYTES, WRITE_BACK_MS
 from ...fs.messages.meta import Node, Publish
-from ..coda.contents.base_versions import BaseVersions
-from ..coda.contents.tails import Tail, Tails
-from ..coda.disconnected.records import Doubt, Origin
+from ..coda.disconnected.records import LOCAL_VERSIONS, Doubt, Origin
 from ..file_io.file import File
 from ..servers.session import fenced
 from ..vfs.core import Core
 from .container import Container, checksum_of_all, checksum_read, copy_into, exactly
 from .delta.bases import MountBases
+from .session import has_copy
 from .store import SMALL_BYTES, Containers
+from .tails import Tail
 from .transfer import InDoubtError, Transfers
+
+
+class BaseVersions:
+    """The containers of one mount that were open across a disconnection or session expiry."""
+
+    def __init__(self, core: Core) -> None:
+        self._handles = core.open_files.handles
+        self._metadata = core.metadata
+        self._known: dict[Container, Attributes | None] = {}
+        """For each container, the attributes of its base version if they were cached."""
+
+    def interrupted(self) -> None:
+        """Record the open containers when the mount goes offline, reconnects or loses its
+        session."""
+        self._known = {one: known for one, known in self._known.items() if one.openings}
+        for opened in self._handles.all():
+            if not has_copy(opened):
+                continue
+            container = opened.container
+            cached = self._metadata.attributes.peek(container.inode)
+            if cached is not None and cached.attributes.data_version == container.version:
+                self._known[container] = cached.attributes
+            else:
+                self._known.setdefault(container, None)
+
+    def opened(self, container: Container) -> None:
+        """Handle an open. A container that was not already open has the current version."""
+        if container.openings == 1 and not container.changed:
+            self._known.pop(container, None)
+
+    def export(self) -> dict[str, Attributes | None]:
+        """The base versions by path, for a successor."""
+        return {
+            one.path: known for one, known in self._known.items() if one.openings or one.changed
+        }
+
+    def inherit(self, container: Container, known: Attributes | None) -> None:
+        """Adopt one base version of a predecessor."""
+        self._known[container] = known
+
+    def is_checked(self, container: Container) -> bool:
+        """Whether a publication of the container must name its base version."""
+        return container in self._known
+
+    def may_write_back(self, container: Container) -> bool:
+        """Whether the write-back log may publish the container. That log compares the version on
+        the servers with the cached one."""
+        if container not in self._known:
+            return True
+        cached = self._metadata.attributes.get_valid(container.inode)
+        return cached is not None and cached.attributes.data_version == container.version
+
+    async def current(self, container: Container) -> int:
+        """The data version that the container may replace; LAYOUT_CHANGED if another client has
+        changed the file."""
+        inode, attributes = container.inode, self._metadata.attributes
+        if attributes.get_valid(inode) is None:
+            await self._metadata.fetch(inode)
+        if container.version > LOCAL_VERSIONS:  # a later offline version has superseded it
+            container.version = 0
+        cached, before = attributes.peek(inode), self._known.get(container)
+        now = None if cached is None else cached.attributes
+        if container.version and (now is None or now.data_version == container.version):
+            return container.version
+        is_base = before is not None and before.data_version == container.version
+        if now is not None and before is not None and is_base and was_only_invalidated(before, now):
+            return now.data_version
+        raise TideError(Code.LAYOUT_CHANGED, f"inode {inode} was changed while it was open")
+
 
 FULL = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
 _NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})
 """Errors that mean that no metaserver or no chunkserver is reachable."""
 
 
-async def _nothing(file: File, container: Container) -> None:
-    pass
-
-
 class Publisher:
     """Publishes all files of a mount."""
 
-    def __init__(self, core: Core, containers: Containers, transfers: Transfers) -> None:
+    def __init__(
+        self,
+        core: Core,
+        containers: Containers,
+        transfers: Transfers,
+        overtaken: Callable[[File, Container], Awaitable[None]],
+    ) -> None:
         self._containers = containers
         self._transfers = transfers
         self._delta_bases = MountBases(core.metadata, containers)
@@ -54,9 +130,8 @@ class Publisher:
         self._files = core.files
         self._uploads: dict[Container, Doubt] = {}
         self.bases = BaseVersions(core)
-        self.tails = Tails()
-        """The unsent appends to containers."""
-        self.overtaken: Callable[[File, Container], Awaitable[None]] = _nothing
+        self._tails = containers.tails
+        self._overtaken = overtaken
         """Called when a tail was appended to a version other than the container's base."""
 
     def publish_locally(self, file: File, container: Container) -> bool:
@@ -104,7 +179,7 @@ class Publisher:
 
     def _has_all(self, file: File, container: Container) -> bool:
         """Whether an appended container includes all appends of other clients."""
-        tail = self.tails.of(container)
+        tail = self._tails.of(container)
         known = self._attributes.peek(file.inode)
         if tail is None or known is None:
             return tail is None
@@ -125,7 +200,7 @@ class Publisher:
                 return
             if await self._store_locally(file, container, always=container in self._uploads):
                 return
-            tail = self.tails.of(container)
+            tail = self._tails.of(container)
             # a tail must reach current readers on other clients
             is_free = not (base or sync or tail)
             if is_free and self._replace_locally(file, container):
@@ -158,7 +233,7 @@ class Publisher:
             if tail is not None:
                 if not container.version and container.openings:
                     with suppress(TideError):  # the data has been sent
-                        await self.overtaken(file, container)
+                        await self._overtaken(file, container)
                 return
             await self._settle(container, reply.attributes, checksum)
 
@@ -172,7 +247,7 @@ class Publisher:
     async def _settle(
         self, container: Container, published: Attributes, checksum: int | None
     ) -> None:
-        self.tails.forget(container)
+        self._tails.forget(container)
         self._metadata.absorb(published, own=True)
         local = self._local if container.kept else None
         if local is not None:
@@ -195,7 +270,7 @@ class Publisher:
             copy = self._containers.make(container.inode, 0)
             await copy_into(container, copy)
             await copy.sync()
-            self._containers.outdated(container, self._containers.quarantine(copy))
+            self._containers.quarantine_outdated(copy)
         self._containers.settle(container, 0, None)
 
     def _begin_upload(
@@ -232,7 +307,7 @@ class Publisher:
         """Implements ``LogWrites``."""
         file = self._files.peek(inode)
         for container in self._containers.changed(inode):
-            if file is not None and (appends or self.tails.of(container) is None):
+            if file is not None and (appends or self._tails.of(container) is None):
                 await self.publish(file, container)
 
     async def _store_locally(
@@ -243,12 +318,12 @@ class Publisher:
         if self._local is None or not (always or self._local.emulates):
             return False
         container.fill()
-        checksum = await self.tails.checksum(container)
+        checksum = await self._tails.checksum(container)
         return self._store(file, container, checksum, always=always)
 
     def _store_at_once(self, file: File, container: Container) -> bool:
         """Log a small container synchronously: a task would cost more than the operation."""
-        is_small = container.size <= SMALL_BYTES and self.tails.of(container) is None
+        is_small = container.size <= SMALL_BYTES and self._tails.of(container) is None
         content = container.content() if is_small else None
         if content is None:
             return False
@@ -284,14 +359,14 @@ class Publisher:
         self._metadata.absorb(reply.attributes, own=True, leased=True)
         self._containers.settle(container, reply.attributes.data_version, checksum)
         self._end_upload(container)
-        self.tails.forget(container)
+        self._tails.forget(container)
         self._containers.prefer(container)
         return True
 
     async def _send_tail(self, file: File, container: Container, tail: Tail, *, sync: bool) -> None:
         """Append the tail of a container to the remote file. If other clients have changed the file
         too, the container then has no version; otherwise it has the new one."""
-        checksum = await self.tails.checksum(container)
+        checksum = await self._tails.checksum(container)
         if file.lost is not None:
             await file.lost.over.wait()
         # In mode ``coda``, the expiry of the session cancels this call instead.
@@ -310,7 +385,7 @@ class Publisher:
                     # Only what was not committed remains to be appended.
                     version = file.version if is_exclusive else container.version
                     sent_bytes = max(0, file.server_size - at)
-                    self._containers.rebase_on(container, version, tail.start + sent_bytes)
+                    self._containers.rebase(container, version, tail.start + sent_bytes)
                     self._end_upload(container)
                 elif isinstance(error, TideError) and self._local is None:
                     in_doubt = InDoubtError(Code.DEVICE_ERROR, f"an append is in doubt: {error}")
@@ -321,7 +396,7 @@ class Publisher:
             is_exclusive &= file.version == base + 1 or self._attributes.has_write_lease(file.inode)
             version = file.version if is_exclusive else 0
             self._containers.settle(container, version, checksum if is_exclusive else None)
-            self.tails.forget(container)
+            self._tails.forget(container)
 
     async def _write_tail(self, file: File, container: Container, begin: int, at: int) -> None:
         """Buffer the container's data after offset ``begin`` as writes to ``file`` at ``at``.

@@ -140,7 +140,8 @@ class Conflicts:
         for number, conflict in self.all():
             self._next = max(self._next, number + 1)
             self._enter(number, conflict)
-        self.added: Callable[[int, Conflict], None] = lambda number, conflict: None
+        self.watchers: list[Callable[[int, Conflict], None]] = []
+        """Each is called with every new conflict."""
 
     def all(self, after: int = 0) -> Iterator[tuple[int, Conflict]]:
         """The conflicts with higher numbers than ``after``, the oldest first."""
@@ -170,7 +171,8 @@ class Conflicts:
         if not number:
             number, self._next = self._next, self._next + 1
         self.put(number, conflict)
-        self.added(number, conflict)
+        for watcher in self.watchers:
+            watcher(number, conflict)
         return number
 
     def _superseded(self, new: Conflict) -> int:
@@ -239,13 +241,6 @@ class Conflicts:
         """Record that a local change has replaced the conflict copy with this inode."""
         for number, conflict in self._find("copy", copy):
             self.put(number, replace(conflict, our_version=version, is_pending=True))
-
-    def accepted(self, path: str, dentry: RemoteEntry) -> None:
-        """Resolve a refused file creation that has since succeeded, unless it has quarantined
-        data."""
-        for number, conflict in self._find("same", Kind.REFUSED, path, dentry, ""):
-            if conflict.redo is not None and conflict.redo.action == Action.WRITE:
-                self.resolved(number)
 
     def sent(self, version: Attributes) -> None:
         """Record the version that results from applying all logged changes of an inode."""

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from ....fs import acl
 from ....fs.attributes import Attributes, Kind
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
@@ -23,18 +24,64 @@ from ....fs.limits import (
     OFFLINE_WARNING_PERCENT,
 )
 from ....fs.messages.base import to_version_1
-from ....fs.messages.meta import Change, RemoveDirectory, Unlink
+from ....fs.messages.meta import Change, RemoveDirectory, Rename, RenameFlags, Unlink
+from ....fs.messages.modlog import Ancestor
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.tables.inode import Inode
 from . import optimise, records
-from .deletions import Deletions, deletes_in
 from .file_sets import FileSets
 from .git_directory import REF_MAX_BYTES, git_directory_of
-from .logged import entry_freed_by, entry_given_by, inodes_of, request_of
 from .optimise import Trails
-from .records import Base, ChannelRecord, LoggedChange, Sending, Settings
-from .tree import Tree, decoded
+from .records import (
+    Base,
+    ChannelRecord,
+    LoggedChange,
+    Sending,
+    Settings,
+    entry_freed_by,
+    entry_given_by,
+    inodes_of,
+    request_of,
+)
+from .tree import DEPTH_MAX, Tree, decoded
+
+
+def deletes_in(request: Change[Any], displaced: int) -> int:
+    """The directory in which a change removes or replaces a name; 0: none."""
+    if isinstance(request, Rename) and displaced and not request.flags & RenameFlags.EXCHANGE:
+        return request.new_parent
+    return request.parent if isinstance(request, Unlink | RemoveDirectory) else 0
+
+
+class Deletions:
+    """The permissions that protect a name when it is deleted offline.
+
+    The deletion states them when it is sent, so that the trash grants no more access, whatever
+    other clients have changed meanwhile. Inode numbers are local.
+    """
+
+    def __init__(self, tree: Tree, base: Callable[[int], Base | None]) -> None:
+        self._tree = tree
+        self._base = base
+
+    def ancestors(self, directory: int) -> list[Ancestor]:
+        """A directory and those above it, as far as they are cached."""
+        found: list[Ancestor] = []
+        while len(found) < DEPTH_MAX and (known := self._tree.inode(directory)):
+            directory, _ = self._tree.entry(directory) or (0, b"")
+            found.append(self.described(known, directory))
+        return found
+
+    def described(self, known: Inode, directory: int) -> Ancestor:
+        """An inode in a directory. Local changes do not count as those on the servers do, so only
+        an ACL that is not cached is stated by a revision: that of the base."""
+        seen = Ancestor.of(known.attributes(), directory if known.kind is Kind.DIRECTORY else 0)
+        xattrs = dict(self._tree.tables.xattrs.of(known.number)) if known.xattrs else {}
+        if xattrs or not known.xattrs:
+            return seen.with_acl(xattrs.get(acl.ACCESS, b""))
+        base = self._base(known.number)
+        return replace(seen, revision=Ancestor.of(base.attributes, 0).revision) if base else seen
 
 
 class Fill(NamedTuple):
@@ -62,15 +109,14 @@ class Fill(NamedTuple):
 
 
 class OfflineLog:
-    """All logged changes, in order."""
+    """All logged changes, in order, and the ``tree`` to which they were applied."""
 
-    def __init__(self, kv: KeyValue, tree: Tree, *, optimises: bool = True) -> None:
+    def __init__(self, kv: KeyValue, *, optimises: bool = True) -> None:
         self.trails = Trails()
-        self.added: Callable[[Change[Any]], None] = lambda request: None
+        self.tree = tree = Tree(kv, self.touches)
         self.sets = FileSets(tree, lambda dentry: bool(self.trails.at(dentry)))
         self.deletions = Deletions(tree, self.base)
         self._kv = kv
-        self._tree = tree
         self._optimises = optimises
         packed = kv.get(records.SETTINGS)
         self._settings = Settings() if packed is None else decoded(Settings, packed)
@@ -87,7 +133,6 @@ class OfflineLog:
         sending = self.sending
         self._frozen = {*(() if sending is None else sending.changes), *self.channel.changes}
         """The changes in flight, which must not be modified."""
-        tree.has_local_changes = self.touches
 
     def __len__(self) -> int:
         return self._count
@@ -118,7 +163,7 @@ class OfflineLog:
         """The inode that had a name before all changes except those ``done``; 0: none."""
         first = next((one for one in self.trails.at(dentry) if one not in done), 0)
         if not first:
-            return self._tree.find(*dentry) or 0
+            return self.tree.find(*dentry) or 0
         change = self.change(first)
         return change.displaced if entry_given_by(request_of(change)) == dentry else change.target
 
@@ -152,12 +197,12 @@ class OfflineLog:
         base = self.base(number)
         if base is None or base.attributes.data_version != version:
             return False
-        inode = self._tree.inode(number)
+        inode = self.tree.inode(number)
         exists_locally = inode is not None and inode.links > 0
-        if exists_locally or self._tree.find(base.parent, base.name):
+        if exists_locally or self.tree.find(base.parent, base.name):
             return True
         is_small = base.attributes.size <= REF_MAX_BYTES
-        return is_small and git_directory_of(self._tree, base.parent) is not None
+        return is_small and git_directory_of(self.tree, base.parent) is not None
 
     # --- making changes
 
@@ -191,10 +236,10 @@ class OfflineLog:
             key = keys.numbered(records.BASE, number)
             if self._kv.get(key) is not None or not self._is_on_servers(number):
                 continue
-            inode = self._tree.inode(number)
+            inode = self.tree.inode(number)
             if inode is not None:
-                dentry = self._tree.entry(number) or (0, b"")
-                xattrs = dict(self._tree.tables.xattrs.of(number))
+                dentry = self.tree.entry(number) or (0, b"")
+                xattrs = dict(self.tree.tables.xattrs.of(number))
                 self._kv.put(key, pack(Base(inode.attributes(), *dentry, xattrs)))
 
     def _is_on_servers(self, number: int) -> bool:
@@ -241,13 +286,12 @@ class OfflineLog:
         deleted = target if isinstance(request, Unlink) else displaced
         if deleted in self.trails:
             self._deleted.add(deleted)
-        self.added(request)
 
     def skip_superseded(self) -> None:
         """Apply ``optimise.skip_superseded`` to the deleted files. No change may be in flight."""
         deleted, self._deleted = self._deleted, set()
         for inode in sorted(deleted) if self._optimises else ():
-            base, known = self.base(inode), self._tree.inode(inode)
+            base, known = self.base(inode), self.tree.inode(inode)
             is_file = known is not None and known.kind is Kind.FILE
             if is_file and (base is None or not base.attributes.size):
                 optimise.skip_superseded(self, inode)
@@ -294,7 +338,7 @@ class OfflineLog:
 
     def inode(self, number: int) -> Inode | None:
         """The local state of an inode."""
-        return self._tree.inode(number)
+        return self.tree.inode(number)
 
     def _write(self, number: int, change: LoggedChange) -> None:
         self._kv.put(keys.numbered(records.LOGGED, number), pack(change))
@@ -379,7 +423,7 @@ class OfflineLog:
         """Update the base of an inode after local changes were applied remotely. ``entry``
         (directory and name) and ``xattrs`` are given if they changed."""
         inode = attributes.inode
-        base = self.base(inode) or Base(attributes, *(self._tree.entry(inode) or (0, b"")))
+        base = self.base(inode) or Base(attributes, *(self.tree.entry(inode) or (0, b"")))
         parent, name = dentry or (base.parent, base.name)
         before, key = base.attributes, keys.numbered(records.COMMON_SIZE, inode)
         if attributes.data_version > before.data_version:
@@ -399,15 +443,6 @@ class OfflineLog:
         packed = self._kv.get(keys.numbered(records.COMMON_SIZE, base.inode))
         found: Any = (0, 0) if packed is None else unpack(packed)
         return int(found[1]) if found[0] == base.data_version else base.size
-
-    def rebase_directory(self, directory: int, now: Attributes, own: int = 1) -> bool:
-        """Update the base of a directory after this mount changed ``own`` of its entries. Return
-        False if other clients changed entries too, or if there is no base."""
-        base = self.base(directory)
-        if base is None or now.data_version != base.attributes.data_version + own:
-            return False
-        self.rebase(replace(now, inode=directory))
-        return True
 
     # --- remote names of local entries
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from contextlib import closing
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
@@ -20,8 +21,7 @@ from ....metaserver.state.kv_memory import MemoryKeyValue
 from . import records
 from .conflicts import Conflict, Kind
 from .frames import FIRST_LINE, START, chain, valid_frames_from
-from .logged import request_of
-from .records import LoggedChange
+from .records import LoggedChange, request_of
 from .tree import Tree, decoded
 
 QUARANTINE = "aside"
@@ -56,7 +56,7 @@ class JournalImage:
         end = max((frame.end for frame in chain(content)), default=START)
         self.is_damaged = not content.startswith(FIRST_LINE) or bool(content[end:].strip(b"\0"))
         self._pairs = MemoryKeyValue(written_from(content, 0, b""))
-        self.tree = Tree(self._pairs)
+        self.tree = Tree(self._pairs, lambda inode: False)  # no reply updates it
         self.changes: list[LoggedChange] = self._records(records.LOGGED, LoggedChange)
         self.conflicts: list[Conflict] = self._records(records.CONFLICT, Conflict)
 
@@ -96,11 +96,8 @@ async def unused_changes(disk: Disk, path: str) -> list[tuple[int, LoggedChange]
     name = _NAME.fullmatch(path.rpartition("/")[2])
     if name is None:
         raise TideError(Code.INVALID, f"{path} is not a quarantined damaged journal")
-    file = disk.open(path)
-    try:
+    with closing(disk.open(path)) as file:
         content = await file.read(0, file.size())
-    finally:
-        file.close()
     found = written_from(content, int(name[1]), records.LOGGED)
     return [
         (keys.last_number(key), decoded(LoggedChange, packed))

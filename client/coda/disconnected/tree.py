@@ -6,7 +6,7 @@ executes requests on the tree by the servers' own rules (`emulator.py`).
 A directory is *complete* when all its entries are cached. The data version at which that held is
 stored with it. If the servers have a later version, the entries may be stale. They are retained
 until newer ones arrive, because an old listing is better than none, and the directory is marked as
-*wanted*, so that it is listed again (`client/coda/hoard/used_inodes.py`). Extended attributes are
+*wanted*, so that it is listed again (`client/coda/hoard/refresh.py`). Extended attributes are
 handled in the same way.
 
 Each entry change increments the data version of its directory. So if the number of entries that
@@ -60,7 +60,7 @@ class Wanted(NamedTuple):
 class Tree:
     """The cached part of the namespace."""
 
-    def __init__(self, kv: KeyValue) -> None:
+    def __init__(self, kv: KeyValue, has_local_changes: Callable[[int], bool]) -> None:
         self.kv = kv
         self.mounted: int = ROOT
         """The directory at the mount point. Like the root, it needs no name."""
@@ -68,7 +68,7 @@ class Tree:
         self.tables = self.state.tables
         self.tables.totals.version = records.STATE_VERSION
         self.tables.totals.next_inode = INODES_END
-        self.has_local_changes: Callable[[int], bool] = lambda inode: False
+        self.has_local_changes = has_local_changes
         """Whether an inode has unsent changes, which make the servers' replies about it stale."""
         self.replaced: dict[int, bool] = {}
         """The files that got another data version, each with whether the servers have stated its
@@ -194,6 +194,13 @@ class Tree:
             inode, name = entry_key
             names.append(name.decode(errors="backslashreplace"))
         return "/" + "/".join(reversed(names))
+
+    def upwards(self, directory: int) -> list[int]:
+        """A directory and its ancestors."""
+        path = [directory]
+        while len(path) < DEPTH_MAX and (entry := self.entry(path[-1])):
+            path.append(entry[0])
+        return path
 
     def set_entry(self, inode: int, directory: int, name: bytes) -> None:
         """Record an entry of an inode. For a directory, remove any other entry."""
@@ -641,3 +648,8 @@ def _entry_key(inode: int, directory: int, name: bytes) -> bytes:
 def decoded(kind: type[Any], packed: bytes) -> Any:
     """Decode a record of the local store."""
     return convert(kind, unpack(packed))
+
+
+def path_of(tree: Tree, entry: tuple[int, bytes]) -> str:
+    """The path of an entry, for display."""
+    return f"{tree.path(entry[0]).rstrip('/')}/{entry[1].decode(errors='backslashreplace')}"

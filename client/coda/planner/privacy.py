@@ -2,10 +2,9 @@
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import SetAttributes
-from .draft import Draft
-from .facts import Ask
+from ..disconnected.tree import path_of
+from .draft import Ask, Draft
 from .permissions import OWNER_ONLY
-from .reports import path_of
 
 
 def opened_ancestor(draft: Draft, inode: int) -> int:

@@ -24,8 +24,10 @@ from ....fs.messages.meta import (
 )
 from ..disconnected.conflicts import Conflicts
 from ..disconnected.file_sets import FileSet
-from ..disconnected.logged import (
+from ..disconnected.offline_log import OfflineLog
+from ..disconnected.records import (
     EntryKey,
+    LoggedChange,
     directories_of,
     entries_of,
     entry_freed_by,
@@ -33,9 +35,7 @@ from ..disconnected.logged import (
     request_of,
     subject_of,
 )
-from ..disconnected.offline_log import OfflineLog
-from ..disconnected.records import LoggedChange
-from ..disconnected.tree import DEPTH_MAX, Tree
+from ..disconnected.tree import Tree
 
 
 class Item(NamedTuple):
@@ -129,9 +129,7 @@ class LocalState:
     def upwards(self, directory: int) -> list[int]:
         """A directory and its ancestors, after all changes."""
         if directory not in self._paths:
-            path = self._paths[directory] = [directory]
-            while len(path) < DEPTH_MAX and (entry := self.tree.entry(path[-1])):
-                path.append(entry[0])
+            self._paths[directory] = self.tree.upwards(directory)
         return self._paths[directory]
 
     def above(self, inode: int) -> list[int]:

@@ -5,6 +5,7 @@ file; existing files never change.
 """
 
 from pathlib import Path
+from unittest.mock import Mock
 
 from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
 from tidefs.client.coda.disconnected.emulator import Emulator
@@ -30,7 +31,7 @@ def known(inode, kind):
 
 
 def opened(directory):
-    return open_local(Ports(TrioClock(), None, RealDisk(str(directory)), None))
+    return open_local(Ports(TrioClock(), None, RealDisk(str(directory)), None), lambda: None)
 
 
 async def write(directory):
@@ -40,12 +41,19 @@ async def write(directory):
     local.tree.node(known(ROOT, attributes.Kind.DIRECTORY))
     local.tree.all_names(known(ROOT, attributes.Kind.DIRECTORY), names)
     local.tree.node(known(2, attributes.Kind.FILE))
-    emulator = Emulator(local.journal, local.tree, local.log, TrioClock(), RealDisk(str(directory)))
+    emulator = Emulator(
+        local.journal,
+        local.log,
+        TrioClock(),
+        RealDisk(str(directory)),
+        lambda _: None,
+        lambda _: None,
+    )
     emulator.answer(Create(ROOT, b"new", attributes.Kind.FILE, 0o644, 1, 2, 0, True, False))
     emulator.store(NEW, 5, 5, 6)
     emulator.answer(Unlink(ROOT, b"old"))
     local.conflicts.add(CONFLICT)
-    Hoard(local, None, None, None).add("/project", 10, recursive=True)
+    Hoard(local, None, None, Mock()).add("/project", 10, recursive=True)
     await local.journal.close()
 
 
@@ -63,7 +71,7 @@ async def check(directory):
     assert local.tree.find(ROOT, b"none") == 0
     assert local.tree.inode(NEW).size == 5
     assert [one for _, one in local.conflicts.all()] == [CONFLICT]
-    hoard = Hoard(local, None, None, None)
+    hoard = Hoard(local, None, None, Mock())
     assert hoard.all() == [HoardEntry("/project", 10, recursive=True)]
     await local.journal.close()
 
