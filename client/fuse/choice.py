@@ -9,21 +9,15 @@ import importlib
 import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from typing import NamedTuple, Protocol
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ..options import DriverName, MountOptions
 from ..vfs.interface import Driver, FileSystem, KernelCaches
-from .access_format import AccessFormat
 from .attach import attach, check_rights, fuse_options
 from .callers import can_inspect_all
-from .device import Device
-from .directory_modes import OpenMode
-from .kernel_driver import KernelDriver
-from .logged_device import AccessSink, LoggedDevice
-from .st_ino import live_st_ino_of, st_ino_of
+from .kernel_driver import KernelDriver, MountTarget
 
 
 class MountedDriver(Driver, Protocol):
@@ -42,20 +36,6 @@ class Opened(NamedTuple):
 
     driver: MountedDriver
     caches: KernelCaches
-
-
-class MountTarget(NamedTuple):
-    """What to mount where. ``name`` appears in the mount table. ``root`` is the inode at the mount
-    point. ``open_mode`` opens per-directory consistency modes; with None they are ignored."""
-
-    point: str
-    name: str
-    options: MountOptions
-    root: int = ROOT
-    open_mode: OpenMode | None = None
-    access_log: AccessSink | None = None
-    may_skip_opens: bool = False
-    """Whether the kernel may open directories, and the files of a snapshot, without a request."""
 
 
 def candidates(options: MountOptions) -> Sequence[DriverName]:
@@ -89,44 +69,15 @@ def _pyfuse3_problem() -> str | None:
 def open_driver(name: DriverName, file_system: FileSystem, target: MountTarget) -> Opened:
     """Mount with the named driver. Raises NOT_SUPPORTED if this driver is unusable here but another
     might work. Any other TideError means that no driver can mount at this point."""
-    if name is DriverName.KERNEL:
-        return _open_kernel(file_system, target)
-    return _open_pyfuse3(file_system, target)
-
-
-def _open_kernel(file_system: FileSystem, target: MountTarget) -> Opened:
+    if name is DriverName.PYFUSE3:
+        return _open_pyfuse3(file_system, target)
     device = attach(target.point, target.name, target.options)
     mode, is_snapshot = target.options.mode, bool(target.options.snapshot)
     # Without OPENDIR, each reader of a directory requests the attributes while it holds the
     # directory, and must be recognised at a barrier (`invalidation.py`). Snapshots have none.
     skips_opens = target.may_skip_opens and mode.leases and (is_snapshot or can_inspect_all())
-    driver = kernel_driver_on(device, file_system, target, skips_opens=skips_opens)
+    driver = KernelDriver(device, file_system, target, skips_opens=skips_opens)
     return Opened(driver, driver.caches)
-
-
-def kernel_driver_on(
-    device: int, file_system: FileSystem, target: MountTarget, *, skips_opens: bool
-) -> KernelDriver:
-    """The built-in driver for a descriptor of /dev/fuse that is mounted already."""
-    mode, is_snapshot = target.options.mode, bool(target.options.snapshot)
-    numbering = live_st_ino_of if is_snapshot else st_ino_of
-    open_device: Callable[[int], Device] = Device
-    if target.access_log is not None:
-        formats = AccessFormat(target.root, numbering)
-        open_device = partial(LoggedDevice, sink=target.access_log, formats=formats)
-    return KernelDriver(
-        file_system,
-        device,
-        target.point,
-        mode=mode,
-        open_mode=target.open_mode,
-        root=target.root,
-        numbering=numbering,
-        open_device=open_device,
-        passthrough=target.options.read_only or is_snapshot,
-        opens_directories=not skips_opens,
-        is_immutable=skips_opens and is_snapshot,
-    )
 
 
 def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> Opened:

@@ -37,17 +37,9 @@ OpenMode: TypeAlias = Callable[[str, KernelCaches], Awaitable[FileSystem]]
 """Opens the vfs of the named mode, given the kernel's caches."""
 
 
-def serve(served: ServedMode, dispatcher: Dispatcher) -> None:
+def serve(served: ServedMode) -> None:
     """Let the dispatcher pass requests to a mode."""
-    coherence, moved = served.coherence, served.moved_directories
-    moved.is_held, moved.threads = dispatcher.may_hold, dispatcher.recent_threads
-    served.caches.page_locks.unanswered = dispatcher.unanswered
-    if coherence is not None:
-        coherence.replies.unprocessed = dispatcher.unprocessed
-        coherence.is_busy = dispatcher.may_hold
-        coherence.implied = dispatcher.implied
-        moved.is_held = lambda inode: dispatcher.may_hold(inode) or coherence.is_expiring(inode)
-    served.restarts = dispatcher.restarts
+    dispatcher = served.dispatcher
     dispatcher.tables[served.number] = table_of(served)
     if served.vfs.revalidation is not None and not served.is_immutable:
         served.timed = served.vfs.revalidation.kernel = KernelTimedCaches(served, dispatcher)
@@ -56,17 +48,15 @@ def serve(served: ServedMode, dispatcher: Dispatcher) -> None:
 
 
 class DirectoryModes:
-    """Implements ``OtherModes``."""
+    """The modes of a mount, in the order of their addition. Implements ``OtherModes``."""
 
-    def __init__(
-        self, name: str, own: ServedMode, dispatcher: Dispatcher, device: int, opener: OpenMode
-    ) -> None:
-        """``name`` is that of the mount's ``own`` mode."""
+    def __init__(self, dispatcher: Dispatcher, device: int, opener: OpenMode | None) -> None:
+        """Without an ``opener``, the mount has only its own mode."""
         self._dispatcher = dispatcher
         self._device = device
         self._open_mode = opener
-        self.by_name = {name: own}
-        self.by_number = {own.number: own}
+        self.by_name: dict[str, ServedMode] = {}
+        self.by_number: dict[int, ServedMode] = {}
         self._opening = trio.Lock()
 
     def cross(self, current: ServedMode, known: Known) -> MaybeAwaitable[Known]:
@@ -99,11 +89,12 @@ class DirectoryModes:
 
     def next_caches(self) -> KernelNotifier:
         """The kernel's caches for the mode that is added next."""
-        caches = KernelNotifier(self._device, mode=self._next_number)
+        caches = KernelNotifier(self._device, self._dispatcher, self._next_number)
         caches.can_expire = self.by_number[0].caches.can_expire
         return caches
 
     async def _open(self, name: str) -> None:
+        assert self._open_mode is not None, "otherwise no lookup crosses"
         caches = self.next_caches()
         try:
             vfs = await self._open_mode(name, caches)
@@ -112,22 +103,27 @@ class DirectoryModes:
                 raise
             log.error("directories in mode %s cannot be used on this mount: %s", name, error)
             raise TideError(Code.NOT_SUPPORTED, f"mode {name}: {error}") from error
-        self.add(name, vfs, caches).start(self._dispatcher.nursery)
+        self.add_other(name, vfs, caches)
+        self._dispatcher.nursery.start_soon(caches.send_forever)
 
-    def add(self, name: str, vfs: FileSystem, caches: KernelNotifier) -> ServedMode:
-        """Add a mode, which the caller must start."""
-        own, number, mode = self.by_number[0], self._next_number, mode_named(name)
+    def add_other(self, name: str, vfs: FileSystem, caches: KernelNotifier) -> None:
+        """Add a mode of directories. The caller must run ``caches.send_forever``."""
+        own, mode = self.by_number[0], mode_named(name)
         served = ServedMode(
             vfs,
             caches,
+            self._dispatcher,
+            modes=self,
             leases=mode.leases,
             sessions=mode.sessions,
-            number=number,
+            number=self._next_number,
             opens_directories=own.opens_directories,
         )
-        served.modes = self
         if own.mappings.through_pages:
             served.use_page_cache()
-        self.by_name[name] = self.by_number[number] = served
-        serve(served, self._dispatcher)
-        return served
+        self.add(name, served)
+
+    def add(self, name: str, served: ServedMode) -> None:
+        """Serve a mode. The first is the mount's own."""
+        self.by_name[name] = self.by_number[served.number] = served
+        serve(served)

@@ -12,21 +12,22 @@ import errno
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 import trio
 
+from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.flight_recorder import recorder
 from ...fs.limits import INTERRUPT_CHECK_MS, INTERRUPT_TIMEOUT_MS
 from ..servers.counters import Counters
 from ..servers.future import Future
+from ..servers.maybe_awaitable import MaybeAwaitable
 from .callers import is_dying
 from .device import Device
 from .late_replies import ASYNCHRONOUS, ImpliedInvalidations, Unprocessed
 from .nodeids import INODE_MASK, mode_of, with_inode
-from .operations import Operation, Table
 from .protocol import replies
 from .protocol.opcodes import ROOT_NODE, Opcode
 from .protocol.requests import (
@@ -52,6 +53,31 @@ _RENAMES = frozenset({int(Opcode.RENAME), int(Opcode.RENAME2)})
 
 NAMES = {int(opcode): opcode.name.lower() for opcode in Opcode}
 MS_PER_S = 1_000
+
+Reply: TypeAlias = bytes | list[Buffer]
+Call: TypeAlias = Callable[[Header, Arguments], MaybeAwaitable[Any]]
+Encode: TypeAlias = Callable[[int, Any], Reply]
+"""Encodes the request's unique id and the result of the handler as a message for the kernel."""
+
+
+class Operation(NamedTuple):
+    """One kind of request."""
+
+    call: Call
+    encode: Encode | None
+    """None: the kernel expects no reply."""
+    waits_for_lock: Callable[[Arguments], bool] | None = None
+    """Whether a request with these arguments waits for a lock, so that any signal ends it."""
+    keeps_buffer: bool = False
+    """Whether the arguments are views of the request buffer."""
+    outlives: bool = False
+    """Whether the operation must complete even during shutdown, since nothing else would do it."""
+    undo: Callable[[Any], object] | None = None
+    """Releases a result that the kernel did not accept."""
+
+
+Table: TypeAlias = dict[int, Operation]
+"""Operations by opcode. Any other request is answered with ENOSYS."""
 
 
 class _Waiting(msgspec.Struct, eq=False):
@@ -89,8 +115,10 @@ class Dispatcher:
         device: Device,
         counters: Counters,
         release_buffer: Callable[[memoryview], None],
+        root: int = ROOT_NODE,
     ) -> None:
-        """``release_buffer`` is called to release each buffer that ``handle`` has retained."""
+        """``release_buffer`` is called to release each buffer that ``handle`` has retained.
+        ``root`` is the inode at the mount point."""
         self._device = device
         self.tables: dict[int, Table] = {}
         """The tables of operations, by mode number (`nodeids.py`)."""
@@ -101,8 +129,7 @@ class Dispatcher:
         """The unanswered requests, by unique id."""
         self.nursery: trio.Nursery
         self.outliving: trio.Nursery
-        self.root = ROOT_NODE
-        """The inode at the mount point."""
+        self.root = root
         self.implied: ImpliedInvalidations = {}
         self.unprocessed: Unprocessed = {}
         self.refuses = False

@@ -16,9 +16,8 @@ from typing import Any
 from ...fs.messages.locks import LockKind
 from ..locks.processes import Acquired, LockingProcesses, Process
 from ..servers.fenced import fenced
-from .dispatch import NAMES, Dispatcher
+from .dispatch import NAMES, Call, Dispatcher
 from .kinship import exists, has_open, is_thread_of, lineage
-from .operations import Call
 from .protocol.opcodes import WRITE_CACHE, Opcode
 from .protocol.requests import NODEID, OPCODE, PID, UNIQUE, Arguments, Header
 from .served_mode import ServedMode

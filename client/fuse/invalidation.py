@@ -53,14 +53,14 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from ..takeover_record import CoherenceRecord
 from ..vfs.interface import MIXED, Known
 from .callers import Callers, uptime_s
+from .dispatch import MS_PER_S, Dispatcher
 from .file_sizes import FileSizes
 from .kernel_cache import NOTHING, KernelCache, KernelInode, Loss
-from .late_replies import CreatedFiles, ImpliedInvalidations, RepeatedLookups, Replies
+from .late_replies import CreatedFiles, RepeatedLookups, Replies
 from .notifications import KernelNotifier
 from .protocol import notify
 from .protocol.listing import Listing
 
-MS_PER_S = 1_000
 IMMUTABLE_TTL_MS = 10 * 365 * 24 * 3_600_000
 
 T = TypeVar("T")
@@ -88,23 +88,25 @@ class KernelCoherence:
     """Implements ``LeasedCaches`` on /dev/fuse."""
 
     def __init__(
-        self, kernel: KernelNotifier, callers: Callers, *, is_immutable: bool = False
+        self,
+        kernel: KernelNotifier,
+        callers: Callers,
+        dispatcher: Dispatcher,
+        *,
+        is_immutable: bool = False,
     ) -> None:
         self._kernel = kernel
         self._callers = callers
+        self._dispatcher = dispatcher
         ttl_ms = KERNEL_ENTRY_TTL_MS if callers.shows_holders else KERNEL_SHORT_ENTRY_TTL_MS
         self._name_ttl_ms = IMMUTABLE_TTL_MS if is_immutable else ttl_ms
         self.cached = KernelCache(kernel.nodes, is_immutable=is_immutable)
         self._inodes = self.cached.inodes
-        self.replies = Replies(callers)
+        self.replies = Replies(callers, dispatcher.unprocessed)
         self.sizes = FileSizes(kernel, self.cached, self.replies)
         self.has_new_permissions = self.sizes.has_new_permissions
         self.has_grown = self.sizes.has_grown
         self.note_pages = self.cached.add_pages
-        self.is_busy: Callable[[int], bool] = lambda directory: False
-        """Whether the kernel may hold a directory because a request is unanswered."""
-        self.nursery: trio.Nursery
-        """Set while there are requests."""
         self._barriers: dict[int, _Barrier] = {}
         self._lookups_left: dict[int, int] = {}
         """For each directory whose names were expired, the number of lookups that the kernel must
@@ -116,7 +118,6 @@ class KernelCoherence:
         """The files whose attributes the kernel must request at each read(2)."""
         self._changing_thread = 0
         """The thread whose namespace change is being executed, until that change first waits."""
-        self.implied: ImpliedInvalidations = {}
         self.created_files = CreatedFiles(self.replies)
         self._lookups = RepeatedLookups(self.replies)
 
@@ -243,7 +244,7 @@ class KernelCoherence:
                     readers |= record.listing.readers
                 record.pages = record.listing = None  # pages sent from now on are tracked anew
                 record.has_pages = False
-        self.nursery.start_soon(self._drop, inodes, readers, earlier, dropped)
+        self._dispatcher.nursery.start_soon(self._drop, inodes, readers, earlier, dropped)
 
     async def _drop(
         self, inodes: list[int], readers: set[int], earlier: trio.Event | None, dropped: trio.Event
@@ -346,7 +347,7 @@ class KernelCoherence:
             if record.attributes and not self._invalidate_attributes(inode):
                 late.append(inode)
         if late:
-            self.nursery.start_soon(self._invalidate_late, late, {})
+            self._dispatcher.nursery.start_soon(self._invalidate_late, late, {})
 
     def changing(self, inodes: Iterable[int]) -> None:
         """Invalidate the attributes of inodes that this mount is changing, since other mounts may
@@ -368,7 +369,7 @@ class KernelCoherence:
         when the changing thread processes the reply, so a notification is needed only if another
         thread sends a request first."""
         if self._changing_thread:
-            self.implied[directory] = self._changing_thread, self.changing
+            self._dispatcher.implied[directory] = self._changing_thread, self.changing
         else:
             self.changing((directory,))
 
@@ -525,7 +526,7 @@ class KernelCoherence:
         """Start to expire the names. Returns an event that is set on completion."""
         if barrier.expired is None:
             barrier.expired = trio.Event()
-            self.nursery.start_soon(self._expire, directory, barrier, barrier.expired)
+            self._dispatcher.nursery.start_soon(self._expire, directory, barrier, barrier.expired)
         return barrier.expired
 
     async def _wait_for_expiry(self, directory: int, barrier: _Barrier, thread: int) -> bool:
@@ -543,7 +544,7 @@ class KernelCoherence:
                 return True
             if trio.current_time() > record.names_until_s:
                 return False
-            if record.names_until_s == inf and not self.is_busy(directory):
+            if record.names_until_s == inf and not self._dispatcher.may_hold(directory):
                 blocked_ms += KERNEL_BARRIER_POLL_MS
         raise TideError(Code.STALE_HANDLE, f"directory {directory} is held by a thread that waits")
 

@@ -22,7 +22,8 @@ import trio
 
 from ...fs.limits import SESSION_LEASE_MS
 from ..vfs.interface import ListingState
-from .invalidation import MS_PER_S, KernelCoherence
+from .dispatch import MS_PER_S, Dispatcher
+from .invalidation import KernelCoherence
 from .kernel_cache import NOTHING, KernelListing
 from .protocol.listing import PLAIN_BYTES, Listing
 
@@ -33,7 +34,8 @@ EXPIRY_INTERVAL_S = 0.25
 class KeptListings:
     """The kernel's listings of one mode with leases."""
 
-    def __init__(self, coherence: KernelCoherence) -> None:
+    def __init__(self, coherence: KernelCoherence, dispatcher: Dispatcher) -> None:
+        self._dispatcher = dispatcher
         self._coherence = coherence
         self._inodes = coherence.cached.inodes
         self._expiring: deque[tuple[float, int, KernelListing]] = deque()
@@ -81,7 +83,7 @@ class KeptListings:
 
     def _expire_after(self, ttl_ms: int, inode: int, listing: KernelListing) -> None:
         if not self._expiring:
-            self._coherence.nursery.start_soon(self._expire)
+            self._dispatcher.nursery.start_soon(self._expire)
         self._expiring.append((trio.current_time() + ttl_ms / MS_PER_S, inode, listing))
 
     async def _expire(self) -> None:

@@ -39,29 +39,45 @@
 
 import logging
 from collections.abc import Callable
-from functools import partial
+from typing import NamedTuple
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
-from ..modes import Mode
+from ..options import MountOptions
 from ..vfs.interface import FileSystem
+from .access_format import AccessFormat
 from .attach import detach
 from .device import Device, UnmountedError
-from .directory_modes import DirectoryModes, OpenMode, serve
+from .directory_modes import DirectoryModes, OpenMode
+from .dispatch import Operation
+from .logged_device import AccessSink, LoggedDevice
 from .loop import Loop
 from .notifications import KernelNotifier
-from .operations import Operation
 from .passthrough import Passthrough
 from .protocol import replies
 from .protocol.negotiation import Negotiated, NegotiationError, init_reply, negotiate
 from .protocol.opcodes import InitFlag, Opcode
 from .protocol.requests import Arguments, Header
 from .served_mode import ServedMode
-from .st_ino import Numbering, st_ino_of
+from .st_ino import live_st_ino_of, st_ino_of
 
 log = logging.getLogger(__name__)
+
+
+class MountTarget(NamedTuple):
+    """What to mount where. ``name`` appears in the mount table. ``root`` is the inode at the mount
+    point. ``open_mode`` opens per-directory consistency modes; with None they are ignored."""
+
+    point: str
+    name: str
+    options: MountOptions
+    root: int = ROOT
+    open_mode: OpenMode | None = None
+    access_log: AccessSink | None = None
+    may_skip_opens: bool = False
+    """Whether the kernel may open directories, and the files of a snapshot, without a request."""
 
 
 class KernelDriver:
@@ -71,59 +87,43 @@ class KernelDriver:
     """
 
     def __init__(
-        self,
-        file_system: FileSystem,
-        device: int,
-        point: str,
-        *,
-        mode: Mode,
-        open_mode: OpenMode | None = None,
-        root: int = ROOT,
-        numbering: Numbering = st_ino_of,
-        open_device: Callable[[int], Device] = Device,
-        passthrough: bool = False,
-        opens_directories: bool = True,
-        is_immutable: bool = False,
+        self, device: int, file_system: FileSystem, target: MountTarget, *, skips_opens: bool
     ) -> None:
-        """``device`` is a descriptor that ``serve_forever`` closes on exit. ``mode`` is the
-        consistency mode of ``file_system``. ``open_mode`` opens per-directory modes; with None they
-        are ignored. ``root`` is the inode at the mount point. For the last two arguments, see
-        ``ServedMode``."""
+        """``device`` is a descriptor that ``serve_forever`` closes on exit. ``skips_opens``: the
+        kernel opens directories, and the files of a snapshot, without a request."""
+        mode, is_snapshot = target.options.mode, bool(target.options.snapshot)
+        numbering = live_st_ino_of if is_snapshot else st_ino_of
         self.negotiated: Negotiated | None = None
         self.mode = mode
-        self._wants_passthrough = passthrough
+        self._wants_passthrough = target.options.read_only or is_snapshot
         self.descriptor = device
-        self.on_serving: Callable[[], None] = lambda: None
-        """Called before the first request is read."""
-        self._device = open_device(device)
-        self.caches = KernelNotifier(device, root)
-        self._point = point
+        if target.access_log is None:
+            self._device = Device(device)
+        else:
+            formats = AccessFormat(target.root, numbering)
+            self._device = LoggedDevice(device, target.access_log, formats)
+        self._point = target.point
         self._detached = False
         self._serving = trio.CancelScope()
         self._refusal: TideError | None = None
-        self.loop = Loop(self._device, file_system.counters)
+        self.loop = Loop(self._device, file_system.counters, target.root)
         dispatcher = self.dispatcher = self.loop.dispatcher
-        dispatcher.root = root
-        self._passthrough: Passthrough | None = None
-        if mode.sessions:
-            self._passthrough = Passthrough(self._device, self.caches.nodes)
-            self._passthrough.on_new_node = partial(
-                self.caches.invalidate_inode, attributes_only=True
-            )
-        own = self.own_mode = ServedMode(
+        self.caches = KernelNotifier(device, dispatcher)
+        self._passthrough = Passthrough(self._device, self.caches) if mode.sessions else None
+        self.modes = DirectoryModes(dispatcher, device, target.open_mode)
+        self.own_mode = ServedMode(
             file_system,
             self.caches,
+            dispatcher,
+            modes=None if target.open_mode is None else self.modes,
             leases=mode.leases,
             sessions=mode.sessions,
-            root=root,
             numbering=numbering,
             passthrough=self._passthrough,
-            opens_directories=opens_directories,
-            is_immutable=is_immutable,
+            opens_directories=not skips_opens,
+            is_immutable=skips_opens and is_snapshot,
         )
-        if open_mode is not None:
-            own.modes = DirectoryModes(mode.name, own, dispatcher, device, open_mode)
-        serve(own, dispatcher)
+        self.modes.add(mode.name, self.own_mode)
         dispatcher.tables[0] |= {
             Opcode.INIT: Operation(self._init, init_reply),
             Opcode.DESTROY: Operation(lambda header, arguments: None, replies.done),
@@ -165,22 +165,21 @@ class KernelDriver:
     @property
     def served_modes(self) -> list[ServedMode]:
         """The mount's own mode, and the per-directory modes so far."""
-        modes = self.own_mode.modes
-        return [self.own_mode] if modes is None else list(modes.by_number.values())
+        return list(self.modes.by_number.values())
 
     def _interrupt(self, header: Header, arguments: Arguments) -> None:
         self.dispatcher.interrupt(arguments[0])
 
-    async def serve_forever(self) -> None:
+    async def serve_forever(self, resume: Callable[[], None] | None = None) -> None:
         """Serve the kernel until it unmounts or ``unmount`` is called, then finish the requests
-        that must complete.
+        that must complete. After a takeover, ``resume`` is called before the first request is read.
 
         Raises NOT_SUPPORTED if the first request shows that the kernel is too old.
         """
         async with trio.open_nursery() as outliving:
             self.dispatcher.outliving = outliving
             try:
-                await self._serve()
+                await self._serve(resume)
             finally:
                 self._device.close()
                 if self._serving.cancelled_caught and not self._detached:
@@ -188,13 +187,14 @@ class KernelDriver:
         if self._refusal is not None:
             raise self._refusal
 
-    async def _serve(self) -> None:
+    async def _serve(self, resume: Callable[[], None] | None) -> None:
         async with trio.open_nursery() as nursery:
             self.dispatcher.nursery = nursery
             for served in self.served_modes:
-                served.start(nursery)
+                nursery.start_soon(served.caches.send_forever)
             try:
-                self.on_serving()
+                if resume is not None:
+                    resume()
                 with self._serving:
                     await self.loop.run()
             except UnmountedError as reason:

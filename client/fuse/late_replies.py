@@ -38,9 +38,10 @@ class Replies:
     ``Callers.is_idle``. Without a proof, KERNEL_LEASE_MARGIN_MS must pass, on which every cache
     timeout under a lease relies too."""
 
-    def __init__(self, callers: Callers) -> None:
+    def __init__(self, callers: Callers, unprocessed: Unprocessed) -> None:
+        """The dispatcher removes a thread from ``unprocessed`` at its next request."""
         self._callers = callers
-        self.unprocessed: Unprocessed = {}
+        self.unprocessed = unprocessed
 
     def sent(self, thread: int) -> None:
         """Track the reply that a thread is about to receive."""

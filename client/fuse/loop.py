@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 import trio
 
+from ...fs.ids import ROOT
 from ...fs.ports import reactor
 from ..servers.counters import Counters
 from .device import Device, UnmountedError
@@ -27,7 +28,7 @@ POLLS_SKIPPED_MAX = 64
 class Loop:
     """Reads requests from a device and passes them to the dispatcher."""
 
-    def __init__(self, device: Device, counters: Counters) -> None:
+    def __init__(self, device: Device, counters: Counters, root: int = ROOT) -> None:
         self._device = device
         self._spare: list[memoryview] = []
         self._busy_poll = BusyPoll(trio.current_time)
@@ -35,7 +36,7 @@ class Loop:
         self._stopped = trio.Event()
         self._resumed: trio.Event | None = None
         """Not None during a pause."""
-        self.dispatcher = Dispatcher(device, counters, self._release_buffer)
+        self.dispatcher = Dispatcher(device, counters, self._release_buffer, root)
 
     async def run(self) -> None:
         """Serve requests until cancelled. Raises UnmountedError."""

@@ -9,14 +9,13 @@ So the reply waits while those locks appear to be held. The wait is bounded, bec
 may be waiting for the directory that the lookup holds.
 """
 
-from collections.abc import Callable, Iterable
-
 import msgspec
 import trio
 
 from ...fs.limits import KERNEL_MOVE_POLL_MS
 from .callers import is_renaming, wait_scheduled
-from .invalidation import MS_PER_S
+from .dispatch import MS_PER_S, Dispatcher
+from .invalidation import KernelCoherence
 
 ATTEMPTS = 2
 """The number of lookups that are delayed after a move: those of a call and of its restart."""
@@ -34,11 +33,9 @@ class _Move(msgspec.Struct):
 class MovedDirectories:
     """The parent with which the kernel last received each directory of one mode."""
 
-    def __init__(self) -> None:
-        self.is_held: Callable[[int], bool] = lambda directory: False
-        """Whether the kernel may hold a directory, or the rename lock, on the client's account."""
-        self.threads: Callable[[], Iterable[int]] = tuple
-        """The threads that are the most likely to be in rename(2)."""
+    def __init__(self, dispatcher: Dispatcher, coherence: KernelCoherence | None) -> None:
+        self._dispatcher = dispatcher
+        self._coherence = coherence
         self._parents: dict[int, int] = {}
         self._moves: dict[int, _Move] = {}
 
@@ -64,15 +61,16 @@ class MovedDirectories:
         """Whether another thread appears to hold a lock that the move of a directory needs."""
         move = self._moves.get(directory)
         return move is not None and (
-            any(map(self.is_held, move.parents))
-            or any(is_renaming(other) for other in self.threads() if other != thread)
+            any(map(self._dispatcher.may_hold, move.parents))
+            or (self._coherence is not None and any(map(self._coherence.is_expiring, move.parents)))
+            or any(map(is_renaming, self._dispatcher.recent_threads() - {thread}))
         )
 
     async def wait(self, directory: int, thread: int) -> None:
         """Wait until the move of a directory is not blocked. A thread that has its reply still
         holds its locks until it has processed the reply."""
         while True:
-            others = set(self.threads()) - {thread}
+            others = self._dispatcher.recent_threads() - {thread}
             if self.is_blocked(directory, thread):
                 await trio.sleep(KERNEL_MOVE_POLL_MS / MS_PER_S)
             for other in others:

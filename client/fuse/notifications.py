@@ -20,6 +20,7 @@ from ...fs.flight_recorder import recorder
 from ...fs.ids import ROOT
 from ..modes import MODES
 from ..vfs.interface import LeasedCaches
+from .dispatch import Dispatcher
 from .nodeids import OTHER_MODES, Nodes, in_mode
 from .page_locks import PageLocks
 from .protocol import notify
@@ -57,14 +58,14 @@ class KernelNotifier:
         <= UNORDERED_NOTIFY_KERNELS[1]
     )
 
-    def __init__(self, device: int, root: int = ROOT, mode: int = 0) -> None:
-        """``root`` is the inode at the mount point. ``mode`` is the number of the consistency mode
-        to which all notifications apply (`nodeids.py`)."""
+    def __init__(self, device: int, dispatcher: Dispatcher, mode: int = 0) -> None:
+        """``mode`` is the number of the consistency mode to which all notifications apply
+        (`nodeids.py`)."""
         self._device = device
-        self._root = root
+        self._root = ROOT if mode else dispatcher.root
         self._mode = mode
         self.nodes = Nodes()
-        self.page_locks = PageLocks(self.send_from_thread)
+        self.page_locks = PageLocks(self.send_from_thread, dispatcher)
         self._queued: dict[tuple[int, bytes | None], None] = {}
         self._more = trio.Event()
         self._sending: set[trio.Event] = set()

@@ -6,13 +6,11 @@ A handler returns either a result or an awaitable; the steps are the same for bo
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias
 
 from ...fs.codec import Buffer
-from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import Known
+from .dispatch import Operation, Reply, Table
 from .handlers.attributes import AttributeHandlers
 from .handlers.directories import DirectoryHandlers
 from .handlers.files import FileHandlers, acquires_lock
@@ -22,33 +20,7 @@ from .handlers.unopened_files import UnopenedFiles
 from .protocol import replies
 from .protocol.listing import Listing
 from .protocol.opcodes import Opcode
-from .protocol.requests import Arguments, Header
 from .served_mode import ServedMode
-
-Reply: TypeAlias = bytes | list[Buffer]
-Call: TypeAlias = Callable[[Header, Arguments], MaybeAwaitable[Any]]
-Encode: TypeAlias = Callable[[int, Any], Reply]
-"""Encodes the request's unique id and the result of the handler as a message for the kernel."""
-
-
-class Operation(NamedTuple):
-    """One kind of request."""
-
-    call: Call
-    encode: Encode | None
-    """None: the kernel expects no reply."""
-    waits_for_lock: Callable[[Arguments], bool] | None = None
-    """Whether a request with these arguments waits for a lock, so that any signal ends it."""
-    keeps_buffer: bool = False
-    """Whether the arguments are views of the request buffer."""
-    outlives: bool = False
-    """Whether the operation must complete even during shutdown, since nothing else would do it."""
-    undo: Callable[[Any], object] | None = None
-    """Releases a result that the kernel did not accept."""
-
-
-Table: TypeAlias = dict[int, Operation]
-"""Operations by opcode. Any other request is answered with ENOSYS."""
 
 _ON_READ_ONLY_FILES = (
     *(Opcode.READ, Opcode.LSEEK, Opcode.FSYNC),

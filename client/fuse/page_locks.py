@@ -18,6 +18,7 @@ import trio
 
 from ...fs.limits import FILE_MAX_BYTES, KERNEL_PAGE_POLL_MS, KERNEL_WITHHELD_TIMEOUT_MS
 from ..cache.intervals import IntervalSet
+from .dispatch import Dispatcher
 from .protocol import notify
 from .protocol.negotiation import BACKGROUND_MAX
 from .protocol.opcodes import READ_LOCKOWNER, WRITE_CACHE, WRITE_LOCKOWNER, Opcode, SetAttrValid
@@ -34,10 +35,12 @@ def whole_pages(start: int, end: int) -> tuple[int, int]:
 class PageLocks:
     """The pages that the kernel has locked on the client's account."""
 
-    def __init__(self, send: Callable[[Iterable[bytes]], Awaitable[None]]) -> None:
+    def __init__(
+        self, send: Callable[[Iterable[bytes]], Awaitable[None]], dispatcher: Dispatcher
+    ) -> None:
         """``send`` sends notifications that may block."""
         self._send = send
-        self.unanswered: Callable[[], Requests] = tuple
+        self._dispatcher = dispatcher
 
     async def wait_dropped(self, inode: int, drop_all: Callable[[], Awaitable[None]]) -> None:
         """Wait until ``drop_all`` returns, or all pages of a file but the locked ones are
@@ -52,7 +55,7 @@ class PageLocks:
             skipped, withheld_ms = IntervalSet(), 0
             while withheld_ms < KERNEL_WITHHELD_TIMEOUT_MS:
                 await trio.sleep(KERNEL_PAGE_POLL_MS / 1000)
-                requests = self.unanswered()
+                requests = self._dispatcher.unanswered()
                 locked = _locked(inode, requests)
                 if not all(skipped.covers(*one) for one in locked):
                     skipped, withheld_ms = locked, 0

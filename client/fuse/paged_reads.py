@@ -21,10 +21,9 @@ from msgspec.structs import replace
 from ...fs.limits import KERNEL_LEASE_MARGIN_MS, KERNEL_PAGE_POLL_MS
 from ..servers.future import then
 from ..servers.maybe_awaitable import MaybeAwaitable
-from ..vfs.interface import FileSystem, Known, PagedRead
-from .callers import Callers
+from ..vfs.interface import Known, PagedRead
 from .invalidation import KernelCoherence
-from .mappings import Mappings
+from .served_mode import ServedMode
 
 STAMPS = 1 << 60
 IDLE_POLLS = 3
@@ -45,17 +44,12 @@ class _Call(msgspec.Struct, eq=False):
 class PagedReads:
     """The read(2) calls of one mode on the handles that ``Mappings`` has denied direct I/O."""
 
-    def __init__(
-        self,
-        vfs: FileSystem,
-        mappings: Mappings,
-        coherence: KernelCoherence | None,
-        callers: Callers,
-    ) -> None:
-        self._vfs = vfs
-        self._mappings = mappings
-        self._coherence = coherence
-        self._callers = callers
+    def __init__(self, served: ServedMode) -> None:
+        self._vfs = served.vfs
+        self._mappings = served.mappings
+        self._coherence = served.coherence
+        self._callers = served.callers
+        self._dispatcher = served.dispatcher
         self._calls: dict[tuple[int, int], _Call] = {}
         """By thread and inode."""
         self._is_polling = False
@@ -78,7 +72,7 @@ class PagedReads:
         call = self._calls[thread, inode] = _Call(read.end, _due_s())
         if not self._is_polling:
             self._is_polling = True
-            coherence.nursery.start_soon(self._poll, coherence)
+            self._dispatcher.nursery.start_soon(self._poll, coherence)
         return self._answer(coherence, thread, call, Known(known.attributes, 0, 0))
 
     async def _answer(

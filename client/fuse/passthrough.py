@@ -33,7 +33,8 @@ from ..takeover_record import BackingRecord, PassthroughRecord
 from ..vfs.interface import BackingFile, Known, LocalFile, Opened
 from .callers import uses_descriptor
 from .device import Device
-from .nodeids import INODE_MASK, Nodes, node_of
+from .nodeids import INODE_MASK, node_of
+from .notifications import KernelNotifier
 from .protocol.requests import PID, Header
 from .protocol.structures import BACKING_MAP, BACKING_NUMBER
 
@@ -86,12 +87,11 @@ class _Deleted:
 class Passthrough:
     """The backed files of one mount."""
 
-    def __init__(self, device: Device, nodes: Nodes) -> None:
+    def __init__(self, device: Device, caches: KernelNotifier) -> None:
         self.enabled = False
-        self.on_new_node: Callable[[int], None] = lambda inode: None
-        """Called with an inode whose earlier nodes must drop their cached attributes."""
         self._device = device
-        self._nodes = nodes
+        self._caches = caches
+        self._nodes = caches.nodes
         self._uses: dict[int, _NodeUse] = {}
         """By node."""
         self._handles: dict[int, int] = {}
@@ -160,7 +160,7 @@ class Passthrough:
         current = self._nodes.of(inode)
         self._nodes.next_variant(inode, self._uses)
         self._end_if_unused(current)
-        self.on_new_node(inode)
+        self._caches.invalidate_inode(inode, attributes_only=True)  # for the earlier nodes
 
     def for_node(self, header: Header, known: Known) -> Known:
         """Keep the kernel from caching the attributes of an earlier node: a write through another

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-import trio
 from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
-from ...fs.ids import ROOT
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import FileSystem, Known, TimedCaches
 from .callers import Callers
+from .dispatch import Dispatcher
 from .invalidation import KernelCoherence
 from .mappings import Mappings
 from .moved_directories import MovedDirectories
@@ -21,7 +20,6 @@ from .notifications import KernelNotifier
 from .owners import Owners
 from .passthrough import Passthrough
 from .protocol.opcodes import ROOT_NODE
-from .restarts import Restarts
 from .st_ino import Numbering, st_ino_of
 from .streams import SeenDirectories
 
@@ -29,7 +27,6 @@ from .streams import SeenDirectories
 class OtherModes(Protocol):
     """The modes of a mount that has per-directory modes (`directory_modes.py`)."""
 
-    by_name: dict[str, ServedMode]
     by_number: dict[int, ServedMode]
 
     def cross(self, current: ServedMode, known: Known) -> MaybeAwaitable[Known]:
@@ -44,11 +41,12 @@ class ServedMode:
         self,
         vfs: FileSystem,
         caches: KernelNotifier,
+        dispatcher: Dispatcher,
         *,
+        modes: OtherModes | None = None,
         leases: bool = False,
         sessions: bool = False,
         number: int = 0,
-        root: int = ROOT,
         numbering: Numbering = st_ino_of,
         passthrough: Passthrough | None = None,
         opens_directories: bool = True,
@@ -56,7 +54,7 @@ class ServedMode:
         callers: Callers | None = None,
     ) -> None:
         """``leases`` and ``sessions`` are those of the ``Mode``. ``number`` is encoded in the node
-        ids, and is 0 for the mount's own mode. ``root`` is the inode at the mount point.
+        ids, and is 0 for the mount's own mode. Without ``modes``, those of directories are ignored.
         ``opens_directories``: the kernel sends OPENDIR. ``is_immutable``: the vfs shows a snapshot,
         and the kernel sends no OPEN."""
         self.opens_directories = opens_directories
@@ -66,7 +64,7 @@ class ServedMode:
         self.caches = caches
         self.sessions = sessions
         self.number = number
-        self.root = root
+        self.dispatcher = dispatcher
         self.numbering = numbering
         self.passthrough = passthrough
         self.mappings = Mappings(caches)
@@ -74,15 +72,14 @@ class ServedMode:
         """For each handle of a file, its inode and the thread that opened it."""
         self.timed: TimedCaches | None = None
         self.owners = Owners(vfs)
-        self.restarts = Restarts()
         self.callers = callers or Callers()
-        self.moved_directories = MovedDirectories()
         self.coherence: KernelCoherence | None = None
         if leases:
             self.coherence = caches.leases = KernelCoherence(
-                caches, self.callers, is_immutable=is_immutable
+                caches, self.callers, dispatcher, is_immutable=is_immutable
             )
-        self.modes: OtherModes | None = None
+        self.moved_directories = MovedDirectories(dispatcher, self.coherence)
+        self.modes = modes
         self.named_by: dict[int, KernelCoherence] = {}
         """The topmost directories of this mode, each with the coherence state of the mode that
         contains its name."""
@@ -92,12 +89,6 @@ class ServedMode:
         self.mappings.through_pages = True
         if self.coherence is not None:
             self.coherence.uncached = self.mappings.files
-
-    def start(self, nursery: trio.Nursery) -> None:
-        """Begin to send notifications."""
-        if self.coherence is not None:
-            self.coherence.nursery = nursery
-        nursery.start_soon(self.caches.send_forever)
 
     def with_node(self, known: Known) -> Known:
         """An entry reply with the inode's node in this mode. Mode 0 needs no call."""
@@ -112,7 +103,7 @@ class ServedMode:
             raise TideError(
                 Code.CROSS_DEVICE, "the two directories have different consistency modes"
             )
-        return self.root if node == ROOT_NODE else node & INODE_MASK
+        return self.dispatcher.root if node == ROOT_NODE else node & INODE_MASK
 
     def count_lookup(self, inode: int) -> None:
         """Record a lookup that no handler has answered, and whose reply the kernel may not

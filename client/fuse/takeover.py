@@ -11,13 +11,11 @@ import trio
 
 from ..takeover_record import DriverRecord, ModeRecord
 from ..vfs.interface import BackingFile, FileSystem, LocalFile
-from .directory_modes import DirectoryModes
 from .dispatch import NAMES
 from .kernel_driver import KernelDriver
 from .protocol.negotiation import Negotiated
 from .protocol.opcodes import InitFlag
 from .protocol.requests import OPCODE
-from .served_mode import ServedMode
 
 POLL_S = 0.001
 
@@ -88,8 +86,6 @@ def export(driver: KernelDriver) -> DriverRecord:
     negotiated, passthrough = driver.negotiated, driver.own_mode.passthrough
     assert negotiated is not None, "it has served requests"
     numbers = {served.coherence: served.number for served in driver.served_modes}
-    modes = driver.own_mode.modes
-    named = {driver.mode.name: driver.own_mode} if modes is None else modes.by_name
     return DriverRecord(
         *(negotiated.minor, int(negotiated.flags), negotiated.max_readahead_bytes),
         [
@@ -103,7 +99,7 @@ def export(driver: KernelDriver) -> DriverRecord:
                 served.openers,
                 [] if served.timed is None else served.timed.export(),
             )
-            for name, served in named.items()
+            for name, served in driver.modes.by_name.items()
         ],
         None if passthrough is None else passthrough.export(),
         [waiting.request for waiting in driver.dispatcher.waiting.values()],
@@ -116,21 +112,18 @@ def inherit(
     others: Mapping[str, FileSystem],
     backing_files: Mapping[str, BackingFile],
     local_files: Mapping[int, LocalFile],
-) -> dict[str, ServedMode]:
+) -> None:
     """Restore the state of a predecessor in a driver that does not serve yet. ``others`` has the
     vfs of each per-directory mode. ``backing_files`` is keyed by path, and ``local_files`` by
-    handle. Returns the modes by name."""
-    own = driver.own_mode
+    handle."""
+    own, modes = driver.own_mode, driver.modes
     driver.use(Negotiated(record.minor, InitFlag(record.flags), record.max_readahead_bytes))
     if own.passthrough is not None and record.passthrough is not None:
         own.passthrough.inherit(record.passthrough, backing_files, local_files)
-    named = {record.modes[0].name: own}
     for mode in record.modes[1:]:
-        assert isinstance(own.modes, DirectoryModes), "the options are inherited"
-        named[mode.name] = own.modes.add(mode.name, others[mode.name], own.modes.next_caches())
-    coherences = {served.number: served.coherence for served in named.values()}
+        modes.add_other(mode.name, others[mode.name], modes.next_caches())
     for mode in record.modes:
-        served = named[mode.name]
+        served = modes.by_name[mode.name]
         if served.coherence is not None and mode.coherence is not None:
             served.coherence.cached.inherit(mode.coherence)
         served.mappings.inherit(mode.mappings)
@@ -139,11 +132,10 @@ def inherit(
         served.openers.update(mode.openers or mode.mappings.handles)
         served.caches.nodes.inherit(mode.variants)
         for inode, number in mode.named_by.items():
-            if (outer := coherences[number]) is not None:
+            if (outer := modes.by_number[number].coherence) is not None:
                 served.named_by[inode] = outer
         if served.directories is not None:
             served.directories.attributes = {one.inode: one for one in mode.seen_directories}
-    return named
 
 
 def resume_requests(driver: KernelDriver, record: DriverRecord) -> None:

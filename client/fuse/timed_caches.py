@@ -16,10 +16,9 @@ import trio
 from ...fs.limits import NFS_TTL_MAX_MS
 from ..takeover_record import Sent
 from ..vfs.interface import InodeOf
-from .dispatch import MS_PER_S, Dispatcher
+from .dispatch import MS_PER_S, Call, Dispatcher
 from .handlers import after
 from .late_replies import Replies
-from .operations import Call
 from .protocol import notify
 from .protocol.opcodes import Opcode
 from .protocol.requests import NODEID, OPCODE, PID, Arguments, Header
@@ -47,8 +46,7 @@ class KernelTimedCaches:
         self._sent: OrderedDict[tuple[int, bytes], tuple[int, float]] = OrderedDict()
         """By directory and name: the inode (0: unknown), and the time.
         Attributes are under their inode and an empty name."""
-        self._replies = Replies(served.callers)
-        self._replies.unprocessed = dispatcher.unprocessed
+        self._replies = Replies(served.callers, dispatcher.unprocessed)
         self._expiring = trio.Lock()
         table = dispatcher.tables[served.number]
         for opcode in _TRACKED:

@@ -4,41 +4,65 @@ They are as independent of each other as the clients of two mounts.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+import os
+import socket
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 
 import trio
 
+from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
-from ..client import Client, WriteBackState
+from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS
+from ...fs.ports import Ports
+from ..client import Client, Identity, WriteBackState, open_client
+from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.salvage import Backlog
+from ..fuse import mountinfo
+from ..fuse.kernel_driver import MountTarget
+from ..fuse.logged_device import AccessSink
 from ..modes import Mode, mode_named
-from ..vfs.interface import KernelCaches
+from ..options import MountOptions
+from ..servers.counters import Counters
+from ..vfs.interface import FileSystem, KernelCaches
 from ..vfs.vfs import Vfs
+from ..wholefile.cache_dir import LockedDirectory, cache_directory
+from .conflict_notifier import ConflictNotifier
+from .remembered import compare
+from .request import MountRequest
+from .snapshot_view import SnapshotView
 
 log = logging.getLogger(__name__)
 
-OpenClient = Callable[[Mode], Awaitable[Client]]
-
 
 class Clients:
-    """All clients of a mount. ``own`` is the client for the mount's own mode."""
+    """All clients of a mount, and what they share."""
 
     def __init__(
         self,
-        own: Client,
-        opener: OpenClient,
-        cache_locks: dict[str, int],
-        *,
-        is_hard: bool,
-        others: Sequence[Client] = (),
+        request: MountRequest,
+        ports_in: Callable[[str], Ports],
+        nursery: trio.Nursery,
+        closing: ExitStack,
     ) -> None:
-        """``cache_locks`` has the descriptor that locks the cache directory of each mode;
-        ``opener`` adds to it."""
-        self.own = own
-        self.cache_locks = cache_locks
-        self._opener = opener
-        self._is_hard = is_hard
-        self.all = [own, *others]
+        """``ports_in`` gives the ports for a cache directory. ``closing`` gets the directories."""
+        self._request = request
+        self.ports_in = ports_in
+        self.nursery = nursery
+        self._closing = closing
+        self.identity = Identity(
+            request.addresses, socket.gethostname(), os.getpid(), request.readdress, request.memory
+        )
+        self.counters = Counters()
+        self.notifier = ConflictNotifier(request.point, request.root, request.options.on_conflict)
+        self.cache_locks: dict[str, int] = {}
+        """The descriptor that locks the cache directory of each mode."""
+        self.all: list[Client] = []
+
+    @property
+    def own(self) -> Client:
+        """The client for the mount's own mode, which is opened first."""
+        return self.all[0]
 
     @property
     def disconnectable(self) -> Client | None:
@@ -77,22 +101,69 @@ class Clients:
             return Backlog()
         return client.disconnection.overview.backlog
 
-    async def open_mode(self, name: str, kernel: KernelCaches) -> Vfs:
+    async def open(self, mode: Mode) -> Client:
+        """Open and add the client of a mode."""
+        request = self._request
+        options = request.options._replace(mode=mode)
+        with ExitStack() as opening:
+            directory = opening.enter_context(_directory(options, request.point))
+            ports = self.ports_in("/" if directory is None else directory.path)
+            client = await open_client(
+                ports, self.identity, options, self.nursery, counters=self.counters
+            )
+            if mode.disconnects and mode is request.options.mode:
+                await _compare(client, ports, request)
+            self._closing.push(opening.pop_all())
+        if directory is not None:
+            self.cache_locks[mode.name] = directory.lock
+        self.report_conflicts(client)
+        self.all.append(client)
+        return client
+
+    def report_conflicts(self, client: Client) -> None:
+        """Begin to report the conflicts of a client, if it can have any."""
+        if (parts := client.disconnection) is not None:
+            self.notifier.watch(parts.local, parts.reintegration.pauses)
+
+    async def _open_mode(self, name: str, kernel: KernelCaches) -> Vfs:
         """Open a client for one more mode. On a hard mount this waits for the servers."""
         mode = mode_named(name)
         while True:
             try:
-                client = await self._opener(mode)
+                client = await self.open(mode)
             except TideError as error:
-                if error.code is not Code.DISCONNECTED or not self._is_hard:
+                if (
+                    error.code is not Code.DISCONNECTED
+                    or self._request.options.timeout_ms is not None
+                ):
                     raise
                 log.warning("the client for directories in mode %s is waiting: %s", name, error)
             else:
                 break
         client.vfs.kernel = kernel
-        self.all.append(client)
         log.info("opened a client for directories in mode %s", name)
         return client.vfs
+
+    def target(
+        self, snapshot: Attributes | None, access_log: AccessSink | None
+    ) -> tuple[FileSystem, MountTarget]:
+        """What a driver serves, and where. ``snapshot`` is its root, if the mount shows one."""
+        request, options, vfs = self._request, self._request.options, self.own.vfs
+        name = mountinfo.Verbatim(request.source) or request.name
+        target = MountTarget(
+            request.point, name, options, access_log=access_log, may_skip_opens=True
+        )
+        if snapshot is not None:
+            view = SnapshotView(vfs, snapshot, options.snapshot)
+            return view, target._replace(root=snapshot.inode)
+        # A mode that was given as an option overrides those of directories.
+        open_mode = None if options.is_mode_asked else self._open_mode
+        return vfs, target._replace(root=request.root, open_mode=open_mode)
+
+    def use_caches(self, caches: KernelCaches) -> None:
+        """Give the own vfs the kernel's caches. Those of a snapshot end only with a lease."""
+        options = self._request.options
+        self.own.vfs.kernel = caches if options.mode.leases or not options.snapshot else None
 
     def leave_kernel(self) -> None:
         """Detach all clients from the kernel's caches, after the driver has stopped."""
@@ -114,3 +185,39 @@ class Clients:
                 nursery.start_soon(close, client)
         if failures:
             raise failures[0]
+
+
+def _directory(options: MountOptions, point: str) -> AbstractContextManager[LockedDirectory | None]:
+    """The directory for cached files, if the mode has one."""
+    if options.mode.sessions:
+        return cache_directory(
+            options.cache_directory, point, works_offline=options.mode.disconnects
+        )
+    return nullcontext()
+
+
+async def _compare(client: Client, ports: Ports, request: MountRequest) -> None:
+    """Record what is mounted or, if offline, check that the cache matches the mount request."""
+    point, addresses, cluster = request.point, request.addresses, client.meta.cluster
+    parts = client.disconnection
+    if parts is not None:
+        parts.local.tree.mount(request.root)  # before the first hoard walk
+        is_ordered = parts.local.order is Order.DISCONNECT
+        is_held = is_ordered or parts.servers.must_stay_offline()
+        if cluster and is_held and parts.local.tree.inode(request.root) is None:
+            if is_ordered:
+                log.warning("`tidefs disconnect` is cancelled: nothing of this volume is cached")
+                parts.order(Order.NONE)
+            with trio.move_on_after(MOUNT_CONNECT_TIMEOUT_MS / 1000):
+                await parts.servers.changed.wait()
+    try:
+        await compare(ports.disk, request.options, point, addresses, request.root, cluster)
+        if not cluster and parts and parts.local.tree.inode(request.root) is None:
+            raise TideError(
+                Code.DISCONNECTED,
+                f"no server answers at {', '.join(addresses)}, and this machine has nothing that"
+                f" could be shown on {point}: the next mount needs a server",
+            )
+    except TideError:
+        await client.close()
+        raise

@@ -8,44 +8,93 @@ unreachable. A second SIGTERM or SIGINT limits the wait, and the log reports wha
 from __future__ import annotations
 
 import logging
-import os
-import socket
+import signal
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, nullcontext
+from contextlib import (
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+)
+from functools import partial
+from pathlib import Path
 
 import trio
 
 from ...fs.access.keyring import client_network
+from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
-from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS
+from ...fs.limits import FORCED_UNMOUNT_MS
 from ...fs.ports import Ports
 from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.network_real import RealNetwork
 from ...fs.ports.randomness import RealRandomness
 from ...fs.process.process import raise_file_limit, start_flight_recorder, tune_memory
-from ..client import Client, Identity, open_client
-from ..coda.disconnected.connectivity import Order
+from ...fs.snapshot_inodes import split
+from ..fuse import helper_process, mountinfo
+from ..fuse.attach import detach
+from ..fuse.callers import pid_namespace
+from ..fuse.choice import MountedDriver, candidates, open_driver
+from ..fuse.kernel_driver import KernelDriver
 from ..fuse.logged_device import AccessSink
-from ..modes import Mode
-from ..options import MountOptions
-from ..servers.counters import Counters
-from ..wholefile.cache_dir import LockedDirectory, cache_directory
+from ..notify.service import Inotify
+from ..options import DriverName
+from ..takeover_record import InotifyRecord
+from ..vfs.nested_volumes import omission
+from . import sd_notify
 from .access_log import AccessFile, AccessLog
 from .clients import Clients
-from .conflict_notifier import ConflictNotifier, log_other_caches
+from .conflict_notifier import log_other_caches
+from .control import Control
 from .loss_record import LossRecord
 from .monitor import export_metrics
 from .point import check_machine, free_point
 from .progress import Progress
-from .remembered import compare, note_end
+from .remembered import note_end
 from .request import MountRequest
-from .serving import End, Mounting
+from .snapshot_search import find_snapshot
+from .status_file import StatusFile
 from .sync_socket import serve_syncs
-from .takeover.adoption import Surroundings, adopt
+from .takeover.adoption import Inherited, adopt
+from .takeover.predecessor import Predecessor, Served, listening
 from .takeover.successor import Successor, contact
+from .watchdog import watchdog
 
 log = logging.getLogger(__name__)
+
+SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+_OTHER_NAMESPACE = "the client is outside the pid namespace in which the mount was made"
+
+
+class End:
+    """Handles signals: the first requests a clean shutdown, and a repetition limits its duration.
+
+    One request may arrive as several signals: systemd follows SIGTERM with SIGHUP at the end of a
+    login, and timeout(1) signals both its child and the process group. So SIGHUP never counts as a
+    repetition, and servers that answer still get the data after one.
+    """
+
+    def __init__(self, abort: trio.CancelScope) -> None:
+        self.requested = trio.Event()
+        self.mounted = False
+        self._abort = abort
+
+    def set_mounted(self) -> None:
+        """From now on, the first signal unmounts."""
+        self.mounted = True
+
+    async def listen(self) -> None:
+        orders = 0
+        with trio.open_signal_receiver(*SIGNALS) as signals:
+            async for number in signals:
+                log.info("%s", signal.Signals(number).name)
+                if not self.mounted:
+                    self._abort.cancel()
+                elif number != signal.SIGHUP and (orders := orders + 1) == 2:
+                    left_s = FORCED_UNMOUNT_MS / 1000
+                    log.warning("writes that are not sent within %g s will be lost", left_s)
+                    self._abort.deadline = trio.current_time() + left_s
+                self.requested.set()
 
 
 async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None:
@@ -68,11 +117,11 @@ async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None
                 end = End(abort)
                 nursery.start_soon(end.listen)
                 if request.takeover is None:
-                    await _Process(request, nursery, closing).mount(on_ready, end)
+                    await _Process(request, nursery, closing, on_ready, end).mount()
                 else:
                     successor = await contact(request, request.takeover, closing)
-                    process = _Process(successor.request, nursery, closing)
-                    await process.take_over(successor, on_ready, end)
+                    process = _Process(successor.request, nursery, closing, on_ready, end)
+                    await process.take_over(successor)
                 nursery.cancel_scope.cancel()
     except* TideError as group:
         failures += _leaves(group)
@@ -81,155 +130,238 @@ async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None
 
 
 class _Process:
-    """What the clients of the mount share. ``closing`` gets their cache directories."""
+    """Serves a mount with a driver, and with the services around it, until it is unmounted."""
 
-    def __init__(self, request: MountRequest, nursery: trio.Nursery, closing: ExitStack) -> None:
+    def __init__(
+        self,
+        request: MountRequest,
+        nursery: trio.Nursery,
+        closing: ExitStack,
+        on_ready: Callable[[], None],
+        end: End,
+    ) -> None:
         self._request = request
         self._nursery = nursery
-        self._closing = closing
-        self._identity = Identity(
-            request.addresses, socket.gethostname(), os.getpid(), request.readdress, request.memory
-        )
-        self._counters = Counters()
-        self._losses = LossRecord(request.options.cache_directory, request.point)
-        self._cache_locks: dict[str, int] = {}
+        self._on_ready = on_ready
+        self._end = end
         ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+        self._clients = Clients(request, self._ports_in, nursery, closing)
+        losses = LossRecord(request.options.cache_directory, request.point)
+        self._progress = Progress(self._clients, losses, request.root, ports.clock)
         self._access_log: AccessLog | None = None
         self._access: AccessSink | None = None
         if path := request.options.access_log:
-            self._access_log = AccessLog(AccessFile(path, request.point), self._counters)
+            self._access_log = AccessLog(AccessFile(path, request.point), self._clients.counters)
             nursery.start_soon(self._access_log.write_forever)
             self._access = AccessSink(self._access_log.add, ports.clock)
         network = client_network(ports, request.identity)
         self._ports = ports._replace(network=network)
         nursery.start_soon(network.keep_renewed, request.addresses)
-        self._notifier = ConflictNotifier(request.point, request.root, request.options.on_conflict)
+        self._inherited: Inherited | None = None
+        self._reasons: list[str] = []
+        self._snapshot: Attributes | None = None
+        """The root of the snapshot, if the mount shows one."""
 
     def _ports_in(self, directory: str) -> Ports:
         return self._ports._replace(disk=RealDisk(directory))
 
-    async def _open_in(self, mode: Mode) -> Client:
-        request = self._request
-        options = request.options._replace(mode=mode)
-        with ExitStack() as opening:
-            directory = opening.enter_context(_directory(options, request.point))
-            ports = self._ports_in("/" if directory is None else directory.path)
-            client = await open_client(
-                ports, self._identity, options, self._nursery, counters=self._counters
-            )
-            if mode.disconnects and mode is request.options.mode:
-                await _compare(client, ports, request)
-            self._closing.push(opening.pop_all())
-        if directory is not None:
-            self._cache_locks[mode.name] = directory.lock
-        if client.disconnection is not None:
-            self._notifier.watch(
-                client.disconnection.local, client.disconnection.reintegration.pauses
-            )
-        return client
-
-    async def mount(self, on_ready: Callable[[], None], end: End) -> None:
+    async def mount(self) -> None:
         """Create a new mount, and serve it."""
-        request = self._request
-        own = await self._open_in(request.options.mode)
-        is_hard = request.options.timeout_ms is None
-        clients = Clients(own, self._open_in, self._cache_locks, is_hard=is_hard)
-        self._start_metrics(clients)
-        async with self._mounting(clients, on_ready, end) as mounting:
+        request, clients = self._request, self._clients
+        await clients.open(request.options.mode)
+        self._start_metrics()
+        async with self._using_clients():
             # Before mounting: the mount may cover a cache, and this process must not read its own
             # mount.
             await log_other_caches(request.offline_directory if clients.disconnectable else "")
-            await mounting.serve()
+            await self._try_drivers()
 
-    async def take_over(self, successor: Successor, on_ready: Callable[[], None], end: End) -> None:
+    async def take_over(self, successor: Successor) -> None:
         """Take over an existing mount, and serve it."""
-        around = Surroundings(
-            *(self._ports_in, self._identity, self._nursery, self._counters),
-            *(self._access, self._open_in, self._cache_locks),
-        )
-        clients, inherited = await adopt(successor, around, end.set_mounted)
-        if (offline := clients.disconnectable) and offline.disconnection:
-            self._notifier.watch(
-                offline.disconnection.local, offline.disconnection.reintegration.pauses
-            )
-
-        def ready() -> None:
-            self._start_metrics(clients)  # the predecessor has freed the port
-            on_ready()
-
-        async with self._mounting(clients, ready, end) as mounting:
-            await mounting.serve_inherited(inherited)
+        self._snapshot = successor.offer.snapshot
+        self._inherited = await adopt(successor, self._clients, self._access, self._end.set_mounted)
+        async with self._using_clients():
+            await self._serve_driver(DriverName.KERNEL, self._inherited.driver, successor.mount)
 
     @asynccontextmanager
-    async def _mounting(
-        self, clients: Clients, on_ready: Callable[[], None], end: End
-    ) -> AsyncIterator[Mounting]:
+    async def _using_clients(self) -> AsyncIterator[None]:
         """Close the clients after the block."""
-        progress = Progress(clients, self._losses, self._request.root, self._ports.clock)
+        clients, progress = self._clients, self._progress
         self._nursery.start_soon(
-            serve_syncs, clients, lambda: progress.is_ending or end.requested.is_set()
+            serve_syncs, clients, lambda: progress.is_ending or self._end.requested.is_set()
         )
         self._nursery.start_soon(progress.report_forever)
-
-        def ready() -> None:
-            self._nursery.start_soon(self._notifier.run)  # the command may read the mount
-            on_ready()
-
         try:
-            yield Mounting(
-                *(clients, self._request, ready, end, progress),
-                *(self._ports, self._access, self._on_replaced),
-            )
+            yield
         finally:
             progress.set_ending()
             await _close(clients, progress)
             await _note_end(self._request, clients)
 
-    def _start_metrics(self, clients: Clients) -> None:
+    def _start_metrics(self) -> None:
         if (address := self._request.options.metrics) is not None:
-            where = self._identity.host, self._request.point
-            self._nursery.start_soon(export_metrics, RealNetwork(), str(address), clients, *where)
+            what = self._clients, self._clients.identity.host, self._request.point
+            self._nursery.start_soon(export_metrics, RealNetwork(), str(address), *what)
 
-    def _on_replaced(self) -> None:
-        self._losses.discard()
-        if self._access_log is not None:
-            self._access_log.write_rest()
-
-
-def _directory(options: MountOptions, point: str) -> AbstractContextManager[LockedDirectory | None]:
-    """The directory for cached files, if the mode has one."""
-    if options.mode.sessions:
-        return cache_directory(
-            options.cache_directory, point, works_offline=options.mode.disconnects
-        )
-    return nullcontext()
-
-
-async def _compare(client: Client, ports: Ports, request: MountRequest) -> None:
-    """Record what is mounted or, if offline, check that the cache matches the mount request."""
-    point, addresses, cluster = request.point, request.addresses, client.meta.cluster
-    parts = client.disconnection
-    if parts is not None:
-        parts.local.tree.mount(request.root)  # before the first hoard walk
-        is_ordered = parts.local.order is Order.DISCONNECT
-        is_held = is_ordered or parts.servers.must_stay_offline()
-        if cluster and is_held and parts.local.tree.inode(request.root) is None:
-            if is_ordered:
-                log.warning("`tidefs disconnect` is cancelled: nothing of this volume is cached")
-                parts.order(Order.NONE)
-            with trio.move_on_after(MOUNT_CONNECT_TIMEOUT_MS / 1000):
-                await parts.servers.changed.wait()
-    try:
-        await compare(ports.disk, request.options, point, addresses, request.root, cluster)
-        if not cluster and parts and parts.local.tree.inode(request.root) is None:
-            raise TideError(
-                Code.DISCONNECTED,
-                f"no server answers at {', '.join(addresses)}, and this machine has nothing that"
-                f" could be shown on {point}: the next mount needs a server",
+    async def _try_drivers(self) -> None:
+        """Try each driver in turn. Raises NOT_SUPPORTED, with all reasons, if none works."""
+        clients, meta, options = self._clients, self._clients.own.meta, self._request.options
+        if options.snapshot:
+            self._snapshot = await find_snapshot(
+                meta, self._request.root, options.snapshot, from_top=bool(options.volume)
             )
-    except TideError:
-        await client.close()
-        raise
+            if warning := await omission(meta, split(self._snapshot.inode)[1]):
+                log.warning("%s", warning.decode())
+        for name in candidates(self._request.options):
+            try:
+                driver, caches = open_driver(name, *clients.target(self._snapshot, self._access))
+                clients.use_caches(caches)
+                await self._serve_driver(name, driver, mountinfo.mount_at(self._request.point))
+            except TideError as error:
+                if error.code is not Code.NOT_SUPPORTED:
+                    raise
+                self._reasons.append(f"the {name} driver cannot be used: {error.detail}")
+            else:
+                return
+        raise TideError(Code.NOT_SUPPORTED, "; ".join(self._reasons))
+
+    async def _serve_driver(
+        self, name: DriverName, driver: MountedDriver, mount: mountinfo.Mount | None
+    ) -> None:
+        point = self._request.point
+        self._end.set_mounted()
+        unusable: TideError | None = None
+        with ExitStack() as ending:
+            ending.callback(self._clients.leave_kernel)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._unmount_on_request, driver)
+                if mount is None:
+                    nursery.start_soon(self._announce, name, driver, mount, "")
+                else:
+                    await self._start_services(name, driver, mount, nursery, ending)
+                try:
+                    await (self._inherited or driver).serve_forever()
+                except TideError as error:
+                    unusable = error
+                nursery.cancel_scope.cancel()
+        if unusable is not None:
+            if mount is not None and mount == mountinfo.mount_at(point):
+                detach(point, lazy=True)
+            raise unusable
+        log.info("%s is unmounted", point)
+
+    async def _start_services(
+        self,
+        name: DriverName,
+        driver: MountedDriver,
+        mount: mountinfo.Mount,
+        nursery: trio.Nursery,
+        ending: ExitStack,
+    ) -> None:
+        """Start what needs the entry of the mount table."""
+        request, clients, inherited = self._request, self._clients, self._inherited
+        status_file = StatusFile(mount, name, request.words)
+        self._progress.status_file = status_file
+        listener = None
+        if isinstance(driver, KernelDriver):
+            listener = ending.enter_context(listening(status_file.takeover_socket))
+        watching = ending.enter_context(ExitStack())
+        watching.enter_context(watchdog(request.point, mount.connection))
+        control = Control(clients, request.root, request.offline_directory)
+        await nursery.start(control.serve, self._ports, status_file.socket)
+        namespace = pid_namespace() if inherited is None else inherited.pid_namespace
+        position = InotifyRecord() if inherited is None else inherited.inotify
+        obstacle = warning = ""
+        if namespace != pid_namespace():  # the gate could not recognise the replayer
+            obstacle = _OTHER_NAMESPACE
+            if request.options.inotify is not None and self._snapshot is None:
+                warning = f"changes of other machines raise no inotify events: {obstacle}"
+        inotify = Inotify(
+            clients.own, driver, mount, request.options, self._ports.randomness, position, obstacle
+        )
+        nursery.start_soon(inotify.serve)
+
+        @contextmanager
+        def unwatched() -> Iterator[None]:
+            watching.close()
+            try:
+                yield
+            finally:
+                watching.enter_context(watchdog(request.point, mount.connection))
+
+        def on_replaced() -> None:
+            status_file.set_replaced()
+            self._progress.losses.discard()
+            if self._access_log is not None:
+                self._access_log.write_rest()
+
+        async def announce_and_accept() -> None:
+            await self._announce(name, driver, mount, warning)
+            if listener is not None and isinstance(driver, KernelDriver):
+                served = Served(
+                    *(request, self._snapshot, namespace, clients, driver, inotify),
+                    *(self._ports.clock, self._end.requested.is_set, unwatched, on_replaced),
+                )
+                await Predecessor(served).serve(listener)
+
+        nursery.start_soon(announce_and_accept)
+
+    async def _unmount_on_request(self, driver: MountedDriver) -> None:
+        point = self._request.point
+        await self._end.requested.wait()
+        if self._progress.status_file is not None:
+            self._progress.status_file.set_ending()
+        try:
+            # Data that was written through a mapping may still be in the kernel.
+            await trio.to_thread.run_sync(helper_process.sync, point, abandon_on_cancel=True)
+            await trio.to_thread.run_sync(
+                partial(detach, lazy=False), point, abandon_on_cancel=True
+            )
+            return  # the driver sees that it is unmounted
+        except TideError as error:
+            log.warning("%s: unmounting anyway", error.detail)
+        except OSError as error:
+            log.warning("%s: %s", point, error)
+        try:
+            await trio.to_thread.run_sync(partial(detach, lazy=True), point, abandon_on_cancel=True)
+        except TideError as error:
+            log.warning("%s", error)
+            driver.unmount()
+        else:
+            driver.unmount(detached=True)
+
+    async def _announce(
+        self, name: DriverName, driver: MountedDriver, mount: mountinfo.Mount | None, warning: str
+    ) -> None:
+        """Announce that the mount is ready, once stat(2) of its root succeeds."""
+        point, options = self._request.point, self._request.options
+        if self._inherited is None:
+            await trio.to_thread.run_sync(helper_process.look, point, abandon_on_cancel=True)
+            why = "; ".join(self._reasons) or ("as asked for" if options.driver else "the default")
+            log.info("mounted on %s by the %s driver: %s", point, name, why)
+        else:
+            await self._inherited.announce(warning)
+            self._start_metrics()  # the predecessor has freed the port
+        if mount is not None:
+            set_read_ahead(mount.device, options.read_ahead_bytes)  # overrides the kernel's value
+        limits = driver.limits if isinstance(driver, KernelDriver) and not options.read_only else ""
+        loss = self._progress.losses.take_earlier()
+        for line in filter(None, (limits, loss)):
+            log.warning("%s", line)
+        if self._progress.status_file is not None:
+            self._progress.status_file.set_warnings(limits, loss)
+        sd_notify.notify_ready(f"mounted on {point}")
+        self._nursery.start_soon(self._clients.notifier.run)  # the command may read the mount
+        self._on_ready()
+
+
+def set_read_ahead(device: str, size_bytes: int) -> None:
+    """Set the kernel's read-ahead on a mount, which only root can do. Its default is 128 KiB."""
+    path = Path(f"/sys/class/bdi/{device}/read_ahead_kb")
+    try:
+        path.write_text(f"{size_bytes // 1024}\n")
+    except OSError as error:
+        log.debug("%s: %s", path, error.strerror)
 
 
 async def _note_end(request: MountRequest, clients: Clients) -> None:

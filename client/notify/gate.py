@@ -15,7 +15,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import trio
 from msgspec.structs import replace
@@ -24,8 +24,8 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import KERNEL_LEASE_MARGIN_MS
 from ...fs.ports.randomness import Randomness
+from ..fuse.dispatch import Call, Operation
 from ..fuse.nodeids import INODE_MASK, node_of
-from ..fuse.operations import Call, Operation
 from ..fuse.protocol import replies
 from ..fuse.protocol.opcodes import ROOT_NODE, Opcode
 from ..fuse.protocol.requests import NODEID, OPCODE, PID, Arguments, Header
@@ -34,6 +34,7 @@ from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import Known
 from .backlog import Names
+from .inodes import Inodes
 
 STAND_INS = range(INODE_MASK + 1 - (1 << 50), INODE_MASK + 1)
 """Nodes that no inode has: those of offline inodes, the highest, are counted up from 2^55."""
@@ -74,35 +75,12 @@ class Script:
     over: trio.Event = field(default_factory=trio.Event)
 
 
-class RealNodes(Protocol):
-    """What the gate may do with the real inodes of the mount."""
-
-    root: int
-
-    def attributes(self, node: int) -> MaybeAwaitable[Known]:
-        """The current attributes, with a time to live of 0."""
-        ...
-
-    async def attributes_to_set(self, node: int, thread: int) -> Known:
-        """``attributes``, for the reply to a thread's SETATTR."""
-        ...
-
-    def count_lookup(self, node: int) -> None:
-        """Record that the kernel receives a node."""
-        ...
-
-    def overtake(self, node: int) -> bool:
-        """Make the kernel ignore the attributes in the replies that it awaits for a node. Returns
-        whether the kernel has the node."""
-        ...
-
-
 class Gate:
     """The operations for the process ``pid``."""
 
     def __init__(
         self,
-        real: RealNodes,
+        real: Inodes,
         has_mounts: Callable[[Sequence[Names]], Awaitable[bool]],
         randomness: Randomness,
         stand_ins: int = 0,

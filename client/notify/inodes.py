@@ -36,29 +36,27 @@ class Directory(NamedTuple):
 
 
 class Inodes:
-    """Implements ``RealNodes``. Errors other than those of a removed inode are raised."""
+    """The real inodes of a mount. Errors other than those of a removed inode are raised."""
 
     def __init__(self, driver: KernelDriver) -> None:
         self._own = driver.own_mode
         self._kernel = driver.caches
-        self.root = self._own.root
+        self._modes = driver.modes
+        self.root = driver.dispatcher.root
         self._paths: dict[int, Names] = {}
         """Where directories were last found, if their changes had another path."""
-
-    def _modes(self) -> dict[int, ServedMode]:
-        modes = self._own.modes
-        return {0: self._own} if modes is None else modes.by_number
 
     # --- nodes
 
     def attributes(self, node: int) -> MaybeAwaitable[Known]:
-        found = self._modes()[mode_of(node)].vfs.getattr(node & INODE_MASK, None)
+        """The current attributes, with a time to live of 0."""
+        found = self._modes.by_number[mode_of(node)].vfs.getattr(node & INODE_MASK, None)
         return then(found, lambda known: Known(known.attributes, 0, 0))
 
     async def attributes_to_set(self, node: int, thread: int) -> Known:
         """The reply to a thread's SETATTR. The kernel accepts it even if newer attributes have
         overtaken it, so a recall must wait for the thread, as for the creator of a file."""
-        coherence, inode = self._modes()[mode_of(node)].coherence, node & INODE_MASK
+        coherence, inode = self._modes.by_number[mode_of(node)].coherence, node & INODE_MASK
         if coherence is None:
             return await settled(self.attributes(node))
         await coherence.created_files.wait_processed(inode)
@@ -68,9 +66,12 @@ class Inodes:
         return known
 
     def count_lookup(self, node: int) -> None:
-        self._modes()[mode_of(node)].count_lookup(node & INODE_MASK)
+        """Record that the kernel receives a node."""
+        self._modes.by_number[mode_of(node)].count_lookup(node & INODE_MASK)
 
     def overtake(self, node: int) -> bool:
+        """Make the kernel ignore the attributes in the replies that it awaits for a node. Returns
+        whether the kernel has the node."""
         return self._kernel.invalidate_node(node)
 
     def node_of(self, directory: Directory, inode: int) -> int:
@@ -80,7 +81,7 @@ class Inodes:
 
     def nodes_of_removed(self, inode: int) -> list[int]:
         """The nodes that the kernel has of a removed inode."""
-        nodes = [node_in(number, inode) for number in self._modes()]
+        nodes = [node_in(number, inode) for number in self._modes.by_number]
         nodes += self._kernel.nodes.others_of(inode)
         return [node for node in nodes if self.overtake(node)]
 
@@ -103,7 +104,7 @@ class Inodes:
         """Make the next request about an inode, or about a name in it, query the servers. The
         kernel is not notified, since it would ignore the attributes that a reader is awaiting. The
         replayed call updates the kernel instead."""
-        for served in self._modes().values():
+        for served in self._modes.by_number.values():
             if served.coherence is None:
                 _core(served).metadata.attributes.invalidate(inode)
 
@@ -127,7 +128,7 @@ class Inodes:
 
     async def parent_of(self, inode: int) -> int:
         """A directory that has contained an inode; 0 if none is known."""
-        for served in self._modes().values():
+        for served in self._modes.by_number.values():
             cached = _core(served).metadata.attributes.peek(inode)
             if cached is not None and cached.parent:
                 return cached.parent
@@ -164,9 +165,7 @@ class Inodes:
         attributes = _cached(directory, name) or await self.lookup(directory, name)
         if attributes is None or attributes.kind is not Kind.DIRECTORY:
             return None
-        served = directory.served
-        if attributes.caching and served.modes is not None:
-            served = served.modes.by_name.get(attributes.caching, served)
+        served = self._modes.by_name.get(attributes.caching, directory.served)
         path, parents = (*directory.path, name), (*directory.parents, directory.inode)
         return Directory(attributes.inode, path, parents, served)
 

@@ -59,14 +59,16 @@ class Inotify:
         mount: Mount,
         options: MountOptions,
         randomness: Randomness,
+        position: InotifyRecord,
+        obstacle: str,
     ) -> None:
-        self.position = InotifyRecord()
-        self.obstacle = ""
-        """Why this mount cannot raise events; empty if it can."""
+        """``obstacle``: why this process cannot raise events, if the caller knows a reason."""
+        self.position = position
         if options.read_only:
-            self.obstacle = "the mount is read-only"
+            obstacle = obstacle or "the mount is read-only"
         elif not isinstance(driver, KernelDriver):
-            self.obstacle = "the pyfuse3 driver cannot raise them"
+            obstacle = "the pyfuse3 driver cannot raise them"
+        self._obstacle = obstacle
         self._client = client
         self._driver = driver
         self._mount = mount
@@ -83,16 +85,16 @@ class Inotify:
             return
         scans = _Scans(self._mount.device)
         try:
-            while isinstance(self._driver, KernelDriver) and not self.obstacle:
+            while isinstance(self._driver, KernelDriver) and not self._obstacle:
                 subtrees = [names_of(os.fsencode(path)) for path in options.inotify]
-                backlog = Backlog(self._driver.own_mode.root, subtrees)
+                backlog = Backlog(self._driver.dispatcher.root, subtrees)
                 async with self._serving:
                     parts = self._client, self._driver, self._mount, backlog, self._report
                     service = _Service(*parts, self._randomness, self.position)
                     self.position = await service.run(scans, self._stop)
             while not options.inotify and not await scans.next():
                 pass
-            self._report.trouble(self.obstacle)
+            self._report.trouble(self._obstacle)
         except* Exception:  # a bug must not end the mount, or disturb its shutdown
             log.exception("inotify has failed")
             self._report.trouble("an internal error has stopped them; mount again")

@@ -194,7 +194,7 @@ async def test_a_signal_writes_everything_and_closes_the_session(
 async def test_signals_that_arrive_together_lose_nothing(
     meta: SmallMeta, point: Path, names: str, forced_ms: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tidefs.client.mount.serving.FORCED_UNMOUNT_MS", forced_ms)
+    monkeypatch.setattr("tidefs.client.mount.process.FORCED_UNMOUNT_MS", forced_ms)
     async with mounted(meta, point) as ended:
         file = await in_thread(lambda: (point / "file").open("wb", buffering=0))
         await in_thread(file.write, b"dirty")

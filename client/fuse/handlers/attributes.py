@@ -49,9 +49,7 @@ class AttributeHandlers:
         self._passthrough = served.passthrough
         self._owners = served.owners
         self._mappings = served.mappings
-        self._paged_reads = PagedReads(
-            served.vfs, served.mappings, served.coherence, served.callers
-        )
+        self._paged_reads = PagedReads(served)
 
     # --- getattr
 

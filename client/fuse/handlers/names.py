@@ -18,7 +18,8 @@ from ...servers.future import finally_, settled, then
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Caller, Known
 from ..callers import process_of
-from ..invalidation import MS_PER_S, KernelCoherence
+from ..dispatch import MS_PER_S
+from ..invalidation import KernelCoherence
 from ..protocol.requests import GID, NODEID, PID, UID, Arguments, Header
 from ..served_mode import ServedMode
 from ..translation import DEVICES, KINDS
@@ -40,13 +41,13 @@ class NameHandlers:
         self._vfs = served.vfs
         self._coherence = served.coherence
         self._moved = served.moved_directories
+        self._restarts = served.dispatcher.restarts
 
     # --- look up
 
     def lookup(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
         found = self._vfs.lookup(header[NODEID], arguments[0])
-        restarts = self._served.restarts
-        if restarts.by_thread and restarts.pins(header[PID]):
+        if self._restarts.by_thread and self._restarts.pins(header[PID]):
             found = after(found, self._pin, header, arguments[0])
         return after(found, self._found, header, arguments)
 
@@ -55,7 +56,7 @@ class NameHandlers:
         if known.attributes.kind is Kind.DIRECTORY or self._served.is_immutable:
             return known
         self._vfs.forget([(known.attributes.inode, 1)])
-        pinned = partial(self._served.restarts.pinned, header[PID])
+        pinned = partial(self._restarts.pinned, header[PID])
         return self._vfs.lookup_pinned(header[NODEID], name, pinned)
 
     def _found(self, header: Header, arguments: Arguments, known: Known) -> MaybeAwaitable[Known]:

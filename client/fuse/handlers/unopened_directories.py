@@ -31,7 +31,7 @@ class UnopenedDirectories(DirectoryHandlers):
     def __init__(self, served: ServedMode) -> None:
         super().__init__(served)
         self._streams = Streams(served.vfs)
-        self._kept = None if served.coherence is None else KeptListings(served.coherence)
+        self._kept = served.coherence and KeptListings(served.coherence, served.dispatcher)
 
     # --- list
 

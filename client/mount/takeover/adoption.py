@@ -3,74 +3,73 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 import trio
 
 from ....fs.errors import TideError
 from ....fs.limits import TAKEOVER_COMMIT_MS
-from ....fs.ports import Ports
-from ...client import Identity
 from ...fuse import takeover as driver_takeover
-from ...fuse.choice import kernel_driver_on
+from ...fuse.kernel_driver import KernelDriver
 from ...fuse.logged_device import AccessSink
 from ...modes import mode_named
-from ...servers.counters import Counters
+from ...takeover_record import InotifyRecord
 from ...wholefile.takeover import sessions_of
-from ..clients import Clients, OpenClient
+from ..clients import Clients
 from ..request import TakenOver
-from ..serving import Inherited, target_of, use_caches
 from . import clients as clients_takeover
 from .successor import Successor
 
 log = logging.getLogger(__name__)
 
 
-class Surroundings(NamedTuple):
-    """What all clients of the process share. ``ports_in`` gives the ports for a cache directory.
-    ``opener`` opens a client for one more mode."""
+class Inherited(NamedTuple):
+    """A mount that this process has taken over, and whose driver does not serve yet."""
 
-    ports_in: Callable[[str], Ports]
-    identity: Identity
-    nursery: trio.Nursery
-    counters: Counters
-    access_log: AccessSink | None
-    opener: OpenClient
-    cache_locks: dict[str, int]
+    driver: KernelDriver
+    serve_forever: Callable[[], Awaitable[None]]
+    pid_namespace: int
+    inotify: InotifyRecord
+    announce: Callable[[str], Awaitable[None]]
+    """Reports the takeover, with a warning or an empty text."""
 
 
 async def adopt(
-    successor: Successor, around: Surroundings, on_commit: Callable[[], None]
-) -> tuple[Clients, Inherited]:
-    """Take over the mount. After an error before ``on_commit``, the predecessor serves it."""
-    request, offer, ports = successor.request, successor.offer, around.ports_in("/")
-    await successor.check_servers(ports, around.identity)
+    successor: Successor,
+    clients: Clients,
+    access_log: AccessSink | None,
+    on_commit: Callable[[], None],
+) -> Inherited:
+    """Take over the mount, and fill ``clients``. After an error before ``on_commit``, the
+    predecessor serves the mount."""
+    request, offer, ports = successor.request, successor.offer, clients.ports_in("/")
+    await successor.check_servers(ports, clients.identity)
     record = await successor.receive()
-    around.counters.sessions.extend(record.sessions)
+    clients.counters.sessions.extend(record.sessions)
     inherited = {}
     for one in record.clients:
         directory = successor.cache_directory(one.mode)
         if directory is not None:
-            around.cache_locks[one.mode] = directory.lock
+            clients.cache_locks[one.mode] = directory.lock
         inherited[one.mode] = await clients_takeover.inherit(
-            ports if directory is None else around.ports_in(directory.path),
-            around.identity,
+            ports if directory is None else clients.ports_in(directory.path),
+            clients,
             request.options._replace(mode=mode_named(one.mode)),
-            *(around.nursery, around.counters, one),
+            one,
         )
-    own, *others = (one.client for one in inherited.values())
-    is_hard = request.options.timeout_ms is None
-    clients = Clients(own, around.opener, around.cache_locks, is_hard=is_hard, others=others)
+    clients.all += (one.client for one in inherited.values())
+    own, *others = clients.all
     if own.disconnection is not None:
         own.disconnection.local.tree.mount(request.root)
-    file_system, target = target_of(request, clients, offer.snapshot, around.access_log)
-    driver = kernel_driver_on(successor.device, file_system, target, skips_opens=offer.skips_opens)
-    use_caches(clients, request.options, driver.caches)
+    file_system, target = clients.target(offer.snapshot, access_log)
+    driver = KernelDriver(successor.device, file_system, target, skips_opens=offer.skips_opens)
+    clients.use_caches(driver.caches)
     containers = inherited[request.options.mode.name].containers
     by_name = {other.vfs.core.mode.name: other.vfs for other in others}
-    modes = driver_takeover.inherit(
+    driver_takeover.inherit(
         driver,
         record.driver,
         by_name,
@@ -78,12 +77,13 @@ async def adopt(
         sessions_of(own.vfs.core),
     )
     for name, vfs in by_name.items():
-        vfs.kernel = modes[name].caches
+        vfs.kernel = driver.modes.by_name[name].caches
 
     successor.commit()
     on_commit()
     for client in inherited.values():
         await client.take_directory()
+        clients.report_conflicts(client.client)
     is_serving = trio.Event()
 
     def start() -> None:
@@ -103,10 +103,9 @@ async def adopt(
         await successor.wait_predecessor_gone()
         successor.takeover.report(TakenOver(offer.pid, pause_ms, request.options, warning))
 
-    driver.on_serving, paused_ns = start, record.paused_ns
+    paused_ns = record.paused_ns
     # The closures outlive the takeover, and need only a small part of the record.
     record.clients.clear()
     record.driver.modes.clear()
-    return clients, Inherited(
-        driver, successor.mount, offer.snapshot, offer.pid_namespace, record.inotify, announce
-    )
+    serve_forever = partial(driver.serve_forever, start)
+    return Inherited(driver, serve_forever, offer.pid_namespace, record.inotify, announce)

@@ -7,18 +7,18 @@ import trio
 from ....fs.errors import TideError
 from ....fs.limits import FILE_CACHE_BYTES
 from ....fs.ports import Ports
-from ...client import Client, Foundation, Identity, assemble, hold_tasks, new_meta
+from ...client import Client, Foundation, assemble, hold_tasks, new_meta
 from ...coda.disconnected.connectivity import State
 from ...coda.restart import inherit_cache
 from ...fuse.served_mode import ServedMode
 from ...options import MountOptions
-from ...servers.counters import Counters
 from ...servers.deferred_tasks import DeferredTasks
 from ...takeover_record import ClientRecord
 from ...vfs import takeover as vfs_takeover
 from ...wholefile import takeover as whole_files_takeover
 from ...wholefile.store import Containers
 from ...wholefile.whole_files import WholeFiles
+from ..clients import Clients
 
 # --- in the predecessor
 
@@ -113,14 +113,10 @@ class InheritedClient(NamedTuple):
 
 
 async def inherit(
-    ports: Ports,
-    identity: Identity,
-    options: MountOptions,
-    nursery: trio.Nursery,
-    counters: Counters,
-    record: ClientRecord,
+    ports: Ports, clients: Clients, options: MountOptions, record: ClientRecord
 ) -> InheritedClient:
     """Create the client of a record. ``ports.disk`` is its cache directory, if it has one."""
+    identity, nursery, counters = clients.identity, clients.nursery, clients.counters
     meta, deferred = new_meta(ports, identity, options, counters), DeferredTasks()
     meta.inherit(record.link)
     deferred.start_soon(meta.run)

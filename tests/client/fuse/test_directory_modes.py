@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 from tidefs.client.fuse.device import Device
-from tidefs.client.fuse.directory_modes import DirectoryModes, serve
+from tidefs.client.fuse.directory_modes import DirectoryModes
 from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.loop import Loop
 from tidefs.client.fuse.nodeids import OTHER_MODES, node_in
@@ -90,12 +90,11 @@ async def kernel(own_mode: str) -> AsyncIterator[Kernel]:
     end.setblocking(False)
     kernel = Kernel(end)
     loop = Loop(Device(ours.fileno()), kernel.own.counters)
-    own = ServedMode(kernel.own, KernelNotifier(ours.fileno()), leases=mode_named(own_mode).leases)
-    serve(own, loop.dispatcher)
+    modes = kernel.modes = DirectoryModes(loop.dispatcher, ours.fileno(), kernel.open_mode)
+    caches, leases = KernelNotifier(ours.fileno(), loop.dispatcher), mode_named(own_mode).leases
+    own = ServedMode(kernel.own, caches, loop.dispatcher, modes=modes, leases=leases)
+    modes.add(own_mode, own)
     kernel.coherence = own.coherence
-    kernel.modes = own.modes = DirectoryModes(
-        own_mode, own, loop.dispatcher, ours.fileno(), kernel.open_mode
-    )
     with ours, end:
         async with trio.open_nursery() as nursery:
             loop.dispatcher.nursery = loop.dispatcher.outliving = nursery

@@ -12,9 +12,10 @@ import trio
 import trio.testing
 from tidefs.client.fuse import dispatch
 from tidefs.client.fuse.device import Device
+from tidefs.client.fuse.dispatch import Operation
 from tidefs.client.fuse.loop import Loop
 from tidefs.client.fuse.notifications import KernelNotifier
-from tidefs.client.fuse.operations import Operation, table_of
+from tidefs.client.fuse.operations import table_of
 from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.opcodes import F_UNLCK, F_WRLCK, OFFSET_MAX, Opcode
 from tidefs.client.fuse.served_mode import ServedMode
@@ -104,7 +105,8 @@ async def served() -> AsyncIterator[Kernel]:
     end.setblocking(False)
     file_system = Asked()
     loop = Loop(Device(ours.fileno()), file_system.counters)
-    table = table_of(ServedMode(file_system, KernelNotifier(ours.fileno())))
+    caches = KernelNotifier(ours.fileno(), loop.dispatcher)
+    table = table_of(ServedMode(file_system, caches, loop.dispatcher))
     table[Opcode.INTERRUPT] = Operation(lambda h, a: loop.dispatcher.interrupt(a[0]), None)
     loop.dispatcher.tables[0] = table
     kernel = Kernel(end, file_system, loop)

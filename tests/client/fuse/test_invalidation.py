@@ -21,6 +21,7 @@ from tidefs.fs.limits import (
     KERNEL_SHORT_ENTRY_TTL_MS,
     KERNEL_UNCACHED_LOOKUPS_MIN,
 )
+from tidefs.tests.client.fuse.idle import idle_dispatcher
 
 ROOT, DIRECTORY, FILE = 1, 7, 8
 ONE, OTHER = 101, 102
@@ -39,7 +40,8 @@ class Kernel:
         self.free.set()
         self.has_inode = True
         self.nodes = Nodes()
-        self.page_locks = PageLocks(self.send_from_thread)
+        self.dispatcher = idle_dispatcher()
+        self.page_locks = PageLocks(self.send_from_thread, self.dispatcher)
 
     def send(self, notice: bytes) -> bool:
         self.told.append(notice)
@@ -70,8 +72,8 @@ def callers():
 
 @pytest.fixture
 async def leases(kernel, callers, nursery):
-    leases = KernelCoherence(kernel, callers)
-    leases.nursery = nursery
+    leases = KernelCoherence(kernel, callers, kernel.dispatcher)
+    kernel.dispatcher.nursery = nursery
     leases.looked_up(ONE, ROOT, b"folder", known(DIRECTORY))
     leases.looked_up(ONE, DIRECTORY, b"file", known(FILE))
     return leases
@@ -125,7 +127,7 @@ async def test_a_dentry_is_expired_after_revalidation_replies_are_processed(
     assert leases.looked_up(OTHER, DIRECTORY, b"file", known(FILE)) == known(FILE)
     leases.begin_removal(ONE, [(DIRECTORY, b"file"), (ROOT, b"moved")])
     leases.forget([ROOT])
-    leases.nursery.start_soon(leases.enter, ROOT, ONE)
+    kernel.dispatcher.nursery.start_soon(leases.enter, ROOT, ONE)
     await trio.testing.wait_all_tasks_blocked()
     assert notify.expire_name(ROOT, b"moved") not in kernel.told
     hears.set()
@@ -152,7 +154,7 @@ async def test_unordered_notifications_wait_until_all_replies_are_processed(
         act()
         leases.forget([ROOT])
         kernel.told.clear()
-        leases.nursery.start_soon(leases.enter, ROOT, ONE)
+        kernel.dispatcher.nursery.start_soon(leases.enter, ROOT, ONE)
         await trio.testing.wait_all_tasks_blocked()
         assert kernel.told == []
         hears.set()
@@ -197,7 +199,7 @@ async def test_contended_names_are_not_cached_if_holders_are_not_shown(
     kernel, callers, autojump_clock
 ):
     callers.shows_holders = False
-    leases = KernelCoherence(kernel, callers)
+    leases = KernelCoherence(kernel, callers, kernel.dispatcher)
     leases.looked_up(ONE, ROOT, b"folder", known(DIRECTORY))
     leases.forget([DIRECTORY])
     assert leases.name_ttl_ms(DIRECTORY, listed=True) == 0
@@ -227,7 +229,7 @@ async def test_a_known_holder_of_the_directory_passes_the_barrier_immediately(
         assert await leases.enter(DIRECTORY, OTHER)
         came.set()
 
-    leases.nursery.start_soon(come)
+    kernel.dispatcher.nursery.start_soon(come)
     assert not await leases.enter(DIRECTORY, ONE)
     assert trio.current_time() == 0
     await trio.sleep(60)
@@ -250,7 +252,7 @@ async def test_a_removal_closes_the_barrier_until_its_reply_is_processed(kernel,
         await leases.enter(DIRECTORY, OTHER)
         entered.set()
 
-    leases.nursery.start_soon(enter)
+    kernel.dispatcher.nursery.start_soon(enter)
     await trio.testing.wait_all_tasks_blocked()
     assert not entered.is_set()
     answered.set()
@@ -263,7 +265,7 @@ async def test_the_thread_that_changes_an_entry_invalidates_the_directory_itself
     leases.cached.inodes[DIRECTORY].attributes = True
     leases.change(ONE, leases.names_changed, DIRECTORY)
     assert kernel.told == []
-    thread, forget = leases.implied[DIRECTORY]
+    thread, forget = kernel.dispatcher.implied[DIRECTORY]
     assert thread == ONE
     forget((DIRECTORY,))
     assert kernel.told == [notify.invalidate_attributes(DIRECTORY)]
@@ -291,7 +293,7 @@ async def test_invalidation_waits_for_a_reply_in_flight(kernel, leases, autojump
         await trio.sleep(0.1)
         kernel.has_inode = True
 
-    leases.nursery.start_soon(arrive)
+    kernel.dispatcher.nursery.start_soon(arrive)
     await forgetting
     assert trio.current_time() >= 0.1
     kernel.has_inode = False
@@ -325,7 +327,7 @@ async def test_a_recall_awaits_an_invalidation_that_is_merely_slow(
     leases.note_pages(FILE, 5)
     kernel.free = trio.Event()
     direct = (0, Opcode.READ, 0, FILE), (0, 0, PAGESIZE, READ_LOCKOWNER)
-    kernel.page_locks.unanswered = lambda: [direct]
+    kernel.dispatcher.unanswered = lambda: [direct]
     nursery.start_soon(get_the_processor)
     await leases.forget([FILE])
     assert leases.pages_version(FILE) is None
@@ -339,7 +341,7 @@ async def test_attributes_are_not_cached_until_stale_pages_are_invalidated(
     assert not leases.may_cache_attributes(FILE, 6)
     kernel.free = trio.Event()
     truncation = (0, Opcode.SETATTR, 0, FILE), (SetAttrValid.SIZE,)  # withholds a write-back
-    kernel.page_locks.unanswered = lambda: [truncation]
+    kernel.dispatcher.unanswered = lambda: [truncation]
     began_s = trio.current_time()
     await leases.forget([FILE])
     assert trio.current_time() - began_s < 1, "a recall does not wait for who waits for it"

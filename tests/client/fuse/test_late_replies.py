@@ -18,7 +18,7 @@ THREAD = 1 << 23
 
 
 def replies(is_idle=lambda thread: False):
-    return Replies(SimpleNamespace(is_idle=is_idle))
+    return Replies(SimpleNamespace(is_idle=is_idle), {})
 
 
 @pytest.mark.parametrize("proof", ["sleep", "request", None])

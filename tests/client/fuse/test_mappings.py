@@ -15,11 +15,11 @@ from tidefs.client.fuse.protocol.opcodes import (
     WRITE_LOCKOWNER,
     Opcode,
 )
-from tidefs.client.fuse.served_mode import ServedMode
 from tidefs.client.servers.future import settled
 from tidefs.client.vfs.interface import MIXED, Caller
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
+from tidefs.tests.client.fuse.idle import idle_mode
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
 
 ROOT = Caller(0, 0, 0, 0)
@@ -43,7 +43,7 @@ class Kernel(MemoryFileSystem):
             leases=SimpleNamespace(note_pages=lambda *kept: self.kept.append(kept)),
         )
         self.kept = []
-        served = ServedMode(self, caches)
+        served = idle_mode(self, caches)
         self.table, self.mappings = table_of(served), served.mappings
         self.handle = self.ask(Opcode.OPEN, flags, 0).handle
 

@@ -7,14 +7,13 @@ from types import SimpleNamespace
 import pytest
 import trio
 from tidefs.client.fuse.callers import uptime_s
-from tidefs.client.fuse.notifications import KernelNotifier
 from tidefs.client.fuse.operations import table_of
 from tidefs.client.fuse.protocol.opcodes import OPEN_KILL_SUIDGID, Opcode
-from tidefs.client.fuse.served_mode import ServedMode
 from tidefs.client.servers.future import settled
 from tidefs.client.vfs.interface import Caller
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
+from tidefs.tests.client.fuse.idle import idle_mode
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
 
 ROOT = 1
@@ -22,7 +21,7 @@ OWNER, OTHER = Caller(1000, 0, 0, 0), 2000
 
 
 def table(file_system):
-    return table_of(ServedMode(file_system, KernelNotifier(-1)))
+    return table_of(idle_mode(file_system))
 
 
 def test_a_directory_opened_for_an_abandoned_request_is_closed() -> None:
@@ -82,7 +81,7 @@ def test_each_older_process_is_told_once_of_a_lost_change(is_unreported, wait_un
         return False
 
     vfs = SimpleNamespace(sync_directory=sync_directory)
-    served = ServedMode(vfs, KernelNotifier(-1), leases=True, opens_directories=False)
+    served = idle_mode(vfs, leases=True, opens_directories=False)
     fsyncdir = table_of(served)[Opcode.FSYNCDIR].call
     served.coherence.cached.inodes[ROOT].lookups = 1
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as older:

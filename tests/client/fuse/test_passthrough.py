@@ -8,6 +8,7 @@ from tidefs.client.fuse.nodeids import Nodes, node_of, with_inode
 from tidefs.client.fuse.passthrough import Passthrough
 from tidefs.client.vfs.interface import Opened
 from tidefs.fs.errors import TideError
+from tidefs.tests.client.fuse.idle import idle_mode
 
 HEADER = (0, 0, 0, 5, 0, 0, 77, 0, 0)
 
@@ -31,7 +32,7 @@ class Local:
 def passthrough(tmp_path):
     """A ``Passthrough`` on a descriptor that is not /dev/fuse."""
     device = os.open(tmp_path, os.O_RDONLY)
-    passthrough = Passthrough(Device(device), Nodes())
+    passthrough = Passthrough(Device(device), idle_mode(None).caches)
     passthrough.enabled = True
     yield passthrough
     os.close(device)

@@ -3,11 +3,10 @@
 from types import SimpleNamespace
 
 import pytest
-from tidefs.client.fuse.notifications import KernelNotifier
 from tidefs.client.fuse.operations import table_of
 from tidefs.client.fuse.protocol.opcodes import Opcode
-from tidefs.client.fuse.served_mode import ServedMode
 from tidefs.fs.errors import Code, TideError
+from tidefs.tests.client.fuse.idle import idle_mode
 
 DIRECTORY = 7
 
@@ -20,7 +19,7 @@ async def test_a_dentry_is_expired_only_if_it_may_have_been_removed(code, doubte
     async def refuse(*arguments):
         raise TideError(code, "asked for")
 
-    served = ServedMode(SimpleNamespace(rmdir=refuse), KernelNotifier(-1), leases=True)
+    served = idle_mode(SimpleNamespace(rmdir=refuse), leases=True)
     expired = []
     served.coherence.expire_names = expired.extend
     header = (0, Opcode.RMDIR, 0, DIRECTORY, 0, 0, 0, 0, 0)

@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 import pytest
-from tidefs.client.fuse.operations import Operation
+from tidefs.client.fuse.dispatch import Operation
 from tidefs.client.fuse.protocol import replies
 from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.client.notify.gate import Gate, Script
