@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from tidefs.client.fuse import mountinfo
-from tidefs.client.mount.serving import set_read_ahead
+from tidefs.client.mount.process import set_read_ahead
 
 MIB = 1 << 20
 

@@ -12,6 +12,7 @@ from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.opcodes import F_UNLCK, F_WRLCK, WRITE_LOCKOWNER, Opcode
 from tidefs.client.fuse.served_mode import ServedMode
 from tidefs.fs.ids import ROOT
+from tidefs.tests.client.fuse.idle import idle_dispatcher
 
 FIRST_PID = 1 << 23
 """No real process has such an id."""
@@ -46,7 +47,7 @@ class Notifications(KernelNotifier):
     """Collects the notifications to the kernel."""
 
     def __init__(self, *, can_expire=True):
-        super().__init__(-1)
+        super().__init__(-1, idle_dispatcher())
         self.can_expire, self.sent = can_expire, []
 
     async def send_from_thread(self, wanted, send=None):
@@ -56,7 +57,7 @@ class Notifications(KernelNotifier):
 def processes(user, pids=(FIRST_PID, FIRST_PID + 1), caches=None):
     """Processes on the mount of ``user``."""
     connection, caches = Connection(user.vfs), caches or Notifications()
-    serve(ServedMode(user.vfs, caches), connection.dispatcher)
+    serve(ServedMode(user.vfs, caches, connection.dispatcher))
     return [Thread(connection, pid) for pid in pids]
 
 

@@ -36,10 +36,10 @@ from tidefs.client.fuse.protocol.opcodes import (
     WRITE_LOCKOWNER,
     Opcode,
 )
-from tidefs.client.fuse.served_mode import ServedMode
 from tidefs.client.vfs.interface import FileSystem, LeasedCaches, Opened
 from tidefs.client.vfs.vfs import Vfs
 from tidefs.fs.errors import TideError
+from tidefs.tests.client.fuse.idle import idle_mode
 
 from .calls import Reports, calling, on_descriptor
 from .user import changing
@@ -107,7 +107,7 @@ class Kernel:
         self.when_lost: Callable[[], None] = lambda: None
         """Called when a dirty page could not be written back."""
         self._copies = copies
-        self._table = table_of(ServedMode(vfs, self))  # type: ignore[arg-type]
+        self._table = table_of(idle_mode(vfs, self))
         self._inodes: dict[int, _Inode] = {}
         self._random = random.Random(seed)
         self._nursery = nursery

@@ -56,8 +56,8 @@ class _Notifier(KernelNotifier):
     can_expire = True
     notifies_unordered = False
 
-    def __init__(self, connection: "Connection") -> None:
-        super().__init__(-1)
+    def __init__(self, connection: "Connection", dispatcher: Dispatcher) -> None:
+        super().__init__(-1, dispatcher)
         self._connection = connection
 
     def _write(self, notification: bytes, data: memoryview | None = None) -> bool:
@@ -92,10 +92,10 @@ class Connection:
         self._pending: dict[int, tuple[Thread, trio.MemorySendChannel[bytes]]] = {}
         self._dispatcher = Dispatcher(self, vfs.counters, lambda _: None)
         self._dispatcher.nursery = self._dispatcher.outliving = nursery
-        served = ServedMode(vfs, _Notifier(self), leases=True, callers=self)
-        serve(served, self._dispatcher)
-        served.start(nursery)
-        vfs.kernel = served.caches
+        caches = _Notifier(self, self._dispatcher)
+        serve(ServedMode(vfs, caches, self._dispatcher, leases=True, callers=self))
+        nursery.start_soon(caches.send_forever)
+        vfs.kernel = caches
 
     # --- threads
 
