@@ -5,18 +5,15 @@ stops reading holds one page here and nothing on the servers, and its cursor may
 """
 
 from collections import deque
-from typing import Self, TypeVar
+from typing import Self
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import FEED_PAUSE_MS, FEED_POLL_MS
-from ...fs.messages.base import Message, Request
 from ...fs.messages.feed import Event, EventKind, FeedOpened, FeedPage, OpenFeed, ReadFeed
 from ...fs.permissions import SUPERUSER, User
 from ..servers.metaserver import MetaClient
-
-R = TypeVar("R", bound=Message)
 
 _CURSOR_MAX = 200
 _ANY_USER = User(SUPERUSER, ())
@@ -40,7 +37,7 @@ async def open_feed(
     """
     check_cursor(since)
     request = OpenFeed(directory, since or "", user.uid, list(user.groups), ago_ms)
-    opened = await call(meta, request)
+    opened = await meta.call(request)
     return FeedReader(meta, directory, opened, user, recursive=recursive)
 
 
@@ -111,7 +108,7 @@ class FeedReader:
         growth = self._meta.feeds.next_growth(self.volume)
         uid, groups = self._user.uid, list(self._user.groups)
         request = ReadFeed(self.directory, self._next_cursor, self._recursive, uid, groups)
-        page = await call(self._meta, request)
+        page = await self._meta.call(request)
         for count, event in enumerate(page.events, 1):
             if vacates_path(event):  # it ends a page, so that the caller can stop there
                 page = FeedPage(page.events[:count], event.cursor, end=False)
@@ -134,16 +131,3 @@ def check_cursor(text: str | None) -> None:
         0 < len(text) <= _CURSOR_MAX and text.isascii() and text.isprintable()
     ):
         raise TideError(Code.INVALID, f"{text[:_CURSOR_MAX]!r} is not a cursor of a change feed")
-
-
-async def call(meta: MetaClient, request: Request[R]) -> R:
-    """Send a request about the feed. NOT_SUPPORTED if the servers have no feeds."""
-    try:
-        return await meta.call(request)
-    except TideError as error:
-        if error.code is not Code.UNKNOWN_METHOD:
-            raise
-        raise TideError(
-            Code.NOT_SUPPORTED,
-            "the change feed needs release 0.3 or later on all metaservers: upgrade them first",
-        ) from None

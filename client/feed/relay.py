@@ -22,7 +22,6 @@ from ...fs.messages.feed import FEED_XATTR, FeedPage, OpenFeed, ReadFeed
 from ...fs.messages.own_snapshots import Relayed
 from ...fs.permissions import User
 from .closes import FeedLink
-from .reader import call
 
 WAIT_S = 0.5
 """How long a read waits for events. Only a fatal signal ends the caller's getxattr(2) earlier."""
@@ -40,7 +39,7 @@ async def relayed(link: FeedLink, inode: int, name: bytes, user: User) -> bytes:
     try:
         with trio.move_on_after(TIMEOUT_S):
             if what == "open":
-                reply = await call(link.meta, OpenFeed(inode, cursor, user.uid, groups))
+                reply = await link.meta.call(OpenFeed(inode, cursor, user.uid, groups))
             else:
                 reply = await _page(link, ReadFeed(inode, cursor, what == "tree", user.uid, groups))
             return pack(Relayed(pack(reply)))
@@ -52,7 +51,7 @@ async def relayed(link: FeedLink, inode: int, name: bytes, user: User) -> bytes:
 async def _page(link: FeedLink, request: ReadFeed) -> FeedPage:
     """Read a page, or the part of it that fits into an attribute."""
     growth = link.meta.feeds.next_growth()
-    page = await call(link.meta, request)
+    page = await link.meta.call(request)
     if page.end and not page.events:
         await trio.sleep(FEED_PAUSE_MS / 1000)
         with trio.move_on_after(WAIT_S):

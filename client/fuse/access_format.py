@@ -10,7 +10,7 @@ from typing import Any
 
 from .nodeids import INODE_MASK
 from .protocol import structures as s
-from .protocol.opcodes import F_RDLCK, F_UNLCK, F_WRLCK, ROOT_NODE, Opcode, SetAttrValid
+from .protocol.opcodes import F_RDLCK, F_UNLCK, F_WRLCK, NAMES, ROOT_NODE, Opcode, SetAttrValid
 from .protocol.requests import GID, NODEID, OPCODE, PID, UID, Arguments, Header
 from .st_ino import Numbering
 
@@ -69,7 +69,6 @@ RESULTS = {
 PAYLOADS = {Opcode[name] for name in ("READ", "READDIR", "READDIRPLUS", "READLINK")}
 """Replies of which only the length is shown."""
 
-_NAMES = {int(opcode): opcode.name.lower() for opcode in Opcode}
 _LOCK_TYPES = {F_RDLCK: "read", F_WRLCK: "write", F_UNLCK: "unlock"}
 _ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\t": "\\t"}
 
@@ -99,7 +98,7 @@ class AccessFormat:
         if header[NODEID]:
             fields = [("inode", header[NODEID]), *fields]
         caller = f"uid:{header[UID]},gid:{header[GID]},pid:{header[PID]}"
-        return f"[{caller}] {_NAMES.get(opcode, f'opcode_{opcode}')} ({self._join(fields)})"
+        return f"[{caller}] {NAMES.get(opcode, f'opcode_{opcode}')} ({self._join(fields)})"
 
     def result(self, opcode: int, reply: bytes) -> str:
         """The outcome. ``reply`` may lack its payload."""

@@ -72,6 +72,15 @@ def check_rights(options: MountOptions) -> None:
             )
 
 
+def check_fusermount(verb: str) -> None:
+    """Raise NOT_SUPPORTED if the program through which users mount and unmount is missing."""
+    if shutil.which(mountinfo.FUSERMOUNT) is None:
+        raise TideError(
+            Code.NOT_SUPPORTED,
+            f"{mountinfo.FUSERMOUNT} is missing: install fuse3, or {verb} as root",
+        )
+
+
 def open_to_others(options: MountOptions) -> bool:
     """Whether users other than the mounting user may access the mount."""
     return os.geteuid() == 0 if options.allow_other is None else options.allow_other
@@ -154,9 +163,7 @@ def _mount(source: str, point: str, kind: str, flags: int, data: str) -> None:
         ctypes.c_ulong(flags),
         data.encode(),
     )
-    if done != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number), point)
+    helper_process.check(done, point)
 
 
 def set_read_only(mount: mountinfo.Mount, *, read_only: bool) -> None:
@@ -181,29 +188,18 @@ def _describe(error: OSError) -> str:
 
 
 def _attach_as_user(point: str, name: str, options: MountOptions) -> int:
+    check_fusermount("mount")
     parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
     with parent_end:
         with child_end:
-            try:
-                process = subprocess.Popen(
-                    [
-                        mountinfo.FUSERMOUNT,
-                        "-o",
-                        ",".join(fuse_options(name, options)),
-                        "--",
-                        point,
-                    ],
-                    env={**os.environ, COMMUNICATION: str(child_end.fileno())},
-                    stdin=subprocess.DEVNULL,
-                    stderr=subprocess.PIPE,
-                    pass_fds=[child_end.fileno()],
-                    text=True,
-                )
-            except FileNotFoundError:
-                raise TideError(
-                    Code.NOT_SUPPORTED,
-                    f"{mountinfo.FUSERMOUNT} is missing: install fuse3, or mount as root",
-                ) from None
+            process = subprocess.Popen(
+                [mountinfo.FUSERMOUNT, "-o", ",".join(fuse_options(name, options)), "--", point],
+                env={**os.environ, COMMUNICATION: str(child_end.fileno())},
+                stdin=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+                pass_fds=[child_end.fileno()],
+                text=True,
+            )
         _, descriptors, _, _ = socket.recv_fds(parent_end, 1, 1)
         _, stderr = process.communicate()
     if not descriptors:
@@ -250,11 +246,7 @@ def _unmount_as_root(point: str, lazy: bool) -> tuple[int, str]:
 
 def _unmount_as_user(point: str, lazy: bool) -> tuple[int, str]:
     """Unmount with fusermount3, which may unmount its caller's mounts. Returns errno and reason."""
-    if shutil.which(mountinfo.FUSERMOUNT) is None:
-        raise TideError(
-            Code.NOT_SUPPORTED,
-            f"{mountinfo.FUSERMOUNT} is missing: install fuse3, or unmount as root",
-        )
+    check_fusermount("unmount")
     for _ in range(BUSY_ATTEMPTS):
         done = subprocess.run(
             [mountinfo.FUSERMOUNT, "-uz" if lazy else "-u", point],

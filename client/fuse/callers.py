@@ -65,6 +65,15 @@ def _stat(directory: str) -> list[bytes]:
         return []
 
 
+def _status(thread: int, field: bytes) -> list[bytes]:
+    """The words of one field of proc_pid_status(5); empty if it is not readable."""
+    try:
+        status = Path(f"{directory_of(thread)}/status").read_bytes()
+    except OSError:
+        return []
+    return status.partition(b"\n%s:" % field)[2].partition(b"\n")[0].split()
+
+
 # --- whether the thread is terminating -----------------------------------------------------------
 
 
@@ -91,21 +100,12 @@ _START_BEHIND_NAME = 19
 def process_of(thread: int) -> int:
     """The process id of a thread; 0 if unknown. The result is cached, since Linux reuses an id only
     after all others (kernel/pid.c, ``idr_alloc_cyclic``)."""
-    try:
-        status = Path(f"{directory_of(thread)}/status").read_bytes()
-    except OSError:
-        return thread
-    return int(status.partition(b"\nTgid:")[2].split()[0])
+    return next(map(int, _status(thread, b"Tgid")), thread)
 
 
 def user_of(thread: int, uid: int, gid: int) -> User:
     """The user of a request, with the supplementary groups of its thread if they are readable."""
-    try:
-        status = Path(f"{directory_of(thread)}/status").read_bytes()
-    except OSError:
-        return User(uid, [gid])
-    groups = status.partition(b"\nGroups:")[2].partition(b"\n")[0]
-    return User(uid, [gid, *map(int, groups.split())])
+    return User(uid, [gid, *map(int, _status(thread, b"Groups"))])
 
 
 class Capability(IntEnum):
@@ -122,9 +122,8 @@ def is_capable(thread: int, capability: Capability, inode: Attributes) -> bool:
     group of an inode (user_namespaces(7))."""
     directory = Path(directory_of(thread))
     try:
-        effective = (directory / "status").read_bytes().partition(b"\nCapEff:")[2].split()[0]
         return (
-            bool(int(effective, 16) >> capability & 1)
+            any(int(effective, 16) >> capability & 1 for effective in _status(thread, b"CapEff"))
             and _maps(directory / "uid_map", inode.uid)
             and _maps(directory / "gid_map", inode.gid)
         )
@@ -151,8 +150,6 @@ def started_before(process: int, time_s: float) -> bool:
 def is_dying(thread: int) -> bool:
     """Whether a pending signal will terminate the thread. True for a thread that cannot be
     inspected, so that it does not hang for ever."""
-    if not thread:
-        return True
     try:
         status = Path(f"{directory_of(thread)}/status").read_text(errors="replace")
     except OSError:
@@ -167,8 +164,6 @@ def is_dying(thread: int) -> bool:
 
 def is_exiting(thread: int) -> bool:
     """Whether the thread is exiting, so that no application sees the error of a close(2)."""
-    if not thread:
-        return True
     stat = _stat(directory_of(thread))
     return not stat or bool(int(stat[_FLAGS_BEHIND_NAME]) & _EXITING)
 

@@ -14,14 +14,18 @@ from typing import NamedTuple, Protocol
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ..options import DriverName, MountOptions
-from ..vfs.interface import Driver, FileSystem, KernelCaches
+from ..vfs.interface import FileSystem, KernelCaches
 from .attach import attach, check_rights, fuse_options
 from .callers import can_inspect_all
 from .kernel_driver import KernelDriver, MountTarget
 
 
-class MountedDriver(Driver, Protocol):
+class MountedDriver(Protocol):
     """A driver of a mount point that can be stopped."""
+
+    async def serve_forever(self) -> None:
+        """Answer the kernel's requests until the file system is unmounted."""
+        ...
 
     def unmount(self, *, detached: bool = False) -> None:
         """Stop serving: processes that still use the mount get ENOTCONN.

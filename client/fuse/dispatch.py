@@ -29,7 +29,7 @@ from .device import Device
 from .late_replies import ASYNCHRONOUS, ImpliedInvalidations, Unprocessed
 from .nodeids import INODE_MASK, mode_of, with_inode
 from .protocol import replies
-from .protocol.opcodes import ROOT_NODE, Opcode
+from .protocol.opcodes import NAMES, ROOT_NODE, Opcode
 from .protocol.requests import (
     DECODERS,
     NODEID,
@@ -51,7 +51,6 @@ REFUSED = {int(Opcode.IOCTL): errno.ENOTTY}
 
 _RENAMES = frozenset({int(Opcode.RENAME), int(Opcode.RENAME2)})
 
-NAMES = {int(opcode): opcode.name.lower() for opcode in Opcode}
 MS_PER_S = 1_000
 
 Reply: TypeAlias = bytes | list[Buffer]

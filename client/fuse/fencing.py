@@ -16,9 +16,9 @@ from typing import Any
 from ...fs.messages.locks import LockKind
 from ..locks.processes import Acquired, LockingProcesses, Process
 from ..servers.fenced import fenced
-from .dispatch import NAMES, Call, Dispatcher
+from .dispatch import Call, Dispatcher
 from .kinship import exists, has_open, is_thread_of, lineage
-from .protocol.opcodes import WRITE_CACHE, Opcode
+from .protocol.opcodes import NAMES, WRITE_CACHE, Opcode
 from .protocol.requests import NODEID, OPCODE, PID, UNIQUE, Arguments, Header
 from .served_mode import ServedMode
 

@@ -58,15 +58,16 @@ def _do(call: str, point: str) -> None:
     elif call == "sync":
         directory = os.open(point, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            _check(libc.syncfs(directory), point)
+            check(libc.syncfs(directory), point)
         finally:
             os.close(directory)
     else:
         flags = MNT_DETACH if call == "detach" else 0
-        _check(libc.umount2(os.fsencode(point), flags), point)
+        check(libc.umount2(os.fsencode(point), flags), point)
 
 
-def _check(outcome: int, point: str) -> None:
+def check(outcome: int, point: str) -> None:
+    """Raise OSError if a function of libc has failed."""
     if outcome:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number), point)

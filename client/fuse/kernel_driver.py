@@ -24,7 +24,6 @@
     mappings.py             shared mappings alongside direct I/O
     paged_reads.py          reads on kernels that cannot combine the two
     passthrough.py          files that the kernel reads directly
-    inherited_files.py      close(2) by a child that inherited the file
     nodeids.py              several node ids for one inode
     st_ino.py               the inode numbers that programs see
     directory_modes.py      per-directory consistency modes

@@ -28,6 +28,19 @@ def exists(thread: int) -> bool:
     return os.access(directory_of(thread), os.F_OK)
 
 
+def has_inherited(thread: int, opener: int) -> bool:
+    """Whether the thread that opened a file, ``opener``, is still running, and ``thread`` belongs
+    to another process, such as a child (fork(2)).
+
+    The kernel writes the pages of a mapping without identifying the process. In a mode where a
+    close publishes the writes of the closing process, those pages are attributed to the process
+    that opened the file. An exiting child therefore publishes no unfinished data.
+    """
+    if thread == opener or not (thread and opener):
+        return False
+    return exists(opener) and not Path(f"{directory_of(thread)}/task/{opener}").exists()
+
+
 def lineage(thread: int) -> Iterator[int]:
     """The process of a thread and then its ancestors, as far as they can be inspected."""
     with suppress(OSError):

@@ -44,6 +44,24 @@ def linux_version(release: str) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", release)[:2]))
 
 
+class PageQueue:
+    """The files whose pages are to be invalidated in the background, for either driver."""
+
+    def __init__(self) -> None:
+        self.inodes: dict[int, None] = {}
+        self._more = trio.Event()
+
+    def add(self, inode: int) -> None:
+        self.inodes[inode] = None
+        self._more.set()
+
+    async def take(self) -> Iterable[int]:
+        """Wait for files, and remove them all, in order."""
+        await self._more.wait()
+        taken, self.inodes, self._more = self.inodes, {}, trio.Event()
+        return taken
+
+
 class KernelNotifier:
     """Implements ``KernelCaches`` on /dev/fuse."""
 
@@ -66,25 +84,20 @@ class KernelNotifier:
         self._mode = mode
         self.nodes = Nodes()
         self.page_locks = PageLocks(self.send_from_thread, dispatcher)
-        self._queued: dict[tuple[int, bytes | None], None] = {}
-        self._more = trio.Event()
+        self._queue = PageQueue()
         self._sending: set[trio.Event] = set()
         self._closed = False
 
     def invalidate_inode(self, inode: int, *, attributes_only: bool) -> None:
         """Invalidate the attributes and, unless ``attributes_only``, the pages of an inode."""
         if not attributes_only:
-            self._queue(inode, None)
+            self._queue.add(inode)
         else:
             self.send(notify.invalidate_attributes(inode))
 
     def invalidate_node(self, node: int) -> bool:
         """Invalidate the attributes of one node, in any mode. Returns whether the kernel has it."""
         return self._write(notify.invalidate_attributes(node))
-
-    def invalidate_entry(self, parent: int, name: bytes) -> None:
-        """Invalidate a name."""
-        self._queue(parent, name)
 
     async def invalidate_inode_and_wait(self, inode: int) -> None:
         """Invalidate attributes and pages, and wait until that has taken effect."""
@@ -115,27 +128,15 @@ class KernelNotifier:
             ]
             await self.send_from_thread(copies, self._write)
 
-    def _queue(self, inode: int, name: bytes | None) -> None:
-        self._queued[inode, name] = None
-        self._more.set()
-
     async def send_forever(self) -> None:
         """Send queued notifications, in order, until cancelled."""
         while True:
-            await self._more.wait()
-            self._more = trio.Event()
-            queued, self._queued = self._queued, {}
-            await self.send_from_thread(
-                notify.invalidate_pages(inode)
-                if name is None
-                else notify.invalidate_name(inode, name)
-                for inode, name in queued
-            )
+            await self.send_from_thread(map(notify.invalidate_pages, await self._queue.take()))
 
     @property
     def is_sending(self) -> bool:
         """Whether a notification is queued or in flight."""
-        return bool(self._queued or self._sending)
+        return bool(self._queue.inodes or self._sending)
 
     async def close(self) -> None:
         """Stop sending, and wait for the notifications in flight."""

@@ -13,13 +13,12 @@ import functools
 import logging
 import os
 import stat
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, TypeVar, cast
 
 import pyfuse3
 import trio
 
-from ...fs.attributes import Kind
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
@@ -28,16 +27,17 @@ from ...fs.messages.feed import FEED_XATTR
 from ..servers.future import settled
 from ..vfs.interface import Caller, FileSystem, Known, LeasedCaches, NewAttributes, Opened
 from .callers import process_of, user_of
+from .notifications import UNMOUNTED, PageQueue
 from .st_ino import inode_of, st_ino_of
 from .translation import (
-    DEVICES,
     FORMAT_BITS,
-    KINDS,
     PARENT_COOKIE,
     REMOVED,
     SELF_COOKIE,
     STATFS_UNIT_BYTES,
     blocks_of,
+    listed_xattrs,
+    mknod_arguments,
     statfs_figures,
 )
 
@@ -137,12 +137,6 @@ def _caller(context: pyfuse3.RequestContext) -> Caller:
     return Caller(context.uid, context.gid, context.pid, context.umask)
 
 
-def _file_info(opened: Opened) -> pyfuse3.FileInfo:
-    return pyfuse3.FileInfo(
-        fh=opened.handle, direct_io=opened.direct_io, keep_cache=opened.keep_cache
-    )
-
-
 class Operations(pyfuse3.Operations):
     """Hands each request of the kernel to the vfs."""
 
@@ -183,10 +177,8 @@ class Operations(pyfuse3.Operations):
     async def mknod(
         self, parent_inode: int, name: bytes, mode: int, rdev: int, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        kind = KINDS.get(stat.S_IFMT(mode), Kind.FILE)
-        device = rdev if kind in DEVICES else 0
         made = self._vfs.mknod(
-            self._inode(parent_inode), name, kind, stat.S_IMODE(mode), device, _caller(ctx)
+            self._inode(parent_inode), name, *mknod_arguments(mode, rdev), _caller(ctx)
         )
         return self._stat(await settled(made))
 
@@ -287,10 +279,7 @@ class Operations(pyfuse3.Operations):
 
     @_translated
     async def listxattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Sequence[bytes]:
-        names = await settled(self._vfs.listxattr(self._inode(inode)))
-        if ctx.uid == 0:
-            return names
-        return [name for name in names if not name.startswith(b"trusted.")]  # xattr(7)
+        return listed_xattrs(ctx.uid, await settled(self._vfs.listxattr(self._inode(inode))))
 
     @_translated
     async def removexattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
@@ -323,7 +312,9 @@ class Operations(pyfuse3.Operations):
             self._unprivileged.add(opened.handle)
         if opened.direct_io and flags & os.O_DSYNC:
             self._synchronous.add(opened.handle)
-        return _file_info(opened)
+        return pyfuse3.FileInfo(
+            fh=opened.handle, direct_io=opened.direct_io, keep_cache=opened.keep_cache
+        )
 
     @_translated
     async def read(self, fh: int, off: int, size: int) -> bytes:
@@ -417,28 +408,21 @@ def _bare_directory(node: int) -> pyfuse3.EntryAttributes:
 
 class Invalidation:
     """Sends notifications, as `notifications.py` does for the kernel driver: from a thread for
-    names and pages, and immediately for attributes."""
+    pages, and immediately for attributes."""
 
     leases: LeasedCaches | None = None
     reads_files = False
 
     def __init__(self) -> None:
         self.nodes = Nodes()
-        self._queued: dict[tuple[int, bytes | None], bool] = {}
-        self._more = trio.Event()
+        self._queue = PageQueue()
 
     def invalidate_inode(self, inode: int, *, attributes_only: bool) -> None:
         """Invalidate the attributes and, unless ``attributes_only``, the pages of an inode."""
         if attributes_only:
-            _send({(self.nodes.of(inode), None): True})
-            return
-        self._queued[self.nodes.of(inode), None] = False
-        self._more.set()
-
-    def invalidate_entry(self, parent: int, name: bytes) -> None:
-        """Invalidate a name."""
-        self._queued[self.nodes.of(parent), name] = False
-        self._more.set()
+            _send([self.nodes.of(inode)], attributes_only=True)
+        else:
+            self._queue.add(self.nodes.of(inode))
 
     async def expire_entry(self, parent: int, name: bytes) -> None:
         """Do nothing: with pyfuse3, a name expires only at the end of its time to live."""
@@ -452,29 +436,21 @@ class Invalidation:
 
     async def invalidate_inode_and_wait(self, inode: int) -> None:
         """Invalidate attributes and pages, and wait until that has taken effect."""
-        queued: dict[tuple[int, bytes | None], bool] = {(self.nodes.of(inode), None): False}
-        await trio.to_thread.run_sync(_send, queued, abandon_on_cancel=True)
+        await trio.to_thread.run_sync(_send, [self.nodes.of(inode)], abandon_on_cancel=True)
 
     async def send_forever(self) -> None:
         """Send queued notifications, in order, until cancelled."""
         while True:
-            await self._more.wait()
-            self._more = trio.Event()
-            queued, self._queued = self._queued, {}
-            await trio.to_thread.run_sync(_send, queued, abandon_on_cancel=True)
+            await trio.to_thread.run_sync(_send, await self._queue.take(), abandon_on_cancel=True)
 
 
-def _send(wanted: dict[tuple[int, bytes | None], bool]) -> None:
-    for (inode, name), attributes_only in wanted.items():
+def _send(nodes: Iterable[int], *, attributes_only: bool = False) -> None:
+    for node in nodes:
         try:
-            if name is None:
-                pyfuse3.invalidate_inode(inode, attributes_only)
-            else:
-                pyfuse3.invalidate_entry(inode, name)
+            pyfuse3.invalidate_inode(node, attributes_only)
         except OSError as error:
-            # ENOENT: the kernel had not cached it. ENOTCONN, ENODEV, EBADF: already unmounted.
-            if error.errno not in (errno.ENOENT, errno.ENOTCONN, errno.ENODEV, errno.EBADF):
-                log.warning("the kernel did not invalidate inode %d %r: %s", inode, name, error)
+            if error.errno not in (errno.ENOENT, *UNMOUNTED):  # ENOENT: it was not cached
+                log.warning("the kernel did not invalidate inode %d: %s", node, error)
 
 
 class Pyfuse3Driver:
@@ -489,7 +465,6 @@ class Pyfuse3Driver:
     ) -> None:
         """Mount. Raises OSError or RuntimeError if libfuse fails; its reason is on stderr."""
         self._invalidation = invalidation
-        self._mount_point = mount_point
         self._detached = False
         pyfuse3.init(Operations(file_system, invalidation.nodes), mount_point, options)
 

@@ -11,10 +11,9 @@ import trio
 
 from ..takeover_record import DriverRecord, ModeRecord
 from ..vfs.interface import BackingFile, FileSystem, LocalFile
-from .dispatch import NAMES
 from .kernel_driver import KernelDriver
 from .protocol.negotiation import Negotiated
-from .protocol.opcodes import InitFlag
+from .protocol.opcodes import NAMES, InitFlag
 from .protocol.requests import OPCODE
 
 POLL_S = 0.001

@@ -17,7 +17,6 @@ FORMAT_BITS: dict[Kind, int] = {
     Kind.BLOCK_DEVICE: stat.S_IFBLK,
 }
 KINDS = {bits: kind for kind, bits in FORMAT_BITS.items()}
-DEVICES = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
 
 SELF_COOKIE = 1
 """``.`` and ``..`` come first in a listing; the cookies of the vfs are shifted accordingly."""
@@ -26,6 +25,18 @@ REMOVED = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY})
 """The errors of a lookup of ``..`` in a directory that was removed."""
 
 STATFS_UNIT_BYTES = 4096
+
+
+def mknod_arguments(mode: int, device: int) -> tuple[Kind, int, int]:
+    """The kind, the permissions and the device for the arguments of mknod(2)."""
+    kind = KINDS.get(stat.S_IFMT(mode), Kind.FILE)
+    is_device = kind in (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
+    return kind, stat.S_IMODE(mode), device if is_device else 0
+
+
+def listed_xattrs(uid: int, names: list[bytes]) -> list[bytes]:
+    """The extended attributes that a user sees (xattr(7)). The kernel does not filter them."""
+    return [name for name in names if not (uid and name.startswith(b"trusted."))]
 
 
 def blocks_of(attributes: Attributes) -> int:

@@ -46,7 +46,6 @@ from ...fs.messages.mount import (
     Walk,
 )
 from ...fs.messages.own_snapshots import CreateOwnSnapshot
-from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.ports import Ports
 from ...fs.rpc.peer import Identity, Incoming, serve
 from ..client import Client, Disconnection
@@ -89,7 +88,6 @@ class Control:
             GetWalk: lambda request: self._walking.progress,
             ListMissing: self._list_missing,
             CreateOwnSnapshot: self._snapshot,
-            CreateSnapshot: clients.own.meta.relay,  # from the command of release 0.2
         }
 
     async def serve(

@@ -6,7 +6,6 @@ The mount of a client that has crashed is unmounted first.
 import errno
 import logging
 import os
-import shutil
 import stat
 import subprocess
 from pathlib import Path
@@ -15,7 +14,7 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ..fuse import mountinfo
-from ..fuse.attach import detach
+from ..fuse.attach import check_fusermount, detach
 from . import status_file
 
 log = logging.getLogger(__name__)
@@ -38,13 +37,8 @@ def check_machine() -> None:
     if not stat.S_ISCHR(mode):
         raise TideError(Code.NOT_SUPPORTED, f"{FUSE_DEVICE} is not a device")
     _check_device_opens()
-    if os.geteuid() == 0:
-        return
-    if shutil.which(mountinfo.FUSERMOUNT) is None:
-        raise TideError(
-            Code.NOT_SUPPORTED,
-            f"{mountinfo.FUSERMOUNT} is missing: install fuse3, or mount as root",
-        )
+    if os.geteuid() != 0:
+        check_fusermount("mount")
 
 
 def _check_device_opens() -> None:

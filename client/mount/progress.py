@@ -48,14 +48,12 @@ class Progress:
             await trio.sleep(POLL_S)
             write_back_state = self._clients.write_back_state
             if self.status_file is not None:
-                self.status_file.update(
-                    write_back_state.unwritten_bytes, write_back_state.waits_for
+                self.status_file.update(*write_back_state)
+                self.status_file.set_trouble(
+                    internal_errors(),
+                    space=any(one.lacks_space for one in self._clients.all),
+                    events=bool(self._clients.counters.inotify.trouble),
                 )
-                self.status_file.set_lacks_space(any(one.lacks_space for one in self._clients.all))
-                if self._clients.own.meta.counters.inotify.trouble:
-                    self.status_file.set_missed_events()
-                if errors := internal_errors():
-                    self.status_file.set_internal_errors(errors)
             if not ((self.is_ending or self._clients.is_blocked) and self._clients.with_unsent):
                 self.losses.discard()
                 self._record_due_s = 0.0

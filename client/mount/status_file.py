@@ -101,17 +101,10 @@ class StatusFile:
         """Write the current write-back state."""
         self._change(unwritten_bytes=unwritten_bytes, waits_for=waits_for[:1_000])
 
-    def set_lacks_space(self, lacks_space: bool) -> None:
-        """Record whether written data waits for free space."""
-        self._change(lacks_space=lacks_space)
-
-    def set_missed_events(self) -> None:
-        """Record that inotify has missed changes."""
-        self._change(has_missed_events=True)
-
-    def set_internal_errors(self, errors: InternalErrors) -> None:
-        """Record the internal errors of this process."""
-        self._change(internal_errors=errors)
+    def set_trouble(self, errors: InternalErrors | None, *, space: bool, events: bool) -> None:
+        """Record the internal errors of this process, whether written data waits for free
+        ``space``, and whether inotify has missed ``events``."""
+        self._change(internal_errors=errors, lacks_space=space, has_missed_events=events)
 
     def set_warnings(self, kernel_limits: str, loss: str) -> None:
         """Record what the user of a new mount should know."""
@@ -146,7 +139,7 @@ class StatusFile:
             pass
         os.close(self._file)
 
-    def _change(self, **changes: int | str | InternalErrors) -> None:
+    def _change(self, **changes: int | str | InternalErrors | None) -> None:
         status = msgspec.structs.replace(self._status, **changes)
         if status != self._status:
             self._status = status

@@ -40,7 +40,7 @@ async def main(point: Path) -> None:
             sys.stdout.write("mounted\n")
             sys.stdout.flush()
             await file_system.asked.wait()
-            mount.caches.invalidate_entry(ROOT, b"file")
+            await mount.invalidate_name(ROOT, b"file")
             await trio.sleep_forever()
 
 

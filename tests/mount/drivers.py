@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 import pytest
 import trio
 from tidefs.client.fuse.choice import MountedDriver, MountTarget, open_driver
+from tidefs.client.fuse.protocol import notify
 from tidefs.client.options import DriverName, MountOptions
 from tidefs.client.vfs.interface import KernelCaches
 from tidefs.tests.mount.memory_file_system import Late, MemoryFileSystem
@@ -68,6 +69,10 @@ class Mount:
         self.path = path
         self.driver = driver
         self.caches = caches
+
+    async def invalidate_name(self, parent: int, name: bytes) -> None:
+        """Send a notification of the kernel driver that waits for the directory."""
+        await self.caches.send_from_thread([notify.invalidate_name(parent, name)])
 
     async def run(self, work: Callable[[Path], T]) -> T:
         """Run ``work`` on the mount in a worker thread, because this thread answers the kernel."""

@@ -289,12 +289,17 @@ async def test_invalidations_reach_the_kernel(tmp_path: Path, driver_name: Drive
         while await mount.run(lambda path: (path / "file").stat().st_size) != 5:
             pass
         assert await mount.run(lambda path: (path / "file").read_bytes()) == b"newer"
-        del mount.file_system.root.names[b"file"]
+
+
+async def test_the_invalidation_of_a_name_reaches_the_kernel(tmp_path: Path) -> None:
+    file_system = MemoryFileSystem(trust_ms=3_600_000)
+    async with mounted(tmp_path / "mnt", file_system, DriverName.KERNEL) as mount:
+        await mount.run(lambda path: (path / "file").touch())
+        del file_system.root.names[b"file"]
         assert await mount.run(lambda path: (path / "file").exists())
-        mount.caches.invalidate_entry(1, b"file")
-        mount.caches.invalidate_entry(1, b"never known")
-        while await mount.run(lambda path: (path / "file").exists()):
-            pass
+        await mount.invalidate_name(1, b"file")
+        await mount.invalidate_name(1, b"never known")
+        assert not await mount.run(lambda path: (path / "file").exists())
 
 
 async def test_unmount_while_a_file_is_open(tmp_path: Path, driver_name: DriverName) -> None:

@@ -536,7 +536,7 @@ async def test_an_awaited_inode_invalidation_takes_effect_at_once(
 
 
 async def test_an_entry_can_be_invalidated_while_its_directory_has_a_request(
-    tmp_path: Path, driver_name: DriverName
+    tmp_path: Path,
 ) -> None:
     """The notification blocks until the reply, so the replying thread must not send it."""
     answer = trio.Event()
@@ -557,12 +557,12 @@ async def test_an_entry_can_be_invalidated_while_its_directory_has_a_request(
             await answer.wait()
             return super().mkdir(parent, name, mode, caller)
 
-    async with mounted(tmp_path / "mnt", Slow(trust_ms=3_600_000), driver_name) as mount:
+    async with mounted(tmp_path / "mnt", Slow(trust_ms=3_600_000), DriverName.KERNEL) as mount:
         await mount.run(lambda path: (path / "file").touch())
         async with trio.open_nursery() as nursery:
             nursery.start_soon(mount.run, lambda path: (path / "slow").mkdir())
             await asked.wait()
-            mount.caches.invalidate_entry(1, b"file")
+            nursery.start_soon(mount.invalidate_name, 1, b"file")
             await mount.run(os.statvfs)
             answer.set()
         del mount.file_system.root.names[b"file"]
@@ -609,7 +609,7 @@ async def test_unmount_completes_while_a_notification_waits_for_a_request(tmp_pa
                 await trio.lowlevel.checkpoint()
             # The notification queues behind all four threads, and the later requests are not read
             # before the unmount.
-            mount.caches.invalidate_entry(1, b"file")
+            nursery.start_soon(mount.invalidate_name, 1, b"file")
             for _ in range(50):
                 await mount.run(os.statvfs)
             mount.driver.unmount()

@@ -22,9 +22,11 @@ from ..invalidation import KernelCoherence
 from ..paged_reads import PagedReads
 from ..protocol import opcodes as o
 from ..protocol.opcodes import SetAttrValid
+from ..protocol.replies import NS_PER_S
 from ..protocol.requests import GID, NODEID, PID, UID, Arguments, Header
 from ..served_mode import ServedMode
 from ..streams import SeenDirectories
+from ..translation import listed_xattrs
 from . import after
 
 T = TypeVar("T")
@@ -35,7 +37,6 @@ _MODE, _UID, _GID, _SIZE = (
 _ATIME, _MTIME, _FH = int(SetAttrValid.ATIME), int(SetAttrValid.MTIME), int(SetAttrValid.FH)
 _ATIME_NOW, _MTIME_NOW = int(SetAttrValid.ATIME_NOW), int(SetAttrValid.MTIME_NOW)
 _KILL = int(SetAttrValid.KILL_SUIDGID)
-NS_PER_S = 1_000_000_000
 
 
 class AttributeHandlers:
@@ -214,9 +215,7 @@ def _uncached(known: Known) -> Known:
 
 
 def _sized_names(uid: int, space_bytes: int, names: list[bytes]) -> Buffer | int:
-    if uid:  # xattr(7): only root sees these; the kernel does not filter them
-        names = [name for name in names if not name.startswith(b"trusted.")]
-    return _sized(space_bytes, b"".join(name + b"\0" for name in names))
+    return _sized(space_bytes, b"".join(name + b"\0" for name in listed_xattrs(uid, names)))
 
 
 def _sized(space_bytes: int, value: Buffer) -> Buffer | int:

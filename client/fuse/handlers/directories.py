@@ -61,7 +61,7 @@ class DirectoryHandlers:
         reply.marks_end = self._served.opens_directories
         if offset >= PARENT_COOKIE:
             return self._read(header, arguments, reply)
-        if offset < SELF_COOKIE and not reply.add_dot(b".", header[NODEID], SELF_COOKIE):
+        if offset < SELF_COOKIE and not reply.add_name(b".", header[NODEID], SELF_COOKIE):
             return reply
         try:
             parent = self._vfs.lookup(header[NODEID], b"..")
@@ -79,7 +79,7 @@ class DirectoryHandlers:
     ) -> MaybeAwaitable[Listing]:
         inode = parent.attributes.inode
         self._vfs.forget([(inode, 1)])
-        if not reply.add_dot(b"..", inode, PARENT_COOKIE):
+        if not reply.add_name(b"..", inode, PARENT_COOKIE):
             return reply
         return self._read(header, arguments, reply)
 

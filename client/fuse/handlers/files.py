@@ -16,7 +16,7 @@ from ...servers.future import settled
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Caller, Known, LockRange, NewAttributes, Opened
 from ..callers import is_exiting
-from ..inherited_files import has_inherited
+from ..kinship import has_inherited
 from ..protocol import opcodes as o
 from ..protocol.opcodes import Opcode
 from ..protocol.replies import NO_HANDLE

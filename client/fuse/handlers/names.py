@@ -22,7 +22,7 @@ from ..dispatch import MS_PER_S
 from ..invalidation import KernelCoherence
 from ..protocol.requests import GID, NODEID, PID, UID, Arguments, Header
 from ..served_mode import ServedMode
-from ..translation import DEVICES, KINDS
+from ..translation import mknod_arguments
 from . import after
 
 REFUSALS = {
@@ -119,8 +119,7 @@ class NameHandlers:
 
     def mknod(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
         mode, device, umask, name = arguments
-        kind = KINDS.get(stat.S_IFMT(mode), Kind.FILE)
-        what = kind, stat.S_IMODE(mode), device if kind in DEVICES else 0
+        what = mknod_arguments(mode, device)
         caller = Caller(header[UID], header[GID], header[PID], umask)
         return self._create(header, name, self._vfs.mknod, header[NODEID], name, *what, caller)
 

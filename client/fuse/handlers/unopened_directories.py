@@ -31,7 +31,8 @@ class UnopenedDirectories(DirectoryHandlers):
     def __init__(self, served: ServedMode) -> None:
         super().__init__(served)
         self._streams = Streams(served.vfs)
-        self._kept = served.coherence and KeptListings(served.coherence, served.dispatcher)
+        coherence = served.coherence
+        self._kept = None if coherence is None else KeptListings(coherence, served.dispatcher)
 
     # --- list
 

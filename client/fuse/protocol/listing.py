@@ -13,7 +13,6 @@ from ..translation import FORMAT_BITS
 from . import structures as s
 from .replies import entry_fields
 
-DT_DIR = 4
 _NOT_AN_INODE: tuple[int, ...] = (0,) * 22
 """struct fuse_entry_out without a nodeid: the kernel uses only name and type, and counts no
 lookup."""
@@ -57,20 +56,18 @@ class Listing:
         """The entries so far."""
         return memoryview(self._buffer)[: self._used or (0 if self.marks_end else _INCOMPLETE)]
 
-    def add_dot(self, name: bytes, inode: int, cookie: int) -> bool:
-        """Add ``.`` or ``..``, with only the inode number. Returns whether it fitted."""
-        start, d_ino = self._used, self._numbering(inode)
-        if self._plus:
-            end = start + PLUS_BYTES + 8
-            if end > len(self._buffer):
-                return False
-            _put_plus(self._buffer, start, *_NOT_AN_INODE, d_ino, cookie, len(name), DT_DIR)
-        else:
-            end = start + PLAIN_BYTES + 8
-            if end > len(self._buffer):
-                return False
-            _put_plain(self._buffer, start, d_ino, cookie, len(name), DT_DIR)
-        self._put_name(name, end - 8, end, cookie)
+    def add_name(self, name: bytes, inode: int, cookie: int, kind: Kind = Kind.DIRECTORY) -> bool:
+        """Add an entry without attributes, such as ``..``. Returns whether it fitted."""
+        at = self._used + (PLUS_BYTES if self._plus else PLAIN_BYTES)
+        end = at + (len(name) + 7 & ~7)
+        if end > len(self._buffer):
+            return False
+        # With ``plus``, the zeros in front of this structure are _NOT_AN_INODE.
+        d_ino, d_type = self._numbering(inode), FORMAT_BITS[kind] >> 12
+        _put_plain(self._buffer, at - PLAIN_BYTES, d_ino, cookie, len(name), d_type)
+        self._buffer[at : at + len(name)] = name
+        self._used, self.last_offset = end, cookie
+        self.name_lengths.append(len(name))
         return True
 
     def add(self, entries: Iterable[tuple[DirectoryEntry, Known]], cookies_before: int) -> None:
@@ -79,8 +76,11 @@ class Listing:
             entries = ((entry, replace(known, entry_ttl_ms=0)) for entry, known in entries)
         if self._plus:
             self._add_plus(entries, cookies_before)
-        else:
-            self._add_plain(entries, cookies_before)
+            return
+        for entry, known in entries:
+            inode, kind = known.attributes.inode, known.attributes.kind
+            if not self.add_name(entry.name, inode, entry.cookie + cookies_before, kind):
+                break
 
     def _add_plus(
         self, entries: Iterable[tuple[DirectoryEntry, Known]], cookies_before: int
@@ -121,25 +121,3 @@ class Listing:
                 if known.entry_ttl_ms:
                     names[name] = inode
         self._used = used
-
-    def _add_plain(
-        self, entries: Iterable[tuple[DirectoryEntry, Known]], cookies_before: int
-    ) -> None:
-        for entry, known in entries:
-            attributes = known.attributes
-            start, length = self._used, len(entry.name)
-            at = start + PLAIN_BYTES
-            end = at + (length + 7 & ~7)
-            if end > len(self._buffer):
-                break
-            kind = FORMAT_BITS[attributes.kind] >> 12
-            cookie = entry.cookie + cookies_before
-            inode = attributes.inode
-            d_ino = inode if inode < LIVE_END else self._numbering(inode)
-            _put_plain(self._buffer, start, d_ino, cookie, length, kind)
-            self._put_name(entry.name, at, end, cookie)
-
-    def _put_name(self, name: bytes, at: int, end: int, offset: int) -> None:
-        self._buffer[at : at + len(name)] = name
-        self._used, self.last_offset = end, offset
-        self.name_lengths.append(len(name))

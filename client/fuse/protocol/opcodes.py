@@ -59,6 +59,9 @@ class Opcode(IntEnum):
     COPY_FILE_RANGE_64 = 53
 
 
+NAMES = {int(opcode): opcode.name.lower() for opcode in Opcode}
+
+
 class Notification(IntEnum):
     """enum fuse_notify_code: the kinds of notifications."""
 

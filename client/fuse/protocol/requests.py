@@ -5,6 +5,7 @@ decoder gets the length and reads nothing beyond it. Decoders raise only Malform
 """
 
 from collections.abc import Callable
+from functools import partial
 from struct import Struct
 from typing import Any, TypeAlias
 
@@ -51,6 +52,14 @@ def _nothing(buffer: memoryview, length: int) -> Arguments:
     return ()
 
 
+def _fields(structure: Struct, buffer: memoryview, length: int) -> tuple[Arguments, bytes]:
+    """The structure that follows the header, and the rest. Frequent requests have this inlined."""
+    needed = HEADER_BYTES + structure.size
+    if length < needed:
+        raise _too_short(length, needed)
+    return structure.unpack_from(buffer, HEADER_BYTES), bytes(buffer[needed:length])
+
+
 def _fixed(structure: Struct) -> Decoder:
     """A decoder for a single structure. (A later protocol may lengthen it, but never shorten
     it.)"""
@@ -82,20 +91,13 @@ def _one_name(buffer: memoryview, length: int) -> Arguments:
     return (_name(buffer, HEADER_BYTES, length),)
 
 
-def _twice_named(structure: Struct | None) -> Decoder:
-    """A decoder for an optional structure followed by two names."""
-    needed = HEADER_BYTES + (0 if structure is None else structure.size)
-
-    def decode_twice_named(buffer: memoryview, length: int) -> Arguments:
-        if length < needed:
-            raise _too_short(length, needed)
-        fields = () if structure is None else structure.unpack_from(buffer, HEADER_BYTES)
-        names = bytes(buffer[needed:length]).split(b"\0")
-        if len(names) != 3 or names[2] or not names[0] or not names[1]:
-            raise MalformedRequestError("it does not end with two names")
-        return (*fields, names[0], names[1])
-
-    return decode_twice_named
+def _twice_named(structure: Struct, buffer: memoryview, length: int) -> Arguments:
+    """Decode a structure followed by two names."""
+    fields, rest = _fields(structure, buffer, length)
+    names = rest.split(b"\0")
+    if len(names) != 3 or names[2] or not names[0] or not names[1]:
+        raise MalformedRequestError("it does not end with two names")
+    return (*fields, names[0], names[1])
 
 
 def _name(buffer: memoryview, start: int, length: int) -> bytes:
@@ -128,11 +130,8 @@ _WRITE_DATA = HEADER_BYTES + s.WRITE_IN.size
 
 def _setxattr(buffer: memoryview, length: int) -> Arguments:
     """Decode a SETXATTR. SETXATTR_EXT is always negotiated, so the structure has its long form."""
-    start = HEADER_BYTES + s.SETXATTR_IN.size
-    if length < start:
-        raise _too_short(length, start)
-    fields = s.SETXATTR_IN.unpack_from(buffer, HEADER_BYTES)
-    name, found, value = bytes(buffer[start:length]).partition(b"\0")
+    fields, rest = _fields(s.SETXATTR_IN, buffer, length)
+    name, found, value = rest.partition(b"\0")
     if not name or not found:
         raise MalformedRequestError("there is no name")
     if len(value) != fields[0]:
@@ -142,24 +141,18 @@ def _setxattr(buffer: memoryview, length: int) -> Arguments:
 
 def _batch_forget(buffer: memoryview, length: int) -> Arguments:
     """Decode a BATCH_FORGET into one list of (nodeid, nlookup)."""
-    start = HEADER_BYTES + s.BATCH_FORGET_IN.size
-    if length < start:
-        raise _too_short(length, start)
-    (count,) = s.BATCH_FORGET_IN.unpack_from(buffer, HEADER_BYTES)
-    end = start + count * s.FORGET_ONE.size
-    if length < end:
-        raise _too_short(length, end)
-    return (list(s.FORGET_ONE.iter_unpack(buffer[start:end])),)
+    (count,), rest = _fields(s.BATCH_FORGET_IN, buffer, length)
+    end = count * s.FORGET_ONE.size
+    if len(rest) < end:
+        raise _too_short(len(rest), end)
+    return (list(s.FORGET_ONE.iter_unpack(rest[:end])),)
 
 
 def _init(buffer: memoryview, length: int) -> Arguments:
     """Decode an INIT into five fields. ``flags2`` is 0 for protocols before 7.36, which lack it."""
     if length >= HEADER_BYTES + s.INIT_IN.size:
         return s.INIT_IN.unpack_from(buffer, HEADER_BYTES)
-    needed = HEADER_BYTES + s.INIT_IN_OLD.size
-    if length < needed:
-        raise _too_short(length, needed)
-    return (*s.INIT_IN_OLD.unpack_from(buffer, HEADER_BYTES), 0)
+    return (*_fields(s.INIT_IN_OLD, buffer, length)[0], 0)
 
 
 DECODERS: dict[int, Decoder] = {
@@ -168,12 +161,12 @@ DECODERS: dict[int, Decoder] = {
     Opcode.GETATTR: _fixed(s.GETATTR_IN),
     Opcode.SETATTR: _fixed(s.SETATTR_IN),
     Opcode.READLINK: _nothing,
-    Opcode.SYMLINK: _twice_named(None),
+    Opcode.SYMLINK: partial(_twice_named, Struct("")),
     Opcode.MKNOD: _named(s.MKNOD_IN),
     Opcode.MKDIR: _named(s.MKDIR_IN),
     Opcode.UNLINK: _one_name,
     Opcode.RMDIR: _one_name,
-    Opcode.RENAME: _twice_named(s.RENAME_IN),
+    Opcode.RENAME: partial(_twice_named, s.RENAME_IN),
     Opcode.LINK: _named(s.LINK_IN),
     Opcode.OPEN: _fixed(s.OPEN_IN),
     Opcode.READ: _fixed(s.READ_IN),
@@ -201,7 +194,7 @@ DECODERS: dict[int, Decoder] = {
     Opcode.BATCH_FORGET: _batch_forget,
     Opcode.FALLOCATE: _fixed(s.FALLOCATE_IN),
     Opcode.READDIRPLUS: _fixed(s.READ_IN),
-    Opcode.RENAME2: _twice_named(s.RENAME2_IN),
+    Opcode.RENAME2: partial(_twice_named, s.RENAME2_IN),
     Opcode.LSEEK: _fixed(s.LSEEK_IN),
     Opcode.COPY_FILE_RANGE: _fixed(s.COPY_FILE_RANGE_IN),
     Opcode.TMPFILE: _named(s.CREATE_IN),

@@ -91,7 +91,7 @@ def test_a_listing_takes_what_fits(plus):
     ]
     for space in range(0, 4500, 7):
         listing = Listing(space, plus=plus)
-        fitted = listing.add_dot(b".", 1, 1)
+        fitted = listing.add_name(b".", 1, 1)
         assert fitted == (space >= (184 - 24 if plus else 32))
         listing.add(entries, 2)
         payload = listing.payload()
