@@ -333,8 +333,6 @@ class KernelCaches(Protocol):
         size."""
         ...
 
-    def invalidate_entry(self, parent: int, name: bytes) -> None: ...
-
     async def expire_entry(self, parent: int, name: bytes) -> None:
         """Expire a name, so that the kernel looks it up before its next use. (Where that is not
         possible, the kernel uses the name until its time to live ends.)"""
@@ -454,13 +452,3 @@ class Revalidating(Protocol):
     """Expires the caches of a vfs, and the ``kernel`` caches that a driver has set."""
 
     kernel: TimedCaches | None
-
-
-class Driver(Protocol):
-    """A mounted file system."""
-
-    async def serve_forever(self) -> None:
-        """Answer the kernel's requests until the file system is unmounted."""
-        ...
-
-    def unmount(self) -> None: ...

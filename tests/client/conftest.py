@@ -508,9 +508,6 @@ class Kernel:
     def invalidate_inode(self, inode, *, attributes_only):
         self.told.append((inode, attributes_only))
 
-    def invalidate_entry(self, parent, name):
-        self.told.append((parent, name))
-
     async def expire_entry(self, parent, name):
         self.told.append((parent, name, "again"))
 

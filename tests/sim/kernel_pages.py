@@ -234,9 +234,6 @@ class Kernel:
         if not attributes_only:
             self._nursery.start_soon(self.invalidate_inode_and_wait, inode)
 
-    def invalidate_entry(self, parent: int, name: bytes) -> None:
-        """Do nothing: no dentries are cached."""
-
     async def expire_entry(self, parent: int, name: bytes) -> None:
         """Do nothing: no dentries are cached."""
 
