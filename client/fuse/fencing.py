@@ -16,8 +16,8 @@ from typing import Any
 from ...fs.messages.locks import LockKind
 from ..locks.processes import Acquired, LockingProcesses, Process
 from ..servers.fenced import fenced
+from .callers import exists, has_open, is_thread_of, lineage
 from .dispatch import Call, Dispatcher
-from .kinship import exists, has_open, is_thread_of, lineage
 from .protocol.opcodes import NAMES, WRITE_CACHE, Opcode
 from .protocol.requests import NODEID, OPCODE, PID, UNIQUE, Arguments, Header
 from .served_mode import ServedMode

@@ -23,7 +23,7 @@ refreshing invalid attributes (`owners.py`). The next lookup gives it the curren
 *Pages* are behind the same barrier, since the kernel checks a file's attributes before each
 read(2). It gets the attributes only after its pages of any other data version are invalidated. A
 separate thread does that, because it must wait for page reads in flight. Mappings check no
-attributes, so a recall also waits until the pages are dropped (`page_locks.py`).
+attributes, so a recall also waits until the pages are dropped (``PageLocks``).
 
 A name that this mount removes stays in the kernel's cache until the kernel has processed the reply,
 and another mount may see the removal earlier. So a removal also closes the barrier, for all threads

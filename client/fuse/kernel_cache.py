@@ -25,7 +25,7 @@ from .nodeids import Nodes
 
 
 class KernelListing(msgspec.Struct, eq=False):
-    """The kernel's listing of a directory that is read without a handle (`kept_listings.py`)."""
+    """The kernel's listing of a directory that is read without a handle (``KeptListings``)."""
 
     readers: set[int]
     """The threads that may not have added their last reply to the listing yet."""

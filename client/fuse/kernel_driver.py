@@ -8,19 +8,14 @@
     served_mode.py          what the handlers of one consistency mode share
     notifications.py        sends invalidations to the kernel
     invalidation.py         keeps the kernel's caches coherent under leases
-    page_locks.py           drops pages around those that unanswered requests have locked
     file_sizes.py           raises the kernel's size of a file
     kernel_cache.py         what the kernel may have cached
-    streams.py              directories that the kernel opens without a request
-    offsets.py              the position of a reader in such a directory
-    kept_listings.py        which of their listings the kernel may use again
+    offsets.py              the position of a reader in a directory without a handle
     late_replies.py         the threads that an invalidation must wait for
     callers.py              inspects the thread that sent a request
     owners.py               repeats the checks that may have used an old owner or mode
-    kinship.py              the process of that thread, and its ancestors
     fencing.py              refuses the changes of a process that has lost a lock
     timed_caches.py         expires what the kernel caches for a time to live
-    restarts.py             pins the inodes of a call that Linux restarts after ESTALE
     mappings.py             shared mappings alongside direct I/O
     paged_reads.py          reads on kernels that cannot combine the two
     passthrough.py          files that the kernel reads directly
@@ -30,7 +25,6 @@
     takeover.py             passes the connection to another process
     device.py               reads and writes on /dev/fuse, and their errors
     logged_device.py        the device of a mount with an access log
-    access_format.py        the lines of that log
     protocol/               the messages
 
 `handlers/` is the place to start: each handler names the steps of its request.
@@ -46,12 +40,11 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ..options import MountOptions
 from ..vfs.interface import FileSystem
-from .access_format import AccessFormat
 from .attach import detach
 from .device import Device, UnmountedError
 from .directory_modes import DirectoryModes, OpenMode
 from .dispatch import Operation
-from .logged_device import AccessSink, LoggedDevice
+from .logged_device import AccessFormat, AccessSink, LoggedDevice
 from .loop import Loop
 from .notifications import KernelNotifier
 from .passthrough import Passthrough

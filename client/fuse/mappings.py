@@ -38,8 +38,7 @@ from ..servers.future import finally_, settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..takeover_record import MappingsRecord
 from ..vfs.interface import MIXED, Opened
-from .notifications import KernelNotifier
-from .page_locks import whole_pages
+from .notifications import KernelNotifier, whole_pages
 from .protocol import notify
 from .protocol.negotiation import BACKGROUND_MAX
 from .protocol.opcodes import WRITE_CACHE, WRITE_LOCKOWNER

@@ -8,7 +8,7 @@ from typing import Any
 from ...fs.errors import TideError
 from ...fs.flight_recorder import Detail, name_as_text, recorder
 from ..vfs.interface import Known
-from .access_format import ARGUMENTS
+from .logged_device import ARGUMENTS
 from .nodeids import INODE_MASK
 from .protocol import structures as s
 from .protocol.opcodes import Notification, Opcode

@@ -7,6 +7,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import FileSystem, Known, TimedCaches
@@ -21,7 +22,6 @@ from .owners import Owners
 from .passthrough import Passthrough
 from .protocol.opcodes import ROOT_NODE
 from .st_ino import Numbering, st_ino_of
-from .streams import SeenDirectories
 
 
 class OtherModes(Protocol):
@@ -32,6 +32,23 @@ class OtherModes(Protocol):
     def cross(self, current: ServedMode, known: Known) -> MaybeAwaitable[Known]:
         """The reply to a lookup that has found a directory with a mode of its own."""
         ...
+
+
+class SeenDirectories:
+    """The last attributes of the directories that the kernel has, in a mode without leases.
+
+    An open directory that another mount has removed shows a link count of 0. The vfs of such a mode
+    retains the attributes for that only with a handle.
+    """
+
+    def __init__(self) -> None:
+        self.attributes: dict[int, Attributes] = {}
+
+    def note(self, known: Known) -> Known:
+        """Record attributes that the kernel receives, and return them."""
+        if known.attributes.kind is Kind.DIRECTORY:
+            self.attributes[known.attributes.inode] = known.attributes
+        return known
 
 
 class ServedMode:

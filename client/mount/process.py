@@ -46,18 +46,16 @@ from .access_log import AccessFile, AccessLog
 from .clients import Clients
 from .conflict_notifier import log_other_caches
 from .control import Control
-from .loss_record import LossRecord
 from .monitor import export_metrics
 from .point import check_machine, free_point
-from .progress import Progress
+from .progress import LossRecord, Progress
 from .remembered import note_end
 from .request import MountRequest
-from .snapshot_search import find_snapshot
+from .snapshot_view import find_snapshot
 from .status_file import StatusFile
 from .sync_socket import serve_syncs
-from .takeover.adoption import Inherited, adopt
 from .takeover.predecessor import Predecessor, Served, listening
-from .takeover.successor import Successor, contact
+from .takeover.successor import Inherited, Successor, adopt, contact
 from .watchdog import watchdog
 
 log = logging.getLogger(__name__)

@@ -8,11 +8,10 @@ change were still to be made, and changes nothing. docs/design/inotify.md has th
     watches.py            reads the watches of all processes from /proc
     feeds.py              reads the change feeds of the watched volumes
     backlog.py            selects and queues the changes that somebody watches
-    replay.py             chooses the calls that raise the events of one change
+    replay.py             has the replayer make the calls that raise the events of one change
     inodes.py             a read-only view of the mount's inodes and paths
     submounts.py          the mount points that a replay must not touch
     gate.py               answers the replayer's requests
-    replayer.py           starts, instructs and ends the replayer
     replayer_process.py   the replayer's program
     report.py             the status, and the log of missed events
 """

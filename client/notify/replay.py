@@ -16,8 +16,12 @@ secret directory if it has none. That also reaches the watched nodes that no nam
 from __future__ import annotations
 
 import errno
+import marshal
 import os
-from collections.abc import Awaitable, Callable
+import signal
+import subprocess
+import sys
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -25,15 +29,98 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.attributes import Kind
-from ...fs.limits import INOTIFY_ATTEMPTS_MAX, INOTIFY_NEW_DIRECTORY_PAUSE_MS
+from ...fs.limits import (
+    INOTIFY_ATTEMPTS_MAX,
+    INOTIFY_CALL_TIMEOUT_MS,
+    INOTIFY_NEW_DIRECTORY_PAUSE_MS,
+    INOTIFY_RETRY_MS,
+)
 from ...fs.messages.feed import EventKind
 from ..fuse.dispatch import Dispatcher
+from . import replayer_process
 from .backlog import Backlog, Change, Names
 from .gate import SECRET_DIRECTORY, Gate, Name, Script, Shown
 from .inodes import Directory, Inodes
-from .replayer import Replayer
-from .replayer_process import NOT_MOUNTED
+from .replayer_process import NOT_MOUNTED, Place
 from .submounts import Submounts
+
+
+class Replayer:
+    """Starts the replayer (`replayer_process.py`) at the first call, and ends it. For one task.
+
+    The replayer is a process, because a thread that waits for its own process cannot be killed
+    (`client/fuse/helper_process.py`). The gate recognises its requests by their pid from before its
+    first instruction until it is reaped. Until then, no other process can have that pid.
+    """
+
+    def __init__(self, point: str, dispatcher: Dispatcher, gate: Gate) -> None:
+        self._point = point
+        self._dispatcher = dispatcher
+        self._gate = gate
+        self._process: trio.Process | None = None
+
+    async def call(self, verb: str, places: Sequence[Place]) -> int:
+        """Let the replayer make one call. Returns 0, an errno, or NOT_MOUNTED."""
+        failure = errno.ETIMEDOUT
+        with trio.move_on_after(INOTIFY_CALL_TIMEOUT_MS / 1000):
+            try:
+                return await _exchange(self._process or await self._start(), (verb, places))
+            except OSError as error:
+                failure = error.errno or errno.EIO
+        await self.stop()
+        return failure
+
+    async def _start(self) -> trio.Process:
+        if signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN:  # the kernel would reap the process
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        with trio.CancelScope(shield=True):
+            # In a session of its own, so that Ctrl-C reaches only the client.
+            process = self._process = await trio.lowlevel.open_process(
+                [sys.executable, "-I", "-S", replayer_process.__file__],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                cwd="/",
+                start_new_session=True,
+            )
+        gate = self._gate
+        gate.pid, self._dispatcher.divert = process.pid, gate.divert
+        await _exchange(process, (os.fsencode(self._point), gate.secret_name, gate.secret_st_ino))
+        return process
+
+    async def stop(self) -> None:
+        """End the process. A call in progress ends with its reply, or with the mount.
+
+        A call on a file system that covers the mount point may never end. So the wait ends once the
+        dispatcher refuses all requests, and the shutdown proceeds to its write-back."""
+        process, self._process = self._process, None
+        if process is None:
+            return
+        assert process.stdin is not None
+        assert process.stdout is not None
+        with trio.CancelScope(shield=True):
+            process.kill()
+            while process.returncode is None:
+                with trio.move_on_after(INOTIFY_RETRY_MS / 1000):
+                    await process.wait()
+                if self._dispatcher.refuses:
+                    break
+            self._dispatcher.divert = None
+            await process.stdin.aclose()
+            await process.stdout.aclose()
+
+
+async def _exchange(process: trio.Process, order: tuple[object, ...]) -> int:
+    assert process.stdin is not None
+    assert process.stdout is not None
+    try:
+        await process.stdin.send_all(marshal.dumps(order))  # type: ignore[arg-type]
+        answer = await process.stdout.receive_some(1)
+    except trio.BrokenResourceError:
+        answer = b""
+    if not answer:
+        raise OSError(errno.ESRCH, "the replayer has exited")
+    return answer[0]
+
 
 _VERBS = {EventKind.MODIFY: "modify", EventKind.ATTRIB: "attrib", EventKind.CLOSE_WRITE: "close"}
 _EXECUTABLE = 0o111

@@ -34,8 +34,7 @@ from .backlog import Backlog, Change, names_of
 from .feeds import Feeds
 from .gate import Gate
 from .inodes import Inodes
-from .replay import MissedError, Replay
-from .replayer import Replayer
+from .replay import MissedError, Replay, Replayer
 from .report import Report
 from .submounts import Submounts
 from .watches import Scan, WatchScanner

@@ -6,7 +6,7 @@ from mmap import PAGESIZE
 
 import pytest
 import trio
-from tidefs.client.fuse import page_locks
+from tidefs.client.fuse import notifications
 from tidefs.client.fuse.file_sizes import FileSizes
 from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.late_replies import Replies
@@ -104,11 +104,11 @@ def _impatient(wait):
 
 MUTATIONS = {
     "a recall gives up on pages": (
-        patching(page_locks.PageLocks, "wait_dropped", _impatient),
+        patching(notifications.PageLocks, "wait_dropped", _impatient),
         ("mappings", Sight.STACKS, "mapped page . is stale"),
     ),
     "a recall waits for locked pages": (
-        patching(page_locks, "_locked", lambda locked: lambda inode, _: locked(inode, [])),
+        patching(notifications, "_locked", lambda locked: lambda inode, _: locked(inode, [])),
         ("mappings", Sight.STACKS, "a deadlock"),
     ),
     "stat does not raise the size": (

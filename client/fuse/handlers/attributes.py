@@ -24,8 +24,7 @@ from ..protocol import opcodes as o
 from ..protocol.opcodes import SetAttrValid
 from ..protocol.replies import NS_PER_S
 from ..protocol.requests import GID, NODEID, PID, UID, Arguments, Header
-from ..served_mode import ServedMode
-from ..streams import SeenDirectories
+from ..served_mode import SeenDirectories, ServedMode
 from ..translation import listed_xattrs
 from . import after
 

@@ -15,8 +15,7 @@ from ....fs.limits import LOCK_END
 from ...servers.future import settled
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Caller, Known, LockRange, NewAttributes, Opened
-from ..callers import is_exiting
-from ..kinship import has_inherited
+from ..callers import has_inherited, is_exiting
 from ..protocol import opcodes as o
 from ..protocol.opcodes import Opcode
 from ..protocol.replies import NO_HANDLE

@@ -1,28 +1,200 @@
-"""Handles requests on directories that the kernel has opened without a request.
+"""Serves directories that the kernel opens without a request (FUSE_NO_OPENDIR_SUPPORT).
 
-`streams.py` supplies the handles of the vfs, and `kept_listings.py` decides what the kernel keeps.
+The kernel then sends neither OPENDIR nor RELEASEDIR, and no handle. The position of a reader is in
+its offset (`offsets.py`), so any request can be served by a new handle of the vfs. A handle has the
+page that it read last and prefetches the next, so it is *parked* at the offset where its reader
+will continue.
+
+A parked handle may have entries that are older than the start of another reader. So when a reader
+starts, all handles of the directory are closed, including those that are in use.
+
+The kernel adds every entry that it reads to its listing of the directory. It uses that listing
+only after a reply of length 0 has marked the end (fs/fuse/readdir.c, ``fuse_readdir_uncached``). A
+reply with an incomplete entry ends a read as well, but marks nothing. So the driver decides at the
+end of each read whether the kernel *keeps* the listing.
+
+A listing is kept only under a lease, and is tracked like the pages of a file (`invalidation.py`).
+The kernel checks the directory's attributes whenever a reader starts (``fuse_readdir_cached``), and
+gets them only after a listing of another version is invalidated.
+
+A listing is also invalidated when the attributes of its entries expire. The kernel would otherwise
+request them one by one, whereas a new listing brings them all at once.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections import OrderedDict, deque
+from collections.abc import Awaitable, Iterable
 from functools import partial
+from mmap import PAGESIZE
+from typing import TypeAlias
+
+import msgspec
+import trio
+from msgspec.structs import replace
 
 from ....fs.errors import Code, TideError
+from ....fs.limits import SESSION_LEASE_MS
+from ....fs.messages.meta import DirectoryEntry
 from ...servers.future import finally_, settled, then
 from ...servers.maybe_awaitable import MaybeAwaitable
-from ...vfs.interface import ListingState
+from ...vfs.interface import FileSystem, Known, ListingState
 from ..callers import process_of, started_before
-from ..kept_listings import KeptListings
-from ..kernel_cache import NOTHING
-from ..offsets import END, position_of
-from ..protocol.listing import Listing
+from ..dispatch import MS_PER_S, Dispatcher
+from ..invalidation import KernelCoherence
+from ..kernel_cache import NOTHING, KernelListing
+from ..offsets import END, offset_of, position_of
+from ..protocol.listing import PLAIN_BYTES, Listing
 from ..protocol.requests import NODEID, PID, Arguments, Header
 from ..served_mode import ServedMode
-from ..streams import Entries, Stream, Streams, with_offsets
 from ..translation import PARENT_COOKIE
 from . import after
 from .directories import DirectoryHandlers
+
+DIRECTORIES_MAX = 256
+"""The number of directories with parked handles. Readers that stop early leave theirs behind."""
+PARKED_MAX = 8
+"""The number of parked handles of one directory."""
+
+Entries: TypeAlias = Iterable[tuple[DirectoryEntry, Known]]
+
+
+class Stream(msgspec.Struct):
+    """One request of a reader. ``handle`` is 0 while it has none. ``parked`` has the directory's
+    handles by offset, as of the start of the request."""
+
+    inode: int
+    offset: int
+    handle: int
+    parked: dict[int, int]
+
+
+class Streams:
+    """The parked handles of one mode."""
+
+    def __init__(self, vfs: FileSystem) -> None:
+        self._vfs = vfs
+        self._parked: OrderedDict[int, dict[int, int]] = OrderedDict()
+
+    def resume(self, inode: int, offset: int, *, is_start: bool) -> Stream:
+        """Begin a request, with the handle that is parked at its offset."""
+        parked = self._parked.pop(inode, None)
+        if parked is not None and is_start:
+            self._close_all(parked)
+        if parked is None or is_start:
+            parked = {}
+        self._parked[inode] = parked
+        if len(self._parked) > DIRECTORIES_MAX:
+            self._close_all(self._parked.popitem(last=False)[1])
+        return Stream(inode, offset, parked.pop(offset, 0), parked)
+
+    def park(self, stream: Stream, offset: int) -> None:
+        """Retain the handle for the request at ``offset``, unless another reader has started."""
+        parked = stream.parked
+        if self._parked.get(stream.inode) is parked and offset not in parked:
+            parked[offset], stream.handle = stream.handle, 0
+            if len(parked) > PARKED_MAX:
+                self._vfs.releasedir(parked.pop(next(iter(parked))))
+
+    def end(self, stream: Stream) -> None:
+        """End a request, and close its handle unless that was parked."""
+        if stream.handle:
+            self._vfs.releasedir(stream.handle)
+            stream.handle = 0
+
+    def _close_all(self, parked: dict[int, int]) -> None:
+        while parked:
+            self._vfs.releasedir(parked.popitem()[1])
+
+
+def with_offsets(entries: Entries, left: int) -> list[tuple[DirectoryEntry, Known]]:
+    """At most ``left`` entries, with offsets in place of their cookies."""
+    return [
+        (replace(entry, cookie=offset_of(entry.cookie, after)), known)
+        for after, (entry, known) in zip(range(left - 1, -1, -1), entries, strict=False)
+    ]
+
+
+EXPIRY_INTERVAL_S = 0.25
+"""Listings that expire within this time are invalidated together."""
+
+
+class KeptListings:
+    """The kernel's listings of one mode with leases."""
+
+    def __init__(self, coherence: KernelCoherence, dispatcher: Dispatcher) -> None:
+        self._dispatcher = dispatcher
+        self._coherence = coherence
+        self._inodes = coherence.cached.inodes
+        self._expiring: deque[tuple[float, int, KernelListing]] = deque()
+
+    def sent(
+        self, thread: int, inode: int, offset: int, reply: Listing, state: ListingState
+    ) -> None:
+        """Record the reply to a thread that reads a directory at ``offset``."""
+        self._coherence.note_pages(inode, state.version)
+        record = self._inodes[inode]
+        listing = record.listing
+        if listing is None:
+            listing = record.listing = KernelListing(set())
+            if not self._coherence.cached.is_immutable:
+                self._expire_after(state.ttl_ms or SESSION_LEASE_MS, inode, listing)
+        listing.readers.add(thread)
+        self._coherence.replies.sent(thread)
+        listing.is_kept = False
+        if offset == 0:
+            listing.end, listing.size_bytes, listing.may_be_kept = 0, 0, True
+        listing.may_be_kept = listing.may_be_kept and state.ttl_ms > 0
+        if offset == listing.end:
+            listing.end = reply.last_offset
+            listing.size_bytes = _size_with(listing.size_bytes, reply.name_lengths)
+
+    def continues(self, thread: int, inode: int) -> None:
+        """Record another request of a reader, which has therefore processed its last reply."""
+        listing = self._inodes.get(inode, NOTHING).listing
+        if listing is not None:
+            listing.readers.discard(thread)
+
+    def keep(self, inode: int, offset: int) -> bool:
+        """Whether to mark ``offset`` as the end of the kernel's listing.
+
+        A reader whose offset is not in the listing normally continues with a request. But if the
+        listing fills its last page exactly, ``fuse_readdir_cached`` reports the end to that reader,
+        which would miss entries.
+        """
+        record = self._inodes.get(inode, NOTHING)
+        listing = record.listing
+        if listing is None or listing.end != offset or not listing.size_bytes % PAGESIZE:
+            return False
+        listing.is_kept = listing.may_be_kept and self._coherence.has_one_version(inode)
+        return listing.is_kept
+
+    def _expire_after(self, ttl_ms: int, inode: int, listing: KernelListing) -> None:
+        if not self._expiring:
+            self._dispatcher.nursery.start_soon(self._expire)
+        self._expiring.append((trio.current_time() + ttl_ms / MS_PER_S, inode, listing))
+
+    async def _expire(self) -> None:
+        expiring = self._expiring
+        while expiring:
+            await trio.sleep_until(expiring[0][0] + EXPIRY_INTERVAL_S)
+            now_s, expired = trio.current_time(), []
+            while expiring and expiring[0][0] <= now_s:
+                _, inode, listing = expiring.popleft()
+                if self._inodes.get(inode, NOTHING).listing is listing:
+                    expired.append(inode)
+            self._coherence.invalidate_pages(*expired)
+
+
+def _size_with(size_bytes: int, name_lengths: list[int]) -> int:
+    """The size of the kernel's listing with further entries, none of which spans two pages
+    (``fuse_add_dirent_to_cache``)."""
+    for length in name_lengths:
+        entry_bytes = PLAIN_BYTES + (length + 7 & ~7)
+        if size_bytes % PAGESIZE + entry_bytes > PAGESIZE:
+            size_bytes += -size_bytes % PAGESIZE
+        size_bytes += entry_bytes
+    return size_bytes
 
 
 class UnopenedDirectories(DirectoryHandlers):

@@ -50,7 +50,7 @@ class Listing:
         self.last_offset = 0
         self.caches_names = True
         self.marks_end = True
-        """Whether a reply without entries completes the kernel's listing (`kept_listings.py`)."""
+        """Whether a reply without entries completes the kernel's listing (``KeptListings``)."""
 
     def payload(self) -> memoryview:
         """The entries so far."""

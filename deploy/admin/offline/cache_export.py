@@ -14,7 +14,7 @@ from ....client.coda.disconnected.records import LoggedChange
 from ....client.coda.disconnected.salvage import QUARANTINE
 from ....client.coda.disconnected.tree import DEPTH_MAX
 from ....client.coda.reintegration.prediction import described
-from ....client.mount.cache_contents import CacheContents, Origin, UnsentFile
+from ....client.mount.caches import CacheContents, Origin, UnsentFile
 from ....client.mount.remembered import remembered_in
 from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory, MakeSymlink, RemoveXattr, SetAttributes, SetXattr

@@ -8,8 +8,7 @@ import trio
 import trio.testing
 from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.nodeids import Nodes
-from tidefs.client.fuse.notifications import linux_version
-from tidefs.client.fuse.page_locks import PageLocks
+from tidefs.client.fuse.notifications import PageLocks, linux_version
 from tidefs.client.fuse.protocol import notify
 from tidefs.client.fuse.protocol.opcodes import READ_LOCKOWNER, Opcode, SetAttrValid
 from tidefs.client.vfs.interface import MIXED, Known

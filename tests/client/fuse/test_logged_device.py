@@ -3,8 +3,13 @@
 import socket
 
 import pytest
-from tidefs.client.fuse.access_format import ARGUMENTS, AccessFormat, quoted
-from tidefs.client.fuse.logged_device import AccessSink, LoggedDevice
+from tidefs.client.fuse.logged_device import (
+    ARGUMENTS,
+    AccessFormat,
+    AccessSink,
+    LoggedDevice,
+    quoted,
+)
 from tidefs.client.fuse.protocol import replies
 from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.opcodes import Opcode

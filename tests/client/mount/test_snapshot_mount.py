@@ -3,8 +3,7 @@
 import os
 
 import pytest
-from tidefs.client.mount.snapshot_search import find_snapshot
-from tidefs.client.mount.snapshot_view import SnapshotView
+from tidefs.client.mount.snapshot_view import SnapshotView, find_snapshot
 from tidefs.client.servers.future import settled
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError

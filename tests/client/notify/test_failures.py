@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import trio
 from tidefs.client.fuse import mountinfo
-from tidefs.client.notify import replayer, service, watches
+from tidefs.client.notify import replay, service, watches
 from tidefs.client.notify.gate import Gate
 from tidefs.client.notify.replayer_process import NOT_MOUNTED
 from tidefs.client.notify.submounts import Submounts
@@ -55,12 +55,12 @@ async def test_the_search_for_watches_outlasts_a_lack_of_descriptors(monkeypatch
 
 async def test_a_replayer_that_does_not_end_delays_no_shutdown(monkeypatch, tmp_path):
     dispatcher = SimpleNamespace(divert=None, refuses=False)
-    one = replayer.Replayer(str(tmp_path), dispatcher, Gate(None, None, RealRandomness()))
+    one = replay.Replayer(str(tmp_path), dispatcher, Gate(None, None, RealRandomness()))
     (tmp_path / "kept").touch()
     assert await one.call("unlink", [((), b"kept")]) == NOT_MOUNTED
     assert (tmp_path / "kept").exists()
     process = one._process
-    monkeypatch.setattr(replayer, "INOTIFY_RETRY_MS", 1)
+    monkeypatch.setattr(replay, "INOTIFY_RETRY_MS", 1)
     monkeypatch.setattr(trio.Process, "kill", lambda _: os.kill(process.pid, signal.SIGSTOP))
     dispatcher.refuses = True
     try:
