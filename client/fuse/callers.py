@@ -11,9 +11,13 @@ creates or removes a name also checks write permission, when it holds the direct
 up its names.
 """
 
+import ctypes
+import errno
 import os
+import re
 import signal
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from enum import IntEnum
 from functools import cache, lru_cache
 from pathlib import Path
@@ -57,6 +61,15 @@ def directory_of(thread: int) -> str:
     return f"{_Processes.directory}/{thread}"
 
 
+def _status(thread: int, field: bytes) -> list[bytes]:
+    """The words of one field of proc_pid_status(5); empty if it is not readable."""
+    try:
+        status = Path(f"{directory_of(thread)}/status").read_bytes()
+    except OSError:
+        return []
+    return status.partition(b"\n%s:" % field)[2].partition(b"\n")[0].split()
+
+
 # --- whether the thread is terminating -----------------------------------------------------------
 
 
@@ -83,21 +96,12 @@ _START_BEHIND_NAME = 19
 def process_of(thread: int) -> int:
     """The process id of a thread; 0 if unknown. The result is cached, since Linux reuses an id only
     after all others (kernel/pid.c, ``idr_alloc_cyclic``)."""
-    try:
-        status = Path(f"{directory_of(thread)}/status").read_bytes()
-    except OSError:
-        return thread
-    return int(status.partition(b"\nTgid:")[2].split()[0])
+    return next(map(int, _status(thread, b"Tgid")), thread)
 
 
 def user_of(thread: int, uid: int, gid: int) -> User:
     """The user of a request, with the supplementary groups of its thread if they are readable."""
-    try:
-        status = Path(f"{directory_of(thread)}/status").read_bytes()
-    except OSError:
-        return User(uid, [gid])
-    groups = status.partition(b"\nGroups:")[2].partition(b"\n")[0]
-    return User(uid, [gid, *map(int, groups.split())])
+    return User(uid, [gid, *map(int, _status(thread, b"Groups"))])
 
 
 class Capability(IntEnum):
@@ -114,9 +118,8 @@ def is_capable(thread: int, capability: Capability, inode: Attributes) -> bool:
     group of an inode (user_namespaces(7))."""
     directory = Path(directory_of(thread))
     try:
-        effective = (directory / "status").read_bytes().partition(b"\nCapEff:")[2].split()[0]
         return (
-            bool(int(effective, 16) >> capability & 1)
+            any(int(effective, 16) >> capability & 1 for effective in _status(thread, b"CapEff"))
             and _maps(directory / "uid_map", inode.uid)
             and _maps(directory / "gid_map", inode.gid)
         )
@@ -143,8 +146,6 @@ def started_before(process: int, time_s: float) -> bool:
 def is_dying(thread: int) -> bool:
     """Whether a pending signal will terminate the thread. True for a thread that cannot be
     inspected, so that it does not hang for ever."""
-    if not thread:
-        return True
     try:
         status = Path(f"{directory_of(thread)}/status").read_text(errors="replace")
     except OSError:
@@ -159,10 +160,63 @@ def is_dying(thread: int) -> bool:
 
 def is_exiting(thread: int) -> bool:
     """Whether the thread is exiting, so that no application sees the error of a close(2)."""
-    if not thread:
-        return True
     stat = stat_fields(directory_of(thread))
     return not stat or bool(int(stat[_FLAGS_BEHIND_NAME]) & _EXITING)
+
+
+# --- its process, ancestors and files ------------------------------------------------------------
+
+_tgkill = getattr(ctypes.CDLL(None, use_errno=True), "tgkill", None)
+
+
+def is_thread_of(thread: int, process: int) -> bool:
+    """tgkill(2) with signal 0 sends nothing, and fails with ESRCH unless the process has the
+    thread. It cannot be used after a takeover from another pid namespace."""
+    if thread == process or not (thread and process):
+        return thread == process
+    if _tgkill is None or processes_directory() != "/proc":
+        return Path(f"{directory_of(process)}/task/{thread}").exists()
+    return _tgkill(process, thread, 0) == 0 or ctypes.get_errno() != errno.ESRCH
+
+
+def exists(thread: int) -> bool:
+    """Whether a thread is known not to have ended."""
+    return os.access(directory_of(thread), os.F_OK)
+
+
+def has_inherited(thread: int, opener: int) -> bool:
+    """Whether the thread that opened a file, ``opener``, is still running, and ``thread`` belongs
+    to another process, such as a child (fork(2)).
+
+    The kernel writes the pages of a mapping without identifying the process. In a mode where a
+    close publishes the writes of the closing process, those pages are attributed to the process
+    that opened the file. An exiting child therefore publishes no unfinished data.
+    """
+    if thread == opener or not (thread and opener):
+        return False
+    return exists(opener) and not Path(f"{directory_of(thread)}/task/{opener}").exists()
+
+
+def lineage(thread: int) -> Iterator[int]:
+    """The process of a thread and then its ancestors, as far as they can be inspected."""
+    with suppress(OSError):
+        while thread:
+            status = Path(f"{directory_of(thread)}/status").read_bytes()
+            process, thread = map(int, re.findall(rb"\n(?:Tgid|PPid):\s*(\d+)", status))
+            yield process
+
+
+def has_open(thread: int, st_ino: int) -> bool | None:
+    """Whether a thread has a descriptor of a file with this number; None if that is unknown. Unlike
+    stat(2) of the descriptors, reading fdinfo sends no request to this mount."""
+    numbers: list[bytes] = []
+    try:
+        for descriptor in Path(f"{directory_of(thread)}/fdinfo").iterdir():
+            with suppress(FileNotFoundError):
+                numbers += re.findall(rb"\nino:\s*(\d+)", descriptor.read_bytes())
+    except OSError:
+        return None
+    return b"%d" % st_ino in numbers if numbers else None
 
 
 # --- the scheduling state of a thread ------------------------------------------------------------

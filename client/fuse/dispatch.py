@@ -12,23 +12,24 @@ import errno
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 import trio
 
+from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.flight_recorder import recorder
-from ...fs.limits import INTERRUPT_CHECK_MS, INTERRUPT_TIMEOUT_MS
+from ...fs.limits import INTERRUPT_CHECK_MS, INTERRUPT_TIMEOUT_MS, LOOKUP_PIN_MS, LOOKUP_PINS_MAX
 from ..servers.counters import Counters
 from ..servers.future import Future
+from ..servers.maybe_awaitable import MaybeAwaitable
 from .callers import is_dying
 from .device import Device
 from .late_replies import ASYNCHRONOUS, ImpliedInvalidations, Unprocessed
 from .nodeids import INODE_MASK, mode_of, with_inode
-from .operations import Operation, Table
 from .protocol import replies
-from .protocol.opcodes import ROOT_NODE, Opcode
+from .protocol.opcodes import NAMES, ROOT_NODE, Opcode
 from .protocol.requests import (
     DECODERS,
     NODEID,
@@ -41,7 +42,64 @@ from .protocol.requests import (
     decode_header,
 )
 from .recording import record_reply, record_request
-from .restarts import Restarts
+
+_RESOLVING = (Opcode.LOOKUP, Opcode.GETATTR, Opcode.GETXATTR, Opcode.READLINK)
+"""The requests that may be followed by further requests of the same call."""
+_CHECKS = 20
+
+
+class Restart:
+    """The second attempt of a call. ``unpins`` has the functions that release its inodes."""
+
+    def __init__(self) -> None:
+        self.unpins: list[Callable[[], None]] = []
+        self.scope = trio.CancelScope()
+
+
+class Restarts:
+    """Pins the inodes that a call finds when Linux restarts it after ESTALE.
+
+    A call by path is several requests, and another mount can replace the name between the lookup
+    and the open. Linux then restarts the call only once (fs/namei.c, ``retry_estale``). So the
+    lookups of the second attempt pin their inodes on the leader, as an open does.
+    """
+
+    def __init__(self) -> None:
+        self.by_thread: dict[int, Restart] = {}
+
+    def begin(self, thread: int, nursery: trio.Nursery, waiting: Callable[[], set[int]]) -> None:
+        """``waiting`` returns the threads with unanswered requests."""
+        restart = self.by_thread[thread] = Restart()
+        nursery.start_soon(self._end, thread, restart, waiting)
+
+    def pins(self, thread: int) -> bool:
+        """Whether a lookup by this thread must pin its inode."""
+        restart = self.by_thread.get(thread)
+        return restart is not None and len(restart.unpins) < LOOKUP_PINS_MAX
+
+    def pinned(self, thread: int, unpin: Callable[[], None]) -> None:
+        if thread in self.by_thread:
+            self.by_thread[thread].unpins.append(unpin)
+        else:
+            unpin()
+
+    def answered(self, header: Header) -> None:
+        """End a restart with the last request of its call. Id 0 may stand for several threads."""
+        if header[PID] and header[PID] in self.by_thread and header[OPCODE] not in _RESOLVING:
+            self.by_thread.pop(header[PID]).scope.cancel()
+
+    async def _end(self, thread: int, restart: Restart, waiting: Callable[[], set[int]]) -> None:
+        """No request marks the end of a stat(2), so a restart also ends after a time."""
+        with restart.scope:
+            checks = 0
+            while checks < _CHECKS:
+                await trio.sleep(LOOKUP_PIN_MS / _CHECKS / 1000)
+                checks += thread not in waiting() or len(restart.unpins) >= LOOKUP_PINS_MAX
+        if self.by_thread.get(thread) is restart:
+            del self.by_thread[thread]
+        for unpin in restart.unpins:
+            unpin()
+
 
 log = logging.getLogger(__name__)
 
@@ -50,8 +108,32 @@ REFUSED = {int(Opcode.IOCTL): errno.ENOTTY}
 
 _RENAMES = frozenset({int(Opcode.RENAME), int(Opcode.RENAME2)})
 
-NAMES = {int(opcode): opcode.name.lower() for opcode in Opcode}
 MS_PER_S = 1_000
+
+Reply: TypeAlias = bytes | list[Buffer]
+Call: TypeAlias = Callable[[Header, Arguments], MaybeAwaitable[Any]]
+Encode: TypeAlias = Callable[[int, Any], Reply]
+"""Encodes the request's unique id and the result of the handler as a message for the kernel."""
+
+
+class Operation(NamedTuple):
+    """One kind of request."""
+
+    call: Call
+    encode: Encode | None
+    """None: the kernel expects no reply."""
+    waits_for_lock: Callable[[Arguments], bool] | None = None
+    """Whether a request with these arguments waits for a lock, so that any signal ends it."""
+    keeps_buffer: bool = False
+    """Whether the arguments are views of the request buffer."""
+    outlives: bool = False
+    """Whether the operation must complete even during shutdown, since nothing else would do it."""
+    undo: Callable[[Any], object] | None = None
+    """Releases a result that the kernel did not accept."""
+
+
+Table: TypeAlias = dict[int, Operation]
+"""Operations by opcode. Any other request is answered with ENOSYS."""
 
 
 class _Waiting(msgspec.Struct, eq=False):
@@ -89,8 +171,10 @@ class Dispatcher:
         device: Device,
         counters: Counters,
         release_buffer: Callable[[memoryview], None],
+        root: int = ROOT_NODE,
     ) -> None:
-        """``release_buffer`` is called to release each buffer that ``handle`` has retained."""
+        """``release_buffer`` is called to release each buffer that ``handle`` has retained.
+        ``root`` is the inode at the mount point."""
         self._device = device
         self.tables: dict[int, Table] = {}
         """The tables of operations, by mode number (`nodeids.py`)."""
@@ -101,8 +185,7 @@ class Dispatcher:
         """The unanswered requests, by unique id."""
         self.nursery: trio.Nursery
         self.outliving: trio.Nursery
-        self.root = ROOT_NODE
-        """The inode at the mount point."""
+        self.root = root
         self.implied: ImpliedInvalidations = {}
         self.unprocessed: Unprocessed = {}
         self.refuses = False

@@ -20,6 +20,10 @@ from .dispatch import NAMES, Dispatcher
 from .kinship import exists, has_open, is_thread_of, lineage
 from .operations import Call
 from .protocol.opcodes import WRITE_CACHE, Opcode
+from ..servers.fenced import fenced
+from .callers import exists, has_open, is_thread_of, lineage
+from .dispatch import Call, Dispatcher
+from .protocol.opcodes import NAMES, WRITE_CACHE, Opcode
 from .protocol.requests import NODEID, OPCODE, PID, UNIQUE, Arguments, Header
 from .served_mode import ServedMode
 
