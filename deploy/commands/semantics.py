@@ -1,7 +1,7 @@
 """``tidefs semantics``: test on a running cluster what each consistency mode guarantees."""
 
-import itertools
 import json
+import os
 from collections.abc import Sequence
 from contextlib import nullcontext
 from datetime import UTC, datetime
@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 import click
+import trio
 
 from ...client.modes import MODES
 from ...client.mount.point import check_machine
 from ...fs.ports.clock import RealClock
 from ..admin.leader.group_view import STATUS_TIMEOUT_MS
-from ..admin.leader.rpc_client import RpcClient, run_with_client
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..console import count, echo
@@ -25,15 +25,17 @@ from ..fstest.semantics.as_json import as_json
 from ..fstest.semantics.catalogue import CATALOGUE
 from ..fstest.semantics.formatting import observed
 from ..fstest.semantics.guarantees import MODES as LEASED
-from ..fstest.semantics.leader_kills import LeaderKills, NoKills
+from ..fstest.semantics.leader_kills import LeaderKills
 from ..fstest.semantics.model import Litmus, Result
 from ..fstest.semantics.mounts import mounted
 from ..fstest.semantics.overview import overview
 from ..fstest.semantics.page import Heading, page
 from ..fstest.semantics.plan import plan_of
-from ..fstest.semantics.run import Faults
 from ..fstest.semantics.runner import Runner
 from ..fstest.semantics.schedule import Schedule
+from ..fstest.testbed.health import Health
+from ..fstest.testbed.janitor import employed
+from ..fstest.testbed.together import until_signal
 from ..interruption import interruption
 from ..local_cluster.cluster_directory import write_safely
 from ..local_cluster.mount_refs import use_cluster
@@ -141,8 +143,7 @@ def semantics(
         interruption.caught(),
         use_cluster(directory, Path(NAME), echo) if directory else nullcontext(),
     ):
-        _check_has_leader(target)
-        results = run_all(target, wanted, kill_leader=kill_leader)
+        results = trio.run(_until_interrupted, target, wanted, kill_leader)
     _show(results, in_json=in_json, steps=steps)
     if report is not None:
         when = datetime.fromtimestamp(_clock.wall_ns() // 10**9, UTC).strftime("%Y-%m-%d %H:%M UTC")
@@ -180,47 +181,55 @@ def _checked(wanted: Selection) -> Selection:
     )
 
 
-def _check_has_leader(target: Target) -> None:
-    """Raise NOT_LEADER or DISCONNECTED if there is no leader; a mount would block instead."""
+async def _until_interrupted(target: Target, wanted: Selection, kills: bool) -> list[Result]:
+    signals = 0
 
-    async def query(client: RpcClient) -> None:
-        await target.observer(client).wait_leader(STATUS_TIMEOUT_MS)
+    def note_signal() -> None:
+        nonlocal signals
+        signals += 1
+        if signals == 2:
+            echo("removing the test files and unmounting; interrupt again to skip the wait")
+        elif signals > 2:
+            echo(f"{NAME}-* may remain in the root of the file system: remove it yourself")
+            os._exit(Exit.INTERRUPTED)  # the janitor unmounts
 
-    run_with_client(target.connection_settings, query)
-
-
-def run_all(target: Target, wanted: Selection, *, kill_leader: bool) -> list[Result]:
-    """Run every test in every mode; the results are in the order of the tests."""
-    if not kill_leader:
-        return _in_all_modes(target, wanted, NoKills(), kills=False)
-    assert target.cluster is not None
-    faults = LeaderKills(target.cluster, _clock, echo)
-    try:
-        results = _in_all_modes(target, wanted, faults, kills=True)
-    finally:
-        faults.wait()
-    echo(f"the leader was killed {count(faults.count, 'time')}")
+    async with until_signal(note_signal):
+        results = await _run_all(target, wanted, kills)
+    if signals:
+        raise KeyboardInterrupt
     return results
 
 
-def _in_all_modes(
-    target: Target, wanted: Selection, faults: Faults, *, kills: bool
-) -> list[Result]:
-    """With kills, one test runs at a time: a kill must fall between two steps, and appear in the
-    timeline of each test that it affects."""
+async def _run_all(target: Target, wanted: Selection, kills: bool) -> list[Result]:
+    """Run every test in every mode; the results are in the order of the tests.
+
+    With kills, one test runs at a time: a kill must fall between two steps, and appear in the
+    timeline of each test that it affects.
+    """
     plans = [plan_of(mode, wanted.tests_in(mode), overlap=not kills) for mode in wanted.modes]
     total = sum(len(wanted.tests_in(mode)) for mode in wanted.modes)
-    numbers = itertools.count(1)
+    done: list[Result] = []
 
     def report(result: Result) -> None:
         outcomes = result.skipped or observed(result)
         wrong = " FORBIDDEN" if result.forbidden else ""
-        echo(f"{next(numbers)}/{total} {result.mode}, {result.test.name}: {outcomes}{wrong}")
+        done.append(result)
+        echo(f"{len(done)}/{total} {result.mode}, {result.test.name}: {outcomes}{wrong}")
 
+    health = Health(target)
+    # Without a leader, a mount would block.
+    await health.ask(lambda observer: observer.wait_leader(STATUS_TIMEOUT_MS))
     echo(f"mounting {target.name} {count(sum(plan.mounts for plan in plans), 'time')} ...")
-    with mounted(target.source, plans, echo) as site:
+    async with (
+        employed(NAME, target.cluster.directory if target.cluster else None, echo) as janitor,
+        mounted(target.source, plans, janitor.layout, echo) as site,
+        trio.open_nursery() as restarts,
+    ):
+        faults = LeaderKills(health, janitor, restarts) if kills else None
         trial = partial(_tried, wanted=wanted, kills=kills)
-        done = Schedule(site, _clock, faults, trial, overlap=not kills).run(plans, report)
+        await Schedule(site, faults, trial, report).run(plans, overlap=not kills)
+    if faults:
+        echo(f"the leader was killed {count(faults.count, 'time')}")
     done.sort(key=lambda result: wanted.modes.index(result.mode))
     return [result for test in wanted.tests for result in done if result.test is test]
 

@@ -6,10 +6,10 @@ import mmap
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Protocol
 
 from ....fs.limits import KIB
 from . import contents
+from .links import Link
 from .model import ERROR_PREFIX
 from .steps import (
     BLOCK_BYTES,
@@ -52,18 +52,6 @@ NOT_HERE = "not here"
 """The observation for a file that is unavailable offline."""
 NONE = "none"
 """The observation for a conflict copy that does not exist."""
-
-
-class Link(Protocol):
-    """The link of a mount to its servers."""
-
-    def cut(self, *, weak: bool) -> None:
-        """Take the mount offline, or make it weakly connected."""
-        ...
-
-    def join(self) -> None:
-        """Reconnect the mount, and wait until its changes are reintegrated."""
-        ...
 
 
 class Actor:

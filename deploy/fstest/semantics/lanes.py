@@ -14,6 +14,8 @@ from concurrent.futures import Future
 from functools import partial
 from typing import TypeVar
 
+import trio
+
 from ....fs.errors import Code, TideError
 
 LANE_MAX_S = 120
@@ -66,6 +68,11 @@ def awaited(future: Future[T]) -> T:
             f"a step did not return within {LANE_MAX_S} s: check with `tidefs status` whether the"
             " servers answer",
         ) from None
+
+
+async def result_of(future: Future[T]) -> T:
+    """Wait for a lane in the event loop. The work continues after a cancellation."""
+    return await trio.to_thread.run_sync(future.result, abandon_on_cancel=True)
 
 
 def at_once(works: Sequence[tuple[Lane, Callable[[], T]]]) -> list[T]:

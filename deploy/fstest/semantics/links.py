@@ -11,9 +11,8 @@ from ...console import count
 from ...exits import Exit, Failure
 
 
-class MountLink:
-    """Implements ``Link`` for the mount on ``point``. The methods raise Failure if the request
-    fails."""
+class Link:
+    """The link of the mount on ``point`` to its servers. Failure if a request fails."""
 
     def __init__(self, point: Path) -> None:
         self._point = str(point)

@@ -6,11 +6,12 @@ import threading
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
-from ....fs.ports.clock import Clock
+from ..stress.time_source import now_s
 from .actor import Actor
 from .lanes import Lane, at_once
+from .leader_kills import LeaderKills
 from .model import ERROR_PREFIX, Event, Litmus, Run, Trips, outcome_of
 from .stats import Meter
 from .steps import KillLeader, Race, Step, Until
@@ -30,26 +31,13 @@ class StoppedError(Exception):
     """The run was abandoned, because of an interruption or the failure of another run."""
 
 
-class Faults(Protocol):
-    """Injects faults into the servers."""
-
-    def kill_leader(self) -> None:
-        """Kill the leader, and restart it in the background."""
-        ...
-
-    def maybe_inject(self) -> bool:
-        """Possibly inject a fault before a step. Returns whether one was injected."""
-        ...
-
-
 class Stage(NamedTuple):
     """The environment of a run: a lane, an actor and a mount point for each mount."""
 
     lanes: Sequence[Lane]
     actors: Sequence[Actor]
     points: Sequence[Path]
-    clock: Clock
-    faults: Faults
+    faults: LeaderKills | None
     stop: threading.Event
 
 
@@ -66,7 +54,7 @@ class OneRun:
         self._stage = stage
         self._test = test
         self._number = number
-        self._began_ns = stage.clock.monotonic_ns()
+        self._began_s = now_s()
         self._meters: Sequence[Meter] = ()
         self._events: list[Event] = []
         self._seen: dict[str, str] = {}
@@ -79,7 +67,7 @@ class OneRun:
         self._make_ready()
         for part in self._test.program:
             pause(self._stage.stop, 0)
-            if self._stage.faults.maybe_inject():
+            if self._stage.faults and self._stage.faults.maybe_inject():
                 self._note_death(self._now_us())
             match part:
                 case Step():
@@ -89,6 +77,7 @@ class OneRun:
                 case Until() if measure:
                     self._until(part)
                 case KillLeader():
+                    assert self._stage.faults, "kills must be requested on the command line"
                     began_us = self._now_us()
                     self._stage.faults.kill_leader()
                     self._note_death(began_us)
@@ -105,10 +94,10 @@ class OneRun:
             lane.do(partial(Meter, point))
             for lane, point in zip(self._stage.lanes, self._stage.points, strict=True)
         ]
-        self._began_ns = self._stage.clock.monotonic_ns()
+        self._began_s = now_s()
 
     def _now_us(self) -> int:
-        return (self._stage.clock.monotonic_ns() - self._began_ns) // 1_000
+        return int((now_s() - self._began_s) * 1_000_000)
 
     def _note_death(self, began_us: int) -> None:
         self._events.append(Event(None, LEADER_DIES, "", began_us, self._now_us()))

@@ -1,27 +1,23 @@
-"""Executes the plans of all modes concurrently, with one thread for each mode and each pair.
+"""Executes the plans of all modes concurrently, with one thread for each share."""
 
-The main thread only waits and reports, so that it receives Ctrl-C.
-"""
-
-import queue
 import shutil
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
-from contextlib import contextmanager, suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
-from ....fs.ports.clock import Clock
-from ...interruption import interruption
-from .lanes import Lane
+import trio
+
+from ..testbed.together import together
+from .lanes import Lane, awaited, result_of
+from .leader_kills import LeaderKills
 from .model import Litmus, Result
 from .mounts import Site
 from .plan import Plan, Share
-from .run import Faults
-from .runner import Mounts, Runner
+from .runner import Runner
 
-CHECK_S = 0.1
 STOP_MAX_S = 5
 """How long the command waits for the current steps after an interruption or a failure."""
 
@@ -30,77 +26,55 @@ Trial = Callable[[Runner, Litmus, str], Result]
 
 
 class Schedule:
-    """One execution of the plans. Without ``overlap``, the modes run in sequence."""
+    """One execution of the plans. ``report`` receives each result as it arrives."""
 
     def __init__(
-        self, site: Site, clock: Clock, faults: Faults, trial: Trial, *, overlap: bool
+        self, site: Site, faults: LeaderKills | None, trial: Trial, report: Callable[[Result], None]
     ) -> None:
         self._site = site
-        self._clock = clock
         self._faults = faults
         self._trial = trial
-        self._overlap = overlap
+        self._report = report
         self._stop = threading.Event()
-        self._finished: queue.SimpleQueue[Result | BaseException | None] = queue.SimpleQueue()
-        """The results, the failures, and None for each mode that has ended."""
+        self._started: list[Future[None]] = []
+        self._reporting = threading.Lock()
 
-    def run(self, plans: Sequence[Plan], report: Callable[[Result], None]) -> list[Result]:
-        """Run all tests, and report each result as it arrives. The first failure ends all modes."""
-        lanes = {plan.mode: Lane(plan.mode) for plan in plans}
-        first = lanes[plans[0].mode]
-        modes: list[Future[None]] = []
+    async def run(self, plans: Sequence[Plan], *, overlap: bool) -> None:
+        """Run all tests; without ``overlap``, the modes in sequence. The first failure ends all."""
         try:
-            for plan in plans:
-                lane = lanes[plan.mode] if self._overlap else first
-                modes.append(lane.start(partial(self._run_mode, plan)))
-            return self._collect(len(plans), report)
+            for batch in [plans] if overlap else [[plan] for plan in plans]:
+                await together(partial(self._run_mode, plan) for plan in batch)
         finally:
             self._stop.set()
-            for lane in lanes.values():
-                lane.close()
-            wait(modes, STOP_MAX_S)
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(wait, self._started, STOP_MAX_S)
 
-    def _collect(self, running: int, report: Callable[[Result], None]) -> list[Result]:
-        results: list[Result] = []
-        while running:
-            interruption.check()
-            try:
-                finished = self._finished.get(timeout=CHECK_S)
-            except queue.Empty:
-                continue
-            if isinstance(finished, BaseException):
-                raise finished
-            if finished is None:
-                running -= 1
-            else:
-                report(finished)
-                results.append(finished)
-        return results
+    async def _run_mode(self, plan: Plan) -> None:
+        for work, shares in (
+            (self._run_share, plan.pairs),
+            (self._run_share, [plan.wide]),
+            (self._remove_files, plan.shares),
+        ):
+            await together(partial(self._in_thread, work, plan.mode, share) for share in shares)
 
-    @contextmanager
-    def _forwarding_failures(self) -> Iterator[None]:
-        """Pass a failure to the main thread immediately, and stop the other threads."""
-        try:
-            yield
-        except BaseException as error:
-            self._finished.put(error)
-            self._stop.set()
-
-    def _run_mode(self, plan: Plan) -> None:
-        with self._forwarding_failures():
-            _concurrently(self._run_share, plan.mode, plan.pairs)
-            self._run_share(plan.mode, plan.wide)
-            _concurrently(self._remove_files, plan.mode, plan.shares)
-            self._finished.put(None)
+    async def _in_thread(self, work: Callable[[str, Share], None], mode: str, share: Share) -> None:
+        with closing(Lane(share.directory)) as lane:
+            self._started.append(lane.start(partial(work, mode, share)))
+            await result_of(self._started[-1])
 
     def _run_share(self, mode: str, share: Share) -> None:
-        with self._forwarding_failures():
-            mounts = Mounts(self._points(mode, share), self._directory(share))
-            runner = Runner(mounts, self._clock, self._faults, stop=self._stop)
-            with self._forwarding_failures():
-                for test in share.tests:
-                    self._finished.put(self._trial(runner, test, mode))
-            runner.close()
+        runner = Runner(self._points(mode, share), self._directory(share), self._faults, self._stop)
+        try:
+            for test in share.tests:
+                result = self._trial(runner, test, mode)
+                with self._reporting:
+                    if not self._stop.is_set():
+                        self._report(result)
+        finally:
+            drained = runner.close()
+            wait(drained, STOP_MAX_S)
+        for future in drained:  # another runner may use the mounts next
+            awaited(future)
 
     def _remove_files(self, mode: str, share: Share) -> None:
         """Remove the files of a share while other modes still run. Its directory remains, because
@@ -118,14 +92,3 @@ class Schedule:
 
     def _directory(self, share: Share) -> str:
         return f"{self._site.directory}/{share.directory}"
-
-
-def _concurrently(work: Callable[[str, Share], None], mode: str, shares: Sequence[Share]) -> None:
-    """Do the work for each share in a thread of its own, and wait for all."""
-    futures = []
-    for share in shares:
-        lane = Lane(share.directory)
-        futures.append(lane.start(partial(work, mode, share)))
-        lane.close()
-    for future in futures:
-        future.result()

@@ -99,6 +99,11 @@ class Child:
             self.concluded.set()
 
 
+def command(module: str, subject: str) -> list[str]:
+    """The command line of a worker process."""
+    return [sys.executable, "-P", "-m", f"{__package__}.{module}", subject]
+
+
 @asynccontextmanager
 async def started(
     subject: str,
@@ -110,7 +115,7 @@ async def started(
     of the block. It has its own session, so that only the command receives Ctrl-C."""
     with trio.CancelScope(shield=True):
         process = await trio.lowlevel.open_process(
-            [sys.executable, "-P", "-m", f"{__package__}.{module}", subject],
+            command(module, subject),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

@@ -10,6 +10,8 @@ from .model import Check, Step
 
 WORK, STOP, CHECK = b"work", b"stop", b"check"
 """The orders to a workload process, which follow its ``Setting`` in this sequence."""
+JANITOR = "janitor"
+"""The first argument of a removal process that the janitor starts."""
 
 
 class Done(Struct, tag=True):

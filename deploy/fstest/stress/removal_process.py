@@ -3,8 +3,11 @@
 import errno
 import os
 import shutil
+import sys
 from contextlib import suppress
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from ....fs.errors import TideError
 from ....fs.limits import TRASH_MS
@@ -16,7 +19,7 @@ from ...admin.restores import mount_files, trash
 from ...console import on_one_line
 from ...exits import Failure
 from . import channel
-from .messages import Done
+from .messages import JANITOR, Done
 from .model import DIRECTORY_PREFIX, MOUNTS, Check, Setting, Verdict
 from .tree_removal import remove_tree
 from .workloads.catalogue import load
@@ -93,5 +96,14 @@ def _failed(setting: Setting, reason: str) -> Check:
     return Check(MOUNTS, REMOVED, Verdict.VIOLATED, 1, reason + advice)
 
 
+def _main(caller: str, *served: str) -> None:
+    setting = channel.receive_setting()
+    if caller == JANITOR:
+        mounts = [one for one in setting.mounts if not one.mode or one.point in served]
+        setting = replace(setting, mounts=mounts)
+    if setting.mounts:
+        channel.conclude([remove(setting)])
+
+
 if __name__ == "__main__":
-    channel.conclude([remove(channel.receive_setting())])
+    _main(*sys.argv[1:])

@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack, closing
 import trio
 
 from ....fs.ports.randomness import RealRandomness
-from ..testbed.base import Testbed
+from ..testbed.cluster_bed import Testbed
 from .child import Child, started
 from .fault_log import FaultLog
 from .messages import CHECK, STOP, WORK, Progress

@@ -2,10 +2,9 @@
 
 import trio
 
-from ...interruption import SIGNALS
-from ..testbed.base import Testbed
-from ..testbed.opening import open_testbed
+from ..testbed.cluster_bed import Testbed, open_testbed
 from ..testbed.recordings import around
+from ..testbed.together import until_signal
 from .model import Plan, Verdict
 from .outcome import Outcome
 from .report.progress import ProgressDisplay
@@ -17,30 +16,26 @@ async def run(plan: Plan, omitted: dict[str, str]) -> Outcome:
     """Run the test. A signal cancels it; further signals do not disturb the clean-up."""
     outcome = Outcome(plan, omitted, now_s(), wall_s())
     display = ProgressDisplay(outcome.began_s)
-    test = trio.CancelScope()
 
-    async def cancel_on_signal(task_status: trio.TaskStatus[None]) -> None:
-        with trio.open_signal_receiver(*SIGNALS) as signals:
-            task_status.started()
-            async for _ in signals:
-                display.say("interrupted: cleaning up")
-                outcome.is_interrupted = True
-                test.cancel()
+    def note_signal() -> None:
+        display.say("interrupted: cleaning up")
+        outcome.is_interrupted = True
 
     async with trio.open_nursery() as nursery:
-        await nursery.start(cancel_on_signal)
         nursery.start_soon(display.run)
-        with test:
-            async with open_testbed(plan, display.say, outcome.began_s) as testbed:
-                try:
-                    await Rounds(testbed, outcome, display).run()
-                    # After a failure, the faults of a temporary cluster may not have been repaired.
-                    if outcome.verdict is not Verdict.VIOLATED or not plan.is_temporary:
-                        await testbed.unmount()
-                finally:
-                    outcome.ended_s = now_s()
-                    outcome.add(testbed.check_processes())
-                    _add_events(outcome, testbed)
+        async with (
+            until_signal(note_signal),
+            open_testbed(plan, display.say, outcome.began_s) as testbed,
+        ):
+            try:
+                await Rounds(testbed, outcome, display).run()
+                # After a failure, the faults of a temporary cluster may not have been repaired.
+                if outcome.verdict is not Verdict.VIOLATED or not plan.is_temporary:
+                    await testbed.unmount()
+            finally:
+                outcome.ended_s = now_s()
+                outcome.add(testbed.check_processes())
+                _add_events(outcome, testbed)
         nursery.cancel_scope.cancel()
     return outcome
 
@@ -49,4 +44,5 @@ def _add_events(outcome: Outcome, testbed: Testbed) -> None:
     violations = [one for one in outcome.checks if one.verdict is Verdict.VIOLATED and one.paths]
     recorded = testbed.recorded() if violations else []
     for check in violations:
-        outcome.set_events(check, around(check, recorded, outcome.began_s))
+        calls = [(step.began_s, step.ended_s) for step in check.steps]
+        outcome.set_events(check, around(check.paths, calls, recorded, outcome.began_s))

@@ -1,1 +1,1 @@
-"""The mounts and servers of a stress test, and the faults that are injected into them."""
+"""The mounts, servers and programs of a test, the means to disturb them, and their clean-up."""

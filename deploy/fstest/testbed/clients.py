@@ -3,6 +3,7 @@
 import math
 import os
 import signal
+from collections.abc import Iterable
 
 import trio
 
@@ -10,41 +11,60 @@ from ....client.coda.disconnected.connectivity import Order, State
 from ....fs.messages.mount import OrderConnection
 from ...admin.mounts.client import MountClient, with_mount
 from ...admin.offline.reintegration import POLL_S, send_all
-from ...exits import Exit
-from ...local_cluster.client_start import mount_failure, start_client
-from ..stress.model import Mount
+from ...exits import Exit, Failure
+from ...local_cluster.processes import exit_code_of, last_log_line, spawn
 from .layout import Layout
 from .process import STOP_POLL_S, Process
 from .recordings import RINGS
+from .together import together
+
+STARTS_PER_CPU = 3
+"""The number of clients that start concurrently. With more, a connection attempt could time out on
+a slow machine."""
 
 
 class Client(Process):
-    """The client of one mount of ``source``. Its cache survives a restart."""
+    """The client of one mount of ``source``. Its cache survives a restart, and is in ``directory``
+    unless the client ``uses_cache_home``."""
 
-    def __init__(self, name: str, mode: str, source: str, layout: Layout, *options: str) -> None:
+    def __init__(
+        self, name: str, mode: str, source: str, layout: Layout, *, uses_cache_home: bool = False
+    ) -> None:
         super().__init__(name, layout.clients / name)
-        self.mount = Mount(name, str(layout.point(name)), mode)
+        self.point = str(layout.point(name))
+        self.mode = mode
         self.disturbed_s = -math.inf
         """When the last fault of this client ended."""
         self._source = source
-        self._options = options
+        self._options = [] if uses_cache_home else [f"-ocache_dir={self.directory}/cache"]
         self.directory.mkdir(mode=0o700, parents=True)
         (self.directory / RINGS).mkdir()
         layout.point(name).mkdir()
 
     async def start(self) -> None:
         """Mount, in place of the mount of a killed client. Failure with the client's reason."""
-        arguments = [self._source, self.mount.point, "--mode", self.mount.mode, *self._options]
-        child, ready = start_client([*arguments, f"-ocache_dir={self.directory}/cache"], self.log)
+        if (code := await self._spawn(b"mounted", "--mode", self.mode, *self._options)) is not None:
+            raise self._failure(code)
+
+    async def _spawn(self, success: bytes, *options: str) -> int | None:
+        """Wait until a new process reports ``success``. Returns its exit code if it does not."""
+        ready, writer = os.pipe()
+        words = ["mount", self._source, self.point, *options, "--foreground", "--ready-descriptor"]
         try:
+            with os.fdopen(writer, "wb"):
+                child = spawn([*words, str(writer)], self.directory, self.log, keep=[writer])
             await trio.lowlevel.wait_readable(ready)
-            is_mounted = bool(os.read(ready, 1))
+            outcome = os.read(ready, len(success))
         finally:
             os.close(ready)
-        if not is_mounted:
-            code = await trio.to_thread.run_sync(child.wait, abandon_on_cancel=True)
-            raise mount_failure(self._source, code, self.log)
+        if outcome != success:
+            return await trio.to_thread.run_sync(child.wait, abandon_on_cancel=True)
         self.follow(child.pid, child)
+        return None
+
+    def _failure(self, code: int) -> Failure:
+        reason = last_log_line(self.log, 0)
+        return Failure(exit_code_of(code), f"{self._source} cannot be mounted: {reason}")
 
     async def stop(self) -> None:
         """Unmount, and wait until the client has exited."""
@@ -56,25 +76,36 @@ class Client(Process):
 
     async def take_over(self) -> None:
         """Replace the client process. A takeover that is refused for now is repeated."""
-        while True:
-            child, ready = start_client([self._source, self.mount.point, "--takeover"], self.log)
-            try:
-                await trio.lowlevel.wait_readable(ready)
-                outcome = os.read(ready, 1)
-            finally:
-                os.close(ready)
-            if outcome == bytes([Exit.OK]):
-                self.follow(child.pid, child)
-                return
-            code = await trio.to_thread.run_sync(child.wait, abandon_on_cancel=True)
+        while (code := await self._spawn(bytes([Exit.OK]), "--takeover")) is not None:
             if code not in (Exit.BUSY, Exit.UNREACHABLE) or not self.is_running:
-                raise mount_failure(self._source, code, self.log)
+                raise self._failure(code)
 
     async def reintegrate(self) -> None:
         """Connect a ``coda`` mount, and wait until its offline log is empty. Failure, TideError."""
         await trio.to_thread.run_sync(
-            with_mount, self.mount.point, reconnect_fully, abandon_on_cancel=True
+            with_mount, self.point, reconnect_fully, abandon_on_cancel=True
         )
+
+
+async def mount_all(clients: Iterable[Client]) -> None:
+    """Start the clients. Failure."""
+    await together((one.start for one in clients), STARTS_PER_CPU * len(os.sched_getaffinity(0)))
+
+
+async def unmount_all(clients: Iterable[Client], timeout_s: float) -> None:
+    """End the clients as a user would. The janitor ends those that take longer."""
+    with trio.move_on_after(timeout_s):
+        await together(client.stop for client in clients)
+
+
+def unwritable_root(reason: str) -> Failure:
+    """The Failure for a test that cannot create its directory."""
+    return Failure(
+        Exit.MISSING_PREREQUISITE,
+        f"cannot create a directory in the root of the file system ({reason}): run the command as a"
+        " user who may write there; if the access of this machine is limited with --user, as that"
+        " user",
+    )
 
 
 async def reconnect_fully(mount: MountClient) -> None:

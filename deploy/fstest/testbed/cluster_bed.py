@@ -1,14 +1,18 @@
-"""The testbed of a TideFS cluster, temporary or existing, with mounts of its own."""
+"""What a stress test runs on: a temporary cluster, an existing one, or the mounts of ``--path``."""
 
+import os
 import random
 import shutil
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 
+import msgspec
 import trio
 
 from ....client.modes import mode_named
 from ....fs.errors import TideError
+from ....fs.flight_recorder import DIRECTORY_VARIABLE
 from ....fs.limits import GIB, MIB
 from ....fs.process.quantities import format_size
 from ...admin.leader.group_view import STATUS_TIMEOUT_MS
@@ -16,22 +20,27 @@ from ...admin.leader.target import Target
 from ...console import count
 from ...exits import Exit, Failure
 from ...fsck.run import Options
-from ...local_cluster.client_start import starts_max, unwritable_root
+from ..stress.child import command
+from ..stress.cluster_checks import ClusterChecks, repeated_if_unknown
 from ..stress.fault_log import FaultLog
+from ..stress.messages import JANITOR
 from ..stress.model import CLUSTER, Check, Mount, Plan, Setting, Verdict
 from ..stress.workloads.catalogue import MIXED
 from . import recordings
 from .choices import ClientChoices, ServerChoices
-from .clients import Client
-from .health import Health, repeated_if_unknown
-from .janitor import Janitor
+from .clients import Client, mount_all, unmount_all, unwritable_root
+from .faults import NEED_DISKS, NEED_RELAY
+from .health import Health
+from .janitor import Janitor, Removal, employed, environment
 from .preflight import check_file_system
 from .process import Process
 from .recordings import Recorded
 from .schedule import Schedule
 from .servers import Servers
-from .together import together
 
+NAME = "tidefs-stress"
+SCRATCH_MODE = 0o711
+"""Workloads that run as other users must reach the mount points."""
 LAPTOP, LAPTOP_MODE = "laptop", "coda"
 RECOVERS = "the cluster recovers from the faults"
 STAYS_UP = "the cluster is available after the load"
@@ -51,21 +60,27 @@ CLUSTER_BYTES = 3 * GIB
 """Space for three replicas of a round, above the free space that write-back needs."""
 
 
-class ClusterBed:
-    """Implements ``Testbed``. ``target``: the existing cluster; None for a temporary one."""
+class Testbed:
+    """Mounts, and the means to disturb them. See ``Setting`` for the attributes. With ``--path``,
+    there are no processes and no faults, and nothing is known about the servers.
 
-    def __init__(self, plan: Plan, janitor: Janitor, target: Target | None) -> None:
+    No method makes a call on a mount from the event loop, and each one can be cancelled.
+    """
+
+    def __init__(self, plan: Plan, janitor: Janitor, source: str) -> None:
         self.scratch = janitor.layout.scratch
-        self.source = str(janitor.layout.cluster) if target is None else target.source
-        names = [f"mount-{number}" for number in range(1, plan.mounts + 1)]
-        modes = dict.fromkeys(names, plan.mode)
+        self.source = str(janitor.layout.cluster) if plan.is_temporary else source
+        numbers = () if plan.paths else range(1, plan.mounts + 1)
+        modes = {f"mount-{number}": plan.mode for number in numbers}
         if MIXED in plan.workloads:
             modes[LAPTOP] = LAPTOP_MODE
         self._clients = [Client(*one, self.source, janitor.layout) for one in modes.items()]
-        mounts = {client.name: client.mount for client in self._clients}
-        self.laptop: Mount | None = mounts.pop(LAPTOP, None)
-        self.mounts = [*mounts.values()]
+        mounts = {one.name: Mount(one.name, one.point, one.mode) for one in self._clients}
+        given = [Mount(f"path-{at}", path, "") for at, path in enumerate(plan.paths, 1)]
+        self.laptop = mounts.pop(LAPTOP, None)
+        self.mounts = given or [*mounts.values()]
         self.omitted: dict[str, str] = {}
+        """The checks that have proved impossible, with the reason."""
         self._plan = plan
         self._janitor = janitor
         self._servers: Servers | None = None
@@ -78,6 +93,10 @@ class ClusterBed:
 
     async def start(self, say: Callable[[str], None]) -> None:
         """Start the servers and the clients. Failure, TideError."""
+        self.scratch.chmod(SCRATCH_MODE)
+        if self._plan.paths:
+            await self._check_paths()
+            return
         mounts = count(len(self.mounts), "mount") + " with a laptop" * (self.laptop is not None)
         self._check_space()
         if self._plan.is_temporary:
@@ -86,13 +105,28 @@ class ClusterBed:
         else:
             say(f"starting {mounts} of {self.source}")
             await self._join_existing()
-        await together((client.start for client in self._clients), starts_max())
+        await mount_all(self._clients)
         if not self._plan.is_temporary:
             try:
                 await check_file_system(self._plan, self.mounts[:1], self._janitor)
             except OSError as error:
                 raise unwritable_root(error.strerror or str(error)) from None
         self._schedule = self._new_schedule()
+
+    async def _check_paths(self) -> None:
+        """Failure unless all paths show the same, writable directory, with enough space."""
+        try:
+            await check_file_system(self._plan, self.mounts, self._janitor)
+        except OSError as error:
+            raise Failure(
+                Exit.MISSING_PREREQUISITE,
+                f"--path: cannot create a directory in {self._point_of(error)} ({error.strerror});"
+                " give a directory in which you may write",
+            ) from None
+
+    def _point_of(self, error: OSError) -> str:
+        parent = os.path.dirname(error.filename or "")
+        return parent if parent in self._plan.paths else self._plan.paths[0]
 
     def _check_space(self) -> None:
         """The scratch directory holds the mounts' caches, and the data of a temporary cluster."""
@@ -117,7 +151,11 @@ class ClusterBed:
         )
 
     async def _start_temporary(self) -> None:
-        self._servers = await Servers.temporary(self._janitor, self._plan.faults)
+        self._servers = await Servers.temporary(
+            self._janitor,
+            has_relay=not NEED_RELAY.isdisjoint(self._plan.faults),
+            has_disks=not NEED_DISKS.isdisjoint(self._plan.faults),
+        )
         if self._servers.network is not None:
             await self._servers.network.start(self._processes())
         self._health = Health(Target(self.source))
@@ -155,20 +193,29 @@ class ClusterBed:
         return [*self._processes(), *self._of_workloads]
 
     def note_files(self, setting: Setting | None) -> None:
-        """See ``Testbed``."""
-        self._directory = "" if setting is None else setting.directory
-        self._janitor.duties.round = setting
+        """Name the round whose files must be removed if the command is killed; None: no round."""
+        removal = None
+        if setting is not None:
+            self._directory, order = setting.directory, msgspec.json.encode(setting).decode()
+            removal = Removal(setting.directory, command("removal_process", JANITOR), order)
+        self._janitor.duties.removal = removal
         self._janitor.update()
 
     async def inject(self, log: FaultLog, rng: random.Random, until: trio.Event) -> list[Check]:
-        """See ``Testbed``."""
+        """Inject the faults of the plan until ``until`` is set, and return when all of them have
+        been repaired. The result names a server or mount that did not start again."""
+        if self._plan.paths:
+            await until.wait()
+            return []
         failures = await self._schedule.run(log, rng, until)
         self._injected = len(log.injected())
         checks = [Check(CLUSTER, RECOVERS, Verdict.VIOLATED, 1, detail) for detail in failures]
         return checks + self._crashes()
 
     async def settle(self) -> list[Check]:
-        """See ``Testbed``."""
+        """Wait until the cluster is healthy and every mount has reintegrated its offline log."""
+        if self._plan.paths:
+            return []
         if crashes := self._crashes():
             return crashes
         if missing := await self._health.wait_until_up(RECOVERY_MAX_S, self._absent_before):
@@ -184,7 +231,7 @@ class ClusterBed:
 
     async def _reintegrate(self) -> str:
         """Returns why a mount still has offline changes; empty if none has."""
-        waiting = [one for one in self._clients if mode_named(one.mount.mode).disconnects]
+        waiting = [one for one in self._clients if mode_named(one.mode).disconnects]
         with trio.move_on_after(REINTEGRATION_MAX_S):
             try:
                 while waiting:
@@ -197,14 +244,16 @@ class ClusterBed:
         return f"{name} has not reintegrated and fully connected in {REINTEGRATION_MAX_S} s"
 
     async def check(self) -> list[Check]:
-        """See ``Testbed``. An existing cluster can be large and busy, so it gets one check, of its
-        metadata and replica counts."""
-        checks = []
+        """Check the servers' data, and that no process has crashed. An existing cluster can be
+        large and busy, so it gets one check, of its metadata and replica counts."""
+        if self._plan.paths:
+            return []
+        cluster, checks = ClusterChecks(self._health), []
         if self._plan.is_temporary:
-            checks.append(await repeated_if_unknown(self._read_and_repair))
-            checks.append(await repeated_if_unknown(self._health.compare_states))
+            checks.append(await repeated_if_unknown(partial(self._read_and_repair, cluster)))
+            checks.append(await repeated_if_unknown(cluster.compare_states))
         elif not self._is_checked:
-            if (check := await self._health.fsck_of_shared(self._directory)) is None:
+            if (check := await cluster.fsck_of_shared(self._directory)) is None:
                 self.omitted["check with fsck"] = "this machine's access is limited"
             else:
                 checks.append(check)
@@ -212,18 +261,19 @@ class ClusterBed:
         return checks + self._crashes()
 
     async def trim(self) -> None:
-        """See ``Testbed``."""
+        """Discard old logs and recordings, before a further round."""
         for process in self._with_logs():
             if self._janitor.layout.contains(str(process.directory)):
                 await process.trim()
 
     async def unmount(self) -> None:
-        """See ``Testbed``. The janitor ends the clients that take longer."""
-        with trio.move_on_after(UNMOUNT_MAX_S):
-            await together(client.stop for client in self._clients)
+        """End the test's own mounts."""
+        await unmount_all(self._clients, UNMOUNT_MAX_S)
 
     def check_processes(self) -> list[Check]:
-        """See ``Testbed``."""
+        """Check that no process has crashed or logged an internal error so far."""
+        if self._plan.paths:
+            return []
         processes, checks = self._with_logs(), []
         for guarantee, find in (NO_CRASH, Process.crash), (NO_INTERNAL_ERROR, Process.traceback):
             detail = "\n".join(filter(None, map(find, processes)))
@@ -232,18 +282,37 @@ class ClusterBed:
         return checks
 
     def recorded(self) -> list[Recorded]:
-        """See ``Testbed``."""
+        """The events in all flight recorders, by time."""
         return recordings.read(self._janitor.layout.processes())
 
-    async def _read_and_repair(self) -> Check:
+    async def _read_and_repair(self, cluster: ClusterChecks) -> Check:
         assert self._servers is not None
         damaged = [] if self._servers.damaged is None else [self._servers.damaged.member.server]
-        check = await self._health.fsck(Options(read=True, repair=True), damaged)
+        check = await cluster.fsck(Options(read=True, repair=True), damaged)
         if damaged and check.verdict is Verdict.PASSED:
-            check = await self._health.fsck(Options(read=True, repair=True))
+            check = await cluster.fsck(Options(read=True, repair=True))
         if check.verdict is Verdict.PASSED:
             self._servers.damaged = None
         return check
 
     def _crashes(self) -> list[Check]:
         return [check for check in self.check_processes() if check.verdict is Verdict.VIOLATED]
+
+
+@asynccontextmanager
+async def open_testbed(
+    plan: Plan, say: Callable[[str], None], began_s: float = 0.0
+) -> AsyncIterator[Testbed]:
+    """Yield the testbed. Nothing of it remains after the block, however the block ends.
+
+    ``began_s``: see ``Duties``. Failure or TideError if the testbed cannot be set up.
+    """
+    target = await trio.to_thread.run_sync(Target, plan.source) if plan.source else None
+    directory = target.cluster.directory if target and target.cluster else None
+    with ExitStack() as after_clean_up:
+        async with employed(NAME, directory, say, plan.logs, began_s) as janitor:
+            testbed = Testbed(plan, janitor, target.source if target else "")
+            after_clean_up.callback(testbed.close)
+            with environment({DIRECTORY_VARIABLE: recordings.RINGS}):
+                await testbed.start(say)
+                yield testbed

@@ -1,6 +1,7 @@
 """How each fault is injected and repaired. An effect lasts for the duration of its block.
 
-An effect does not repair its fault when the block is cancelled: see ``schedule.py``.
+An effect does not repair its fault when the block is cancelled: the caller shields the block, or
+leaves the repair to the janitor.
 """
 
 import random
@@ -10,9 +11,14 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from ...exits import Exit, Failure
+from ...local_cluster.cluster import open_cluster
+from ...local_cluster.cluster_directory import check_owner
 from ..stress.time_source import now_s
 from . import bitflips
 from .clients import Client
+from .health import Health
+from .janitor import Janitor
 from .process import Process
 from .servers import Server, Servers
 from .together import together
@@ -40,6 +46,28 @@ async def servers_killed(servers: Servers, victims: Sequence[Server]) -> AsyncIt
         await together(victim.kill for victim in victims)
         yield
         await servers.start(victims)
+
+
+@asynccontextmanager
+async def leader_killed(health: Health, janitor: Janitor) -> AsyncIterator[None]:
+    """Kill the leader of a cluster directory, and start it again. Failure, TideError."""
+    assert health.target.cluster is not None
+    directory = health.target.cluster.directory
+    check_owner(directory)
+    leader = (await health.ask(lambda observer: observer.wait_leader())).leader
+    assert leader is not None
+    servers = Servers(open_cluster(directory), janitor)
+    try:
+        victims = [one for one in servers.all if one.member.server == leader.server]
+        if not any(one.is_running for one in victims):
+            raise Failure(
+                Exit.FAILURE, f"the leader does not run in {directory}: see `tidefs cluster status`"
+            )
+        async with servers_killed(servers, victims):
+            yield
+    finally:
+        for server in servers.all:
+            server.close()
 
 
 @asynccontextmanager

@@ -6,6 +6,7 @@ from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ...admin.leader.target import Target
 from ..stress.model import TAKEOVER, Plan
 from . import disks
+from .health import GROUP_MIN
 
 FAULTS: dict[str, str] = {
     "kill-leader": "kill -9 and restart the leader",
@@ -34,8 +35,6 @@ GROUPS = {
 NEED_RELAY = frozenset({"partition", "delay"})
 NEED_DISKS = frozenset({"disk-full", "power-loss"})
 _TEMPORARY_ONLY = frozenset({"kill-servers", "bitflip", *NEED_RELAY, *NEED_DISKS})
-GROUP_MIN = 3
-"""The smallest group of metaservers that survives the failure of a member."""
 
 
 def obstacle(name: str, plan: Plan) -> str:

@@ -1,5 +1,6 @@
 """The command's end of the janitor, the process that cleans up (see ``janitor_process.py``)."""
 
+import json
 import os
 import subprocess
 import sys
@@ -10,34 +11,41 @@ from pathlib import Path
 import msgspec
 import trio
 
-from ....fs.flight_recorder import DIRECTORY_VARIABLE
 from ....fs.ports.randomness import RealRandomness
 from ...exits import Exit, Failure
-from ..stress.model import Setting
 from .layout import Layout
-from .recordings import RINGS
 
 MARKER_PREFIX = "TIDEFS_STRESS_"
+
+
+class Removal(msgspec.Struct):
+    """A program that removes ``directory`` from an existing file system. It reads the line
+    ``order``, and gets the mount points whose clients still run as further arguments."""
+
+    directory: str
+    line: list[str]
+    order: str
 
 
 class Duties(msgspec.Struct):
     """What the janitor must do. Each line of its input replaces the previous one.
 
-    ``marker``: the environment variable of the test's processes. ``session``: the process session
-    of the command. ``logs``: where to copy the logs. ``cluster``: the directory of an existing
-    cluster. ``disturbed``: its servers that a fault has paused or killed. ``directories``: empty
-    directories to remove. ``round``: the round whose files are in an existing file system.
-    ``began_s``: the origin of the times in the report.
+    ``name`` begins the name of the scratch directory. ``marker``: the environment variable of the
+    test's processes. ``session``: the process session of the command. ``logs``: where to copy the
+    logs. ``cluster``: the directory of an existing cluster. ``disturbed``: its servers that a fault
+    has paused or killed. ``directories``: empty directories to remove. ``began_s``: the origin of
+    the times in the report.
     """
 
+    name: str
     marker: str
     session: int
     logs: str
     cluster: str
+    began_s: float
     disturbed: list[str] = []
     directories: list[str] = []
-    round: Setting | None = None
-    began_s: float = 0.0
+    removal: Removal | None = None
 
 
 class Greeting(msgspec.Struct):
@@ -61,14 +69,19 @@ class Janitor:
         _send(self._pipe, self.duties)
 
 
+def as_line(message: Duties | Greeting) -> str:
+    """Encode a message. Unlike msgspec, ``json`` accepts paths that are not UTF-8."""
+    return json.dumps(msgspec.to_builtins(message))
+
+
 def _send(pipe: int, duties: Duties) -> None:
     with suppress(BrokenPipeError), open(pipe, "wb", closefd=False) as stream:
-        stream.write(msgspec.json.encode(duties) + b"\n")
+        stream.write(as_line(duties).encode() + b"\n")
 
 
 @asynccontextmanager
 async def employed(
-    cluster: Path | None, logs: str, say: Callable[[str], None], began_s: float
+    name: str, cluster: Path | None, say: Callable[[str], None], logs: str = "", began_s: float = 0
 ) -> AsyncIterator[Janitor]:
     """Start a janitor, and wait for its clean-up at the end of the block.
 
@@ -76,7 +89,7 @@ async def employed(
     processes that this process starts within the block.
     """
     marker = MARKER_PREFIX + RealRandomness().bytes(8).hex().upper()
-    duties = Duties(marker, os.getsid(0), logs, str(cluster or ""), began_s=began_s)
+    duties = Duties(name, marker, os.getsid(0), logs, str(cluster or ""), began_s)
     reader, writer = os.pipe()
     with trio.CancelScope(shield=True):
         process = await trio.lowlevel.open_process(
@@ -96,8 +109,7 @@ async def employed(
         if not greeting.scratch:
             raise Failure(Exit(greeting.exit_code), greeting.failure)
         layout = Layout(Path(greeting.scratch))
-        variables = {"XDG_CACHE_HOME": str(layout.cache_home), DIRECTORY_VARIABLE: RINGS}
-        with _environment({marker: "1", **variables}):
+        with environment({marker: "1", "XDG_CACHE_HOME": str(layout.cache_home)}):
             yield Janitor(writer, duties, layout)
     finally:
         os.close(writer)
@@ -111,7 +123,8 @@ async def employed(
 
 
 @contextmanager
-def _environment(variables: dict[str, str]) -> Iterator[None]:
+def environment(variables: dict[str, str]) -> Iterator[None]:
+    """Set variables for the processes that start within the block."""
     before = {name: os.environ[name] for name in variables if name in os.environ}
     os.environ.update(variables)
     try:
@@ -125,4 +138,4 @@ def _environment(variables: dict[str, str]) -> Iterator[None]:
 def _greeting(output: bytearray) -> Greeting:
     if b"\n" not in output:
         return Greeting(failure="the clean-up process of the test has failed to start")
-    return msgspec.json.decode(output.partition(b"\n")[0], type=Greeting)
+    return Greeting(**json.loads(output.partition(b"\n")[0]))

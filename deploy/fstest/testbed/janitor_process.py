@@ -1,9 +1,10 @@
-"""The janitor: the only place where a stress test is cleaned up.
+"""The janitor: the only place where a testbed is cleaned up.
 
 The janitor creates the scratch directory, and waits for the end of its standard input. The kernel
 closes that pipe however the command ends, so kill -9 takes the same path as a normal exit.
 """
 
+import json
 import os
 import shutil
 import signal
@@ -28,17 +29,13 @@ from ...local_cluster.cluster import Cluster, open_cluster
 from ...local_cluster.cluster_directory import locked, os_failures
 from ...local_cluster.mount_refs import remove_stale_refs, use_cluster
 from ...local_cluster.processes import is_server_process
-from ..stress.model import Setting
 from ..stress.time_source import now_s
 from . import recordings
-from .janitor import Duties, Greeting
+from .janitor import Duties, Greeting, as_line
 from .layout import Layout
 from .marked import MarkedProcesses, has_ended
 
-NAME = "tidefs-stress"
 EVENTS = "events.txt"
-SCRATCH_MODE = 0o711
-"""Workloads that run as other users must reach the mount points."""
 WORKLOADS_END_S = 5
 REMOVAL_MAX_S = 60
 UNMOUNT_MAX_S = 20
@@ -117,32 +114,22 @@ class CleanUp:
         for directory in self._duties.directories:
             with suppress(FileNotFoundError):
                 os.rmdir(directory)
-        if (setting := self._duties.round) is not None:
-            with _reported(f"remove {setting.directory}"):
-                self._remove_round(setting, {watch.status.point for watch in watches})
+        if (removal := self._duties.removal) is not None:
+            with _reported(f"remove {removal.directory}"):
+                subprocess.run(
+                    [*removal.line, *(watch.status.point for watch in watches)],
+                    input=f"{removal.order}\n".encode(),
+                    env={**os.environ, self._duties.marker: "1"},
+                    capture_output=True,
+                    start_new_session=True,
+                    timeout=REMOVAL_MAX_S,
+                    check=False,
+                )
         _signal(watches, signal.SIGTERM)
         deadline_s = now_s() + UNMOUNT_MAX_S
         for watch in watches:
             has_ended(watch.process, deadline_s - now_s())
             watch.close()
-
-    def _remove_round(self, setting: Setting, served: set[str]) -> None:
-        mounts = [mount for mount in setting.mounts if not mount.mode or mount.point in served]
-        if mounts:
-            subprocess.run(
-                [
-                    sys.executable,
-                    "-P",
-                    "-m",
-                    f"{__package__.rpartition('.')[0]}.stress.removal_process",
-                ],
-                input=msgspec.json.encode(msgspec.structs.replace(setting, mounts=mounts)) + b"\n",
-                env={**os.environ, self._duties.marker: "1"},
-                capture_output=True,
-                start_new_session=True,
-                timeout=REMOVAL_MAX_S,
-                check=False,
-            )
 
     def _kill_all(self) -> None:
         """Repeat until a pass finds nothing, since a dying process can have forked or mounted."""
@@ -190,7 +177,7 @@ def _signal(watches: list[status_file.Watch], number: signal.Signals) -> None:
 def _orders() -> Iterator[Duties]:
     for line in sys.stdin.buffer:
         if line.endswith(b"\n"):
-            yield msgspec.json.decode(line, type=Duties)
+            yield msgspec.convert(json.loads(line), Duties)
 
 
 def _prepare(stack: ExitStack, duties: Duties) -> tuple[Layout, Cluster | None]:
@@ -198,10 +185,9 @@ def _prepare(stack: ExitStack, duties: Duties) -> tuple[Layout, Cluster | None]:
     cluster = None
     if duties.cluster:
         directory = open_cluster(Path(duties.cluster)).directory
-        cluster = stack.enter_context(use_cluster(directory, Path(NAME), lambda text: None))
+        cluster = stack.enter_context(use_cluster(directory, Path(duties.name), lambda text: None))
     with os_failures(Path("the temporary directory")):
-        scratch = Path(tempfile.mkdtemp(prefix=f"{NAME}-")).resolve()
-    scratch.chmod(SCRATCH_MODE)
+        scratch = Path(tempfile.mkdtemp(prefix=f"{duties.name}-")).resolve()
     return Layout(scratch), cluster
 
 
@@ -218,9 +204,9 @@ def main() -> None:
             layout, cluster = _prepare(stack, duties)
         except (Failure, TideError) as error:
             failure = error if isinstance(error, Failure) else failure_of(error)
-            say(msgspec.json.encode(Greeting("", failure.exit_code, failure.message)).decode())
+            say(as_line(Greeting("", failure.exit_code, failure.message)))
             return
-        say(msgspec.json.encode(Greeting(str(layout.scratch))).decode())
+        say(as_line(Greeting(str(layout.scratch))))
         for order in orders:
             duties = order
         CleanUp(layout, duties, cluster).run()

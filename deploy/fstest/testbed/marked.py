@@ -1,4 +1,4 @@
-"""Finds and ends the processes of one stress test, which inherit a marker in their environment."""
+"""Finds and ends the processes of one test, which inherit a marker in their environment."""
 
 import os
 import select

@@ -62,6 +62,11 @@ class Process:
         """Whether the process exists, even if it is paused."""
         return self._descriptor is not None and not has_ended(self._descriptor)
 
+    @property
+    def exit_code(self) -> int | None:
+        """None while the process runs, and if another process has started it."""
+        return None if self._child is None else self._child.poll()
+
     def signal(self, number: signal.Signals) -> None:
         """Send a signal, unless the process has exited."""
         if self._descriptor is not None:
@@ -96,8 +101,7 @@ class Process:
     def crash(self) -> str:
         """Describe the first exit that no fault has caused; empty if there was none."""
         if not self._crash and self._descriptor is not None and not self.is_running:
-            code = None if self._child is None else self._child.poll()
-            status = "" if code is None else f" with status {code}"
+            status = "" if self.exit_code is None else f" with status {self.exit_code}"
             self._crash = f"{self.name} has exited{status}: {last_log_line(self.log, 0)}"
         return self._crash
 

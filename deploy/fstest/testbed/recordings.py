@@ -10,7 +10,6 @@ from pathlib import Path, PurePath
 from typing import NamedTuple
 
 from ....fs.flight_recorder import NAMED, NO_INODE, RING_SUFFIX, Event, events_in, name_as_text
-from ..stress.model import Check
 
 RINGS = "rings"
 """The directory for the rings, in the working directory of each server and client."""
@@ -53,11 +52,16 @@ def remove_ended(directory: Path, running_pid: int, retained: int = 0) -> None:
         ring.unlink()
 
 
-def around(check: Check, recorded: list[Recorded], began_s: float) -> Iterator[str]:
-    """The lines for ``check.events``: the events that are nearest to the calls and returns of the
-    steps; without steps, the latest ones."""
+def around(
+    paths: Iterable[str],
+    calls: list[tuple[float, float | None]],
+    recorded: list[Recorded],
+    began_s: float,
+) -> Iterator[str]:
+    """The lines of the events of ``paths`` that are nearest to the starts and returns of ``calls``;
+    without calls, the latest ones."""
     names = [one.event for one in recorded if one.event.kind == NAMED]
-    inodes = {inode for path in check.paths for inode in _inodes_at(path, names)}
+    inodes = {inode for path in paths for inode in _inodes_at(path, names)}
     if not inodes:
         return
     relevant = [
@@ -65,8 +69,8 @@ def around(check: Check, recorded: list[Recorded], began_s: float) -> Iterator[s
         for one in recorded
         if one.event.inode == NO_INODE or (one.event.inode in inodes and one.event.kind != NAMED)
     ]
-    moments_s = [at_s for step in check.steps for at_s in (step.began_s, step.ended_s) if at_s]
-    if moments_s and all(step.ended_s for step in check.steps):
+    moments_s = [at_s for call in calls for at_s in call if at_s]
+    if moments_s and all(ended_s for _, ended_s in calls):
         end_s = max(moments_s)
         relevant = [one for one in relevant if one.at_s <= end_s]
     moments_s = moments_s or [recorded[-1].at_s]

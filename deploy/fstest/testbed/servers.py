@@ -1,7 +1,7 @@
 """The servers of a cluster directory: creates, starts and guards them."""
 
 import math
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
@@ -15,7 +15,6 @@ from ...local_cluster.data_directories import DATA
 from ...local_cluster.mount_refs import keep_running
 from ...local_cluster.processes import wait_ready
 from .disks import Disk
-from .faults import NEED_DISKS, NEED_RELAY
 from .janitor import Janitor
 from .network import Network, RelayedCluster
 from .process import Process
@@ -58,16 +57,16 @@ class Servers:
                 server.follow(running[server.name])
 
     @classmethod
-    async def temporary(cls, janitor: Janitor, faults: Collection[str]) -> "Servers":
-        """Create a cluster that is equipped for these faults, without starting it. Failure."""
+    async def temporary(cls, janitor: Janitor, *, has_relay: bool, has_disks: bool) -> "Servers":
+        """Create a cluster, without starting it. Failure."""
         layout = janitor.layout
         cluster = await trio.to_thread.run_sync(_create, layout.cluster)
-        if NEED_RELAY.intersection(faults):
+        if has_relay:
             servers = cls(relayed := RelayedCluster(cluster), janitor)
             servers.network = Network(relayed, layout.relay)
         else:
             servers = cls(cluster, janitor)
-        if NEED_DISKS.intersection(faults):
+        if has_disks:
             servers.disks = {
                 one.name: Disk(layout.disks / one.name, one.data) for one in servers.all
             }

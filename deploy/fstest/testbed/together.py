@@ -1,12 +1,14 @@
-"""Runs asynchronous functions in parallel, without exception groups for expected errors."""
+"""Runs asynchronous functions in parallel, and until a signal arrives."""
 
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager
 
 import trio
 
 from ....fs.errors import TideError
 from ...exits import Failure
+from ...interruption import SIGNALS
 
 
 async def together(
@@ -29,3 +31,21 @@ async def together(
             nursery.start_soon(run, function)
     if errors:
         raise errors[0]
+
+
+@asynccontextmanager
+async def until_signal(on_signal: Callable[[], None]) -> AsyncIterator[None]:
+    """A signal cancels the block. Further signals do not disturb its clean-up."""
+    block = trio.CancelScope()
+
+    async def listen() -> None:
+        async for _ in signals:
+            on_signal()
+            block.cancel()
+
+    with trio.open_signal_receiver(*SIGNALS) as signals:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(listen)
+            with block:
+                yield
+            nursery.cancel_scope.cancel()

@@ -2,13 +2,14 @@
 
 import os
 import threading
+from concurrent.futures import wait
 
 import pytest
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.lanes import Lane, at_once
 from tidefs.deploy.fstest.semantics.model import FAILED, Result
 from tidefs.deploy.fstest.semantics.run import LEADER_DIES, head_start_ms
-from tidefs.deploy.fstest.semantics.runner import Mounts, Runner
+from tidefs.deploy.fstest.semantics.runner import Runner
 from tidefs.deploy.fstest.semantics.stats import between
 from tidefs.deploy.fstest.semantics.steps import (
     A,
@@ -21,7 +22,6 @@ from tidefs.deploy.fstest.semantics.steps import (
     Step,
     Until,
 )
-from tidefs.fs.ports.clock import RealClock
 
 LOCAL_DISKS_MAY = {"rewrite-in-place": {"split"}, "rewrite-read-whole": {"split"}}
 """POSIX makes write(2) atomic for concurrent readers, but many local file systems do not."""
@@ -62,14 +62,14 @@ def on_local_disk(tmp_path):
     runners = []
 
     def make(faults=None, link=None):
-        mounts = Mounts([tmp_path] * 4, "here")
-        runner = Runner(mounts, RealClock(), faults or Deaths(), lambda point: link or NoLink())
+        stop, link = threading.Event(), link or NoLink()
+        runner = Runner([tmp_path] * 4, "here", faults or Deaths(), stop, lambda point: link)
         runners.append(runner)
         return runner
 
     yield make
     for runner in runners:
-        runner.close()
+        wait(runner.close())
 
 
 @pytest.mark.parametrize("name", CATALOGUE)

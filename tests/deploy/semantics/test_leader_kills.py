@@ -1,80 +1,63 @@
 """Periodic leader kills: their frequency, and a killed server that fails to restart."""
 
-import contextlib
-import subprocess
+from contextlib import asynccontextmanager
 
 import pytest
+import trio
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.semantics import leader_kills
-from tidefs.deploy.fstest.semantics.leader_kills import KILL_EVERY_MS, LeaderKills
+from tidefs.deploy.fstest.semantics.leader_kills import KILL_EVERY_S, LeaderKills
 
 
-class Clock:
-    """A clock that advances only when the test sets ``now_ms``."""
+class Leader:
+    """A leader that restarts, or raises ``error``, once ``may_start`` is set."""
 
-    now_ms = 0
+    def __init__(self, monkeypatch, error=None):
+        self.log, self.error, self.may_start = [], error, trio.Event()
+        monkeypatch.setattr(leader_kills, "leader_killed", self.killed)
 
-    def monotonic_ns(self):
-        return self.now_ms * 1_000_000
-
-
-class NoCluster:
-    """A stub cluster whose leader is an arbitrary process."""
-
-    directory = "/nowhere"
-
-
-@pytest.fixture
-def victim():
-    process = subprocess.Popen(["sleep", "1000"])
-    yield process
-    process.kill()
-    process.wait()
+    @asynccontextmanager
+    async def killed(self, health, janitor):
+        self.log.append("killed")
+        yield
+        await self.may_start.wait()
+        if self.error:
+            raise self.error
+        self.log.append("started")
 
 
-@pytest.fixture
-def kills(monkeypatch, victim):
-    """LeaderKills for a cluster of one process; ``started`` lists the restarted servers."""
-    made = LeaderKills(NoCluster(), Clock(), lambda text: None)
-    made.started = []
-    monkeypatch.setattr(made, "_leader", lambda: ("meta-1", victim.pid))
-    monkeypatch.setattr(leader_kills, "locked", lambda directory, echo: contextlib.nullcontext())
-
-    class Opened:
-        def start(self, echo, only):
-            made.started += only
-
-    monkeypatch.setattr(leader_kills, "open_cluster", lambda directory: Opened())
-    return made
+async def test_the_leader_is_killed_and_restarted_despite_an_interruption(monkeypatch):
+    leader = Leader(monkeypatch)
+    async with trio.open_nursery() as nursery:
+        await trio.to_thread.run_sync(LeaderKills(None, None, nursery).kill_leader)
+        assert leader.log == ["killed"]
+        nursery.cancel_scope.cancel()
+        leader.may_start.set()
+    assert leader.log == ["killed", "started"]
 
 
-def test_the_leader_is_killed_and_restarted(kills, victim):
-    kills.kill_leader()
-    assert victim.wait() == -9
-    kills.wait()
-    assert kills.started == ["meta-1"]
-    assert kills.count == 1
-
-
-def test_kills_are_periodic(kills, victim):
-    assert not kills.maybe_inject()
-    kills._clock.now_ms = KILL_EVERY_MS
-    assert kills.maybe_inject()
-    assert not kills.maybe_inject(), "not soon again"
-    kills._clock.now_ms = 2 * KILL_EVERY_MS
-    assert kills.maybe_inject()
-    kills.wait()
+async def test_kills_are_periodic(monkeypatch, nursery):
+    Leader(monkeypatch).may_start.set()
+    times_s = [0]
+    monkeypatch.setattr(leader_kills, "now_s", lambda: times_s[-1])
+    kills = LeaderKills(None, None, nursery)
+    for periods, is_due in (0, False), (1, True), (1, False), (2, True):
+        times_s.append(periods * KILL_EVERY_S)
+        assert await trio.to_thread.run_sync(kills.maybe_inject) == is_due
     assert kills.count == 2
 
 
-def test_a_failed_restart_is_reported(kills, monkeypatch):
-    def fail(directory):
-        raise Failure(Exit.FAILURE, "meta-1 did not start")
+async def test_a_failed_restart_is_reported(monkeypatch):
+    leader = Leader(monkeypatch, Failure(Exit.FAILURE, "meta-1 did not start"))
 
-    monkeypatch.setattr(leader_kills, "open_cluster", fail)
-    kills.kill_leader()
-    with pytest.raises(Failure, match="did not start"):
-        kills.wait()
-    with pytest.raises(Failure, match="did not start"):
-        kills.kill_leader()
-    assert kills.count == 1, "and nobody else is killed"
+    async def kill_twice():
+        async with trio.open_nursery() as nursery:
+            kills = LeaderKills(None, None, nursery)
+            for _ in range(2):
+                await trio.to_thread.run_sync(kills.kill_leader, abandon_on_cancel=True)
+                leader.may_start.set()
+
+    with pytest.raises(ExceptionGroup) as caught:
+        await kill_twice()
+    assert caught.value.exceptions == (leader.error,)
+    assert leader.log == ["killed"], "and nobody else is killed"

@@ -1,19 +1,19 @@
 """The concurrent execution of plans, on a local disk."""
 
 import threading
+from functools import partial
 
 import pytest
+import trio
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.semantics import run
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
-from tidefs.deploy.fstest.semantics.leader_kills import NoKills
 from tidefs.deploy.fstest.semantics.model import Result
 from tidefs.deploy.fstest.semantics.mounts import Site
 from tidefs.deploy.fstest.semantics.plan import plan_of
 from tidefs.deploy.fstest.semantics.run import StoppedError
 from tidefs.deploy.fstest.semantics.schedule import Schedule
 from tidefs.deploy.fstest.semantics.steps import A, B, Lookup, Step, Until
-from tidefs.fs.ports.clock import RealClock
 
 MODES = ("nfs", "afs")
 TESTS = [CATALOGUE[name] for name in ("create-seen", "delete-seen", "iriw")]
@@ -24,8 +24,9 @@ def execute(directory, trial, *, overlap=True):
     for share in (share for plan in plans for share in plan.shares):
         (directory / "here" / share.directory).mkdir(parents=True)
     site = Site({mode: [directory] * 4 for mode in MODES}, "here")
-    schedule = Schedule(site, RealClock(), NoKills(), trial, overlap=overlap)
-    return schedule.run(plans, lambda result: None)
+    results = []
+    trio.run(partial(Schedule(site, None, trial, results.append).run, plans, overlap=overlap))
+    return results
 
 
 def once(runner, test, mode):

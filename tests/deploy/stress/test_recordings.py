@@ -4,10 +4,11 @@ import re
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.fstest.stress.model import Check, Plan, Step, Verdict
+from tidefs.deploy.fstest.stress.model import Plan, Verdict
 from tidefs.deploy.fstest.testbed import process
 from tidefs.deploy.fstest.testbed.clients import Client
-from tidefs.deploy.fstest.testbed.cluster_bed import NO_INTERNAL_ERROR, ClusterBed
+from tidefs.deploy.fstest.testbed.cluster_bed import NO_INTERNAL_ERROR
+from tidefs.deploy.fstest.testbed.cluster_bed import Testbed as Bed
 from tidefs.deploy.fstest.testbed.janitor import employed
 from tidefs.deploy.fstest.testbed.recordings import OF_FILES_MAX, RINGS, Recorded, around
 from tidefs.fs.flight_recorder import NAMED, NO_INODE, Event
@@ -26,9 +27,8 @@ NAMES = [
 
 
 def shown(path, events, *periods):
-    steps = tuple(Step("mount-1", "read", *period) for period in periods)
-    check = Check("data", "holds", Verdict.VIOLATED, steps=steps, paths=(path,))
-    return [" ".join(line.split()) for line in around(check, NAMES + events, began_s=1)][1:]
+    lines = around([path], periods, NAMES + events, began_s=1)
+    return [" ".join(line.split()) for line in lines][1:]
 
 
 @pytest.mark.parametrize(
@@ -63,8 +63,8 @@ async def test_a_traceback_survives_a_partial_scan_and_the_rotation(tmp_path, mo
 
 
 async def test_the_log_of_a_client_that_a_workload_starts_is_checked():
-    async with employed(None, "", pytest.fail, 0) as janitor:
-        bed = ClusterBed(Plan("", [], "coda", "coda", 1, [], [], [], 1, 1), janitor, None)
+    async with employed("test", None, pytest.fail) as janitor:
+        bed = Bed(Plan("", [], "coda", "coda", 1, [], [], [], 1, 1), janitor, "")
         assert {check.verdict for check in bed.check_processes()} == {Verdict.PASSED}
         client = Client("further", "coda", "", janitor.layout)
         client.log.write_text("Traceback (most recent call last):\n")

@@ -9,9 +9,10 @@ import pytest
 import trio
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit
+from tidefs.deploy.fstest.stress.cluster_checks import METADATA_IS_CLEAN, ClusterChecks
 from tidefs.deploy.fstest.stress.model import Verdict
 from tidefs.deploy.fstest.testbed.cluster_bed import RECOVERS, STAYS_UP
-from tidefs.deploy.fstest.testbed.health import METADATA_IS_CLEAN, Health
+from tidefs.deploy.fstest.testbed.health import Health
 from tidefs.fs.limits import MIB
 from tidefs.tests.deploy.stress.runs import TIDEFS, stress
 from tidefs.tests.mount.drivers import needs_fuse
@@ -133,8 +134,8 @@ def test_only_an_error_in_the_files_of_the_test_is_a_violation(make_cluster):
     (directory := cluster.mount() / "theirs").mkdir()
     write(directory / "file", MIB)
     cluster.call("volume", "set", cluster.directory, "root", "--replicas", "2")
-    health = Health(Target(str(cluster.directory)))
-    check = trio.run(health.fsck_of_shared, "ours")
+    checks = ClusterChecks(Health(Target(str(cluster.directory))))
+    check = trio.run(checks.fsck_of_shared, "ours")
     assert (check.guarantee, check.verdict) == (METADATA_IS_CLEAN, Verdict.UNKNOWN)
     assert "run `tidefs fsck`" in check.detail
-    assert trio.run(health.fsck_of_shared, "theirs").verdict is Verdict.VIOLATED
+    assert trio.run(checks.fsck_of_shared, "theirs").verdict is Verdict.VIOLATED

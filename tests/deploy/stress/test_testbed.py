@@ -21,8 +21,9 @@ from tidefs.deploy.admin.own_commands import command
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.stress.model import Plan, Verdict
 from tidefs.deploy.fstest.testbed import bitflips, disks, effects
+from tidefs.deploy.fstest.testbed.cluster_bed import open_testbed
+from tidefs.deploy.fstest.testbed.janitor import employed
 from tidefs.deploy.fstest.testbed.network import CUT
-from tidefs.deploy.fstest.testbed.opening import open_testbed
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.hello import CHUNKSERVER
@@ -89,6 +90,19 @@ async def test_the_processes_of_a_test_end_with_it(tmp_path, temporary):
     await shell.stdout.aclose()
     assert await shell.wait() == -signal.SIGKILL
     assert [began(int(pid)) for pid in output.split()] == [None, None]
+    assert remains(temporary) == []
+
+
+async def test_a_cancellation_while_the_directory_is_created_leaves_nothing(temporary):
+    with trio.move_on_after(0):
+        async with employed("test", None, pytest.fail):
+            pytest.fail("the cancellation was ignored")
+    assert remains(temporary) == []
+
+
+async def test_the_name_of_the_directory_need_not_be_text(temporary):
+    async with employed(os.fsdecode(b"\xff"), None, pytest.fail) as janitor:
+        assert janitor.layout.scratch.is_dir()
     assert remains(temporary) == []
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 import trio
+from tidefs.deploy.fstest.stress.cluster_checks import repeated_if_unknown
 from tidefs.deploy.fstest.stress.model import Check, Verdict
-from tidefs.deploy.fstest.testbed.health import repeated_if_unknown
 
 PASSED, UNKNOWN, VIOLATED = Verdict
 

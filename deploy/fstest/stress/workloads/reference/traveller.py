@@ -16,6 +16,7 @@ from .....admin.leader.target import Target
 from .....exits import Failure
 from ....testbed.clients import Client
 from ....testbed.layout import Layout
+from ...model import Mount
 from ..mixed import control
 from . import syntax
 
@@ -35,8 +36,9 @@ class Traveller:
         self._directory = directory
         self._client = Client(f"traveller-{number}", "coda", source, Layout(scratch))
         self._observer = Client(f"servers-{number}", "uncached", source, Layout(scratch))
-        self.on_mount = self._client.name, Path(self._client.mount.point, directory)
-        self.on_servers = self._observer.name, Path(self._observer.mount.point, directory)
+        self._mount = Mount(self._client.name, self._client.point, self._client.mode)
+        self.on_mount = self._client.name, Path(self._client.point, directory)
+        self.on_servers = self._observer.name, Path(self._observer.point, directory)
 
     def start(self, volume: str) -> None:
         """Create the volume, and mount. Failure, TideError."""
@@ -54,7 +56,7 @@ class Traveller:
         """Execute an event, and return "ok" or the reason for its failure."""
         try:
             if event == syntax.DISCONNECT:
-                control.order(self._client.mount, Order.DISCONNECT)
+                control.order(self._mount, Order.DISCONNECT)
             else:
                 trio.run(self._execute, event)
         except (Failure, TideError, OSError) as error:
@@ -82,8 +84,8 @@ class Traveller:
         """Remove all conflicts from the mount's list. Returns the directory of the program, if it
         is known, and a description for each."""
         found = []
-        for conflict in control.conflicts_of(self._client.mount):
-            control.ask(self._client.mount, SettleConflict(conflict.number))
+        for conflict in control.conflicts_of(self._mount):
+            control.ask(self._mount, SettleConflict(conflict.number))
             name, _, path = conflict.path.removeprefix(f"/{self._directory}/").partition("/")
             found.append((name, f"{conflict.kind} {path}: {conflict.detail}"))
         return found
