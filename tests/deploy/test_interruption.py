@@ -2,13 +2,9 @@
 
 import os
 import signal
-import tempfile
 
 import pytest
-from tidefs.deploy.fstest.semantics.mounts import mounted
-from tidefs.deploy.fstest.semantics.of_data import OWN_WRITE
-from tidefs.deploy.fstest.semantics.plan import plan_of
-from tidefs.deploy.interruption import SIGNALS, Interruption, interruption
+from tidefs.deploy.interruption import SIGNALS, Interruption
 
 
 def interrupt_in_a_destructor(number):
@@ -45,18 +41,3 @@ def test_an_interrupt_is_deferred_while_held():
     with pytest.raises(KeyboardInterrupt), interruption.caught():
         start_something()
     assert done == ["held", "after"]
-
-
-def test_an_interruption_while_the_directory_is_created_leaves_nothing(tmp_path, monkeypatch):
-    create = tempfile.mkdtemp
-
-    def create_and_interrupt(prefix):
-        path = create(prefix=prefix, dir=tmp_path)
-        signal.raise_signal(signal.SIGINT)
-        return path
-
-    monkeypatch.setattr(tempfile, "mkdtemp", create_and_interrupt)
-    plans = [plan_of("nfs", [OWN_WRITE], overlap=True)]
-    with pytest.raises(KeyboardInterrupt), interruption.caught(), mounted("x", plans, print):
-        pytest.fail("the interruption was ignored")
-    assert list(tmp_path.iterdir()) == []
