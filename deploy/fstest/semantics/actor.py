@@ -11,39 +11,7 @@ from ....fs.limits import KIB
 from . import contents
 from .links import Link
 from .model import ERROR_PREFIX
-from .steps import (
-    BLOCK_BYTES,
-    NAMES,
-    Action,
-    AddOne,
-    Append,
-    Close,
-    CountRecords,
-    Create,
-    Delete,
-    Disconnect,
-    File,
-    Lock,
-    Lookup,
-    Make,
-    Map,
-    MapSync,
-    Number,
-    Open,
-    Peek,
-    Publish,
-    Read,
-    Reconnect,
-    Rename,
-    Size,
-    Store,
-    Sync,
-    TryLock,
-    TryPeek,
-    Unlock,
-    Unmap,
-    Write,
-)
+from .steps import BLOCK_BYTES, NAMES, Action, File
 
 NUMBER_BYTES = 8
 READ_BYTES = 1_020 * KIB
@@ -63,7 +31,7 @@ class Actor:
         self._link = link
         self._directory = -1
         self._block_bytes = {file.name: file.block_bytes for file in files}
-        self._open: dict[str, int] = {}
+        self._files: dict[str, int] = {}
         self._maps: dict[str, mmap.mmap] = {}
 
     def prepare(self, files: tuple[File, ...]) -> None:
@@ -80,7 +48,7 @@ class Actor:
     def do(self, action: Action) -> str:
         """Execute an action. Returns its observation, or the error of a failed call."""
         try:
-            return self._do(action)
+            return getattr(self, f"_{action.method}")(*action.arguments) or ""
         except OSError as error:
             return f"{ERROR_PREFIX}{error.strerror or error}"
 
@@ -89,110 +57,112 @@ class Actor:
         for mapping in self._maps.values():
             mapping.close()
         self._maps.clear()
-        for descriptor in (*self._open.values(), self._directory):
+        for descriptor in (*self._files.values(), self._directory):
             with suppress(OSError):
                 os.close(descriptor)
-        self._open.clear()
+        self._files.clear()
         self._directory = -1
 
     def _opened(self, name: str, flags: int) -> int:
         return os.open(name, flags, 0o644, dir_fd=self._directory)
 
-    def _do(self, action: Action) -> str:
-        match action:
-            case Lookup() | Size() | Create() | Make() | Publish() | Rename() | Delete():
-                return self._do_to_name(action)
-            case Map() | Store() | MapSync() | Unmap():
-                return self._do_to_mapping(action)
-            case Lock() | TryLock() | Unlock():
-                return self._lock(action)
-            case Peek() | TryPeek() | Number() | CountRecords():
-                return self._read_file(action)
-            case Disconnect() | Reconnect():
-                return self._do_to_link(action)
-            case _:
-                return self._do_to_open_file(action)
+    # --- names
 
-    def _do_to_name(self, action: Lookup | Size | Create | Make | Publish | Rename | Delete) -> str:
-        match action:
-            case Lookup(name):
-                try:
-                    os.stat(name, dir_fd=self._directory)
-                except FileNotFoundError:
-                    return "absent"
-                return "there"
-            case Size(name):
-                size = os.stat(name, dir_fd=self._directory).st_size / self._block_bytes[name]
-                return f"{size:g} block{'' if size == 1 else 's'}"
-            case Create(name):
-                flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
-                os.close(self._opened(name, flags))
-            case Make(name, word):
-                with open(self._opened(name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC), "wb") as file:
-                    file.write(contents.block(word, BLOCK_BYTES))
-            case Publish(name, word, blocks):
-                new = self._opened(f"{name}.new", os.O_WRONLY | os.O_CREAT | os.O_EXCL)
-                with open(new, "wb") as file:
-                    file.write(contents.block(word, self._block_bytes[name]) * blocks)
-                self._rename(f"{name}.new", name)
-            case Rename(old, new_name):
-                self._rename(old, new_name)
-            case Delete(name):
-                os.unlink(name, dir_fd=self._directory)
-        return ""
+    def _look_up(self, name: str) -> str:
+        try:
+            os.stat(name, dir_fd=self._directory)
+        except FileNotFoundError:
+            return "absent"
+        return "there"
+
+    def _size(self, name: str) -> str:
+        size = os.stat(name, dir_fd=self._directory).st_size / self._block_bytes[name]
+        return f"{size:g} block{'' if size == 1 else 's'}"
+
+    def _create(self, name: str) -> None:
+        os.close(self._opened(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL))
+
+    def _make(self, name: str, word: str) -> None:
+        with open(self._opened(name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC), "wb") as file:
+            file.write(contents.block(word, BLOCK_BYTES))
+
+    def _publish(self, name: str, word: str, blocks: int) -> None:
+        with open(self._opened(f"{name}.new", os.O_WRONLY | os.O_CREAT | os.O_EXCL), "wb") as file:
+            file.write(contents.block(word, self._block_bytes[name]) * blocks)
+        self._rename(f"{name}.new", name)
 
     def _rename(self, old: str, new: str) -> None:
         os.rename(old, new, src_dir_fd=self._directory, dst_dir_fd=self._directory)
 
-    def _do_to_open_file(self, action: Open | Close | Write | Read | Sync | Append | AddOne) -> str:
-        name = action.file
-        match action:
-            case Open():
-                append = os.O_APPEND | os.O_WRONLY if action.to_append else 0
-                flags = append or (os.O_RDWR if action.to_write else os.O_RDONLY)
-                self._open[name] = self._opened(name, flags)
-            case Close():
-                os.close(self._open.pop(name))
-            case Write():
-                size = self._block_bytes[name]
-                block = contents.block(action.word, size)
-                for number in range(action.first, action.first + action.blocks):
-                    os.pwrite(self._open[name], block, number * size)
-            case Read():
-                return contents.described(_all(self._open[name]), self._block_bytes[name])
-            case Sync():
-                os.fsync(self._open[name])
-            case Append():
-                for number in range(action.records):
-                    os.write(self._open[name], contents.record(NAMES[self._who], number))
-            case AddOne():
-                number = int(os.pread(self._open[name], NUMBER_BYTES, 0) or b"0")
-                os.pwrite(self._open[name], b"%0*d" % (NUMBER_BYTES, number + 1), 0)
-                return f"{number} to {number + 1}"
-        return ""
+    def _delete(self, name: str) -> None:
+        os.unlink(name, dir_fd=self._directory)
 
-    def _read_file(self, action: Peek | TryPeek | Number | CountRecords) -> str:
-        direct = os.O_DIRECT if isinstance(action, Peek) and action.direct else 0
-        name = action.file
-        if isinstance(action, Peek | CountRecords) and action.beside:
-            name = self._beside(action.file)
-            if not name:
-                return NONE
+    # --- open files
+
+    def _open(self, name: str, to_write: bool, to_append: bool) -> None:
+        append = os.O_APPEND | os.O_WRONLY if to_append else 0
+        self._files[name] = self._opened(name, append or (os.O_RDWR if to_write else os.O_RDONLY))
+
+    def _close_file(self, name: str) -> None:
+        os.close(self._files.pop(name))
+
+    def _write(self, name: str, word: str, first: int, blocks: int) -> None:
+        block = contents.block(word, self._block_bytes[name])
+        for number in range(first, first + blocks):
+            os.pwrite(self._files[name], block, number * len(block))
+
+    def _read(self, name: str) -> str:
+        return contents.described(_all(self._files[name]), self._block_bytes[name])
+
+    def _sync(self, name: str) -> None:
+        os.fsync(self._files[name])
+
+    def _append(self, name: str, records: int) -> None:
+        for number in range(records):
+            os.write(self._files[name], contents.record(NAMES[self._who], number))
+
+    def _add_one(self, name: str) -> str:
+        number = int(os.pread(self._files[name], NUMBER_BYTES, 0) or b"0")
+        os.pwrite(self._files[name], b"%0*d" % (NUMBER_BYTES, number + 1), 0)
+        return f"{number} to {number + 1}"
+
+    def _lock(self, name: str) -> None:
+        fcntl.flock(self._files[name], fcntl.LOCK_EX)
+
+    def _try_lock(self, name: str) -> str:
         try:
-            data = self._content(name, direct)
+            fcntl.flock(self._files[name], fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return "refused"
+        return "got it"
+
+    def _unlock(self, name: str) -> None:
+        fcntl.flock(self._files[name], fcntl.LOCK_UN)
+
+    # --- whole files
+
+    def _peek(self, name: str, direct: bool = False, beside: bool = False) -> str:
+        if not (found := self._beside(name) if beside else name):
+            return NONE
+        data = self._content(found, os.O_DIRECT if direct else 0)
+        return contents.described(data, self._block_bytes.get(name, BLOCK_BYTES))
+
+    def _try_peek(self, name: str) -> str:
+        try:
+            return self._peek(name)
         except OSError as error:
-            if isinstance(action, TryPeek) and error.errno == errno.ENONET:
+            if error.errno == errno.ENONET:
                 return NOT_HERE
             raise
-        match action:
-            case Peek(name) | TryPeek(name):
-                return contents.described(data, self._block_bytes.get(name, BLOCK_BYTES))
-            case Number():
-                return str(int(data or b"0"))
-            case CountRecords():
-                return contents.counted(data)
 
-    def _content(self, name: str, flags: int) -> bytes:
+    def _read_number(self, name: str) -> str:
+        return str(int(self._content(name) or b"0"))
+
+    def _count_records(self, name: str, beside: bool) -> str:
+        found = self._beside(name) if beside else name
+        return contents.counted(self._content(found)) if found else NONE
+
+    def _content(self, name: str, flags: int = 0) -> bytes:
         descriptor = self._opened(name, os.O_RDONLY | flags)
         try:
             return _all(descriptor)
@@ -205,42 +175,25 @@ class Actor:
         names = (other for other in os.listdir(self._path) if other.startswith(f"{name} (conflict"))
         return next(names, "")
 
-    def _do_to_mapping(self, action: Map | Store | MapSync | Unmap) -> str:
-        name = action.file
-        match action:
-            case Map():
-                self._maps[name] = mmap.mmap(self._open[name], self._block_bytes[name])
-            case Store():
-                size = self._block_bytes[name]
-                self._maps[name][:size] = contents.block(action.word, size)
-            case MapSync():
-                self._maps[name].flush()
-            case Unmap():
-                self._maps.pop(name).close()
-        return ""
+    # --- mappings, and the link
 
-    def _do_to_link(self, action: Disconnect | Reconnect) -> str:
-        match action:
-            case Disconnect(weak):
-                self._link.cut(weak=weak)
-            case Reconnect():
-                self._link.join()
-        return ""
+    def _map(self, name: str) -> None:
+        self._maps[name] = mmap.mmap(self._files[name], self._block_bytes[name])
 
-    def _lock(self, action: Lock | TryLock | Unlock) -> str:
-        descriptor = self._open[action.file]
-        match action:
-            case Lock():
-                fcntl.flock(descriptor, fcntl.LOCK_EX)
-            case Unlock():
-                fcntl.flock(descriptor, fcntl.LOCK_UN)
-            case TryLock():
-                try:
-                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                except BlockingIOError:
-                    return "refused"
-                return "got it"
-        return ""
+    def _store(self, name: str, word: str) -> None:
+        self._maps[name][:] = contents.block(word, self._block_bytes[name])
+
+    def _sync_mapping(self, name: str) -> None:
+        self._maps[name].flush()
+
+    def _unmap(self, name: str) -> None:
+        self._maps.pop(name).close()
+
+    def _disconnect(self, weak: bool) -> None:
+        self._link.cut(weak=weak)
+
+    def _reconnect(self) -> None:
+        self._link.join()
 
 
 def _all(descriptor: int) -> bytes:

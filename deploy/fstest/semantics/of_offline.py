@@ -7,36 +7,40 @@ from .guarantees import offline_guarantee
 from .model import Guarantee, Litmus, Outcome
 from .steps import (
     A,
-    Append,
     B,
-    Close,
-    CountRecords,
-    Delete,
-    Disconnect,
     File,
-    Lock,
-    Lookup,
-    Make,
-    Open,
-    Peek,
-    Reconnect,
     Step,
-    TryLock,
-    TryPeek,
-    Write,
+    appends,
+    closes,
+    counts_records,
+    deletes,
+    disconnects,
+    locks,
+    looks_up,
+    makes,
+    opens,
+    peeks,
+    reconnects,
+    tries_lock,
+    tries_peek,
+    writes,
 )
 
 RECORDS = 20
 _SOURCE = "Kistler & Satyanarayanan 1992 (disconnected operation)"
 _CONFLICTS = "Kistler & Satyanarayanan 1992; Parker et al. 1983 (versions detect conflicts)"
 
-_B_DISCONNECTS = Step(B, Disconnect())
-_B_RECONNECTS = Step(B, Reconnect())
+_B_DISCONNECTS = Step(B, disconnects())
+_B_RECONNECTS = Step(B, reconnects())
 
 
 def _rewrites(who: int, word: str) -> tuple[Step, ...]:
     """A mount overwrites x and closes it."""
-    return (Step(who, Open("x", to_write=True)), Step(who, Write("x", word)), Step(who, Close("x")))
+    return (
+        Step(who, opens("x", to_write=True)),
+        Step(who, writes("x", word)),
+        Step(who, closes("x")),
+    )
 
 
 def _litmus(
@@ -59,12 +63,12 @@ CACHED = _litmus(
     source=_SOURCE,
     files=(File("x"),),
     program=(
-        Step(B, Peek("x"), "before"),
+        Step(B, peeks("x"), "before"),
         _B_DISCONNECTS,
         *_rewrites(A, "new"),
-        Step(B, Peek("x"), "during"),
+        Step(B, peeks("x"), "during"),
         _B_RECONNECTS,
-        Step(B, Peek("x"), "after"),
+        Step(B, peeks("x"), "after"),
     ),
     outcomes=(
         Outcome("new", "B sees the change at once", {"during": "new", "after": "new"}),
@@ -84,12 +88,12 @@ MISSING = _litmus(
     source=_SOURCE,
     files=(File("x"),),
     program=(
-        Step(B, Lookup("x"), "before"),
+        Step(B, looks_up("x"), "before"),
         _B_DISCONNECTS,
-        Step(A, Peek("x"), "by A"),
-        Step(B, TryPeek("x"), "during"),
+        Step(A, peeks("x"), "by A"),
+        Step(B, tries_peek("x"), "during"),
         _B_RECONNECTS,
-        Step(B, Peek("x"), "after"),
+        Step(B, peeks("x"), "after"),
     ),
     outcomes=(
         Outcome("there", "B can read it throughout", {"during": "old", "after": "old"}),
@@ -108,14 +112,14 @@ BOTH_WRITE = _litmus(
     source=_CONFLICTS,
     files=(File("x"),),
     program=(
-        Step(B, Peek("x"), "before"),
+        Step(B, peeks("x"), "before"),
         _B_DISCONNECTS,
         *_rewrites(A, "A"),
         *_rewrites(B, "B"),
-        Step(B, Peek("x"), "during"),
+        Step(B, peeks("x"), "during"),
         _B_RECONNECTS,
-        Step(A, Peek("x"), "x"),
-        Step(A, Peek("x", beside=True), "beside"),
+        Step(A, peeks("x"), "x"),
+        Step(A, peeks("x", beside=True), "beside"),
     ),
     outcomes=(
         Outcome("only B's", "only B's version, the last one written", {"x": "B", "beside": "none"}),
@@ -131,14 +135,14 @@ WRITTEN_AND_REMOVED = _litmus(
     source=_CONFLICTS,
     files=(File("x"),),
     program=(
-        Step(B, Open("x", to_write=True)),
+        Step(B, opens("x", to_write=True)),
         _B_DISCONNECTS,
-        Step(A, Delete("x")),
-        Step(B, Write("x", "B")),
-        Step(B, Close("x")),
+        Step(A, deletes("x")),
+        Step(B, writes("x", "B")),
+        Step(B, closes("x")),
         _B_RECONNECTS,
-        Step(A, Lookup("x"), "x"),
-        Step(A, Peek("x", beside=True), "beside"),
+        Step(A, looks_up("x"), "x"),
+        Step(A, peeks("x", beside=True), "beside"),
     ),
     outcomes=(
         Outcome(
@@ -158,15 +162,15 @@ REMOVED_AND_WRITTEN = _litmus(
     source=_CONFLICTS,
     files=(File("x"),),
     program=(
-        Step(B, Peek("x"), "before"),
-        Step(A, Open("x", to_write=True)),
+        Step(B, peeks("x"), "before"),
+        Step(A, opens("x", to_write=True)),
         _B_DISCONNECTS,
-        Step(B, Delete("x")),
-        Step(A, Write("x", "A")),
-        Step(A, Close("x")),
-        Step(B, Lookup("x"), "during"),
+        Step(B, deletes("x")),
+        Step(A, writes("x", "A")),
+        Step(A, closes("x")),
+        Step(B, looks_up("x"), "during"),
         _B_RECONNECTS,
-        Step(B, Lookup("x"), "after"),
+        Step(B, looks_up("x"), "after"),
     ),
     outcomes=(
         Outcome("gone", "the file is deleted", {"during": "absent", "after": "absent"}),
@@ -185,14 +189,14 @@ BOTH_MAKE = _litmus(
     source=_CONFLICTS,
     files=(),
     program=(
-        Step(B, Lookup("x"), "before"),
+        Step(B, looks_up("x"), "before"),
         _B_DISCONNECTS,
-        Step(A, Make("x", "A")),
-        Step(B, Make("x", "B")),
-        Step(B, Peek("x"), "during"),
+        Step(A, makes("x", "A")),
+        Step(B, makes("x", "B")),
+        Step(B, peeks("x"), "during"),
         _B_RECONNECTS,
-        Step(B, Peek("x"), "x"),
-        Step(B, Peek("x", beside=True), "beside"),
+        Step(B, peeks("x"), "x"),
+        Step(B, peeks("x", beside=True), "beside"),
     ),
     outcomes=BOTH_WRITE.outcomes,
     guarantees=offline_guarantee("both", "both"),
@@ -204,20 +208,20 @@ BOTH_APPEND = _litmus(
     source=_CONFLICTS,
     files=(File("x", blocks=0),),
     program=(
-        Step(B, Peek("x"), "before"),
+        Step(B, peeks("x"), "before"),
         _B_DISCONNECTS,
         *(
             step
             for who in (A, B)
             for step in (
-                Step(who, Open("x", to_append=True)),
-                Step(who, Append("x", RECORDS)),
-                Step(who, Close("x")),
+                Step(who, opens("x", to_append=True)),
+                Step(who, appends("x", RECORDS)),
+                Step(who, closes("x")),
             )
         ),
         _B_RECONNECTS,
-        Step(A, CountRecords("x"), "x"),
-        Step(A, CountRecords("x", beside=True), "beside"),
+        Step(A, counts_records("x"), "x"),
+        Step(A, counts_records("x", beside=True), "beside"),
     ),
     outcomes=(
         Outcome("in one", "all are in the file", {"x": f"{2 * RECORDS} records", "beside": "none"}),
@@ -241,15 +245,15 @@ LOCKED = _litmus(
     source="Gray & Cheriton 1989 (a lock needs a reachable server)",
     files=(File("x"),),
     program=(
-        Step(B, Peek("x"), "before"),
-        Step(A, Open("x", to_write=True)),
-        Step(A, Lock("x")),
+        Step(B, peeks("x"), "before"),
+        Step(A, opens("x", to_write=True)),
+        Step(A, locks("x")),
         _B_DISCONNECTS,
-        Step(B, Open("x", to_write=True)),
-        Step(B, TryLock("x"), "lock"),
-        Step(B, Close("x")),
+        Step(B, opens("x", to_write=True)),
+        Step(B, tries_lock("x"), "lock"),
+        Step(B, closes("x")),
         _B_RECONNECTS,
-        Step(A, Close("x")),
+        Step(A, closes("x")),
     ),
     outcomes=(
         Outcome("refused", "B does not get it", {"lock": "refused"}),
@@ -264,12 +268,12 @@ SLOW_LINK = _litmus(
     source="Mummert, Ebling & Satyanarayanan 1995 (weak connectivity)",
     files=(File("x"),),
     program=(
-        Step(B, Disconnect(weak=True)),
-        Step(B, Peek("x"), "fetched"),
+        Step(B, disconnects(weak=True)),
+        Step(B, peeks("x"), "fetched"),
         *_rewrites(B, "new"),
-        Step(A, Peek("x"), "during"),
+        Step(A, peeks("x"), "during"),
         _B_RECONNECTS,
-        Step(A, Peek("x"), "after"),
+        Step(A, peeks("x"), "after"),
     ),
     outcomes=(
         Outcome(

@@ -8,23 +8,23 @@ from .guarantees import MODES, guaranteed
 from .model import Litmus, Outcome
 from .steps import (
     A,
-    AddOne,
-    Append,
     B,
     C,
-    Close,
-    CountRecords,
     D,
     File,
-    Lock,
-    Number,
-    Open,
-    Peek,
     Race,
-    Read,
     Step,
-    Unlock,
-    Write,
+    adds_one,
+    appends,
+    closes,
+    counts_records,
+    locks,
+    opens,
+    peeks,
+    reads,
+    reads_number,
+    unlocks,
+    writes,
 )
 
 RECORDS = 20
@@ -39,7 +39,7 @@ def _opened(*mounts: int) -> tuple[Step, ...]:
         step
         for who in mounts
         for name in ("x", "y")
-        for step in (Step(who, Open(name, to_write=True)), Step(who, Read(name)))
+        for step in (Step(who, opens(name, to_write=True)), Step(who, reads(name)))
     )
 
 
@@ -54,10 +54,10 @@ STORE_BUFFERING = Litmus(
     program=(
         Race(
             (
-                Step(A, Write("x", "new")),
-                Step(A, Read("y"), "r1"),
-                Step(B, Write("y", "new")),
-                Step(B, Read("x"), "r2"),
+                Step(A, writes("x", "new")),
+                Step(A, reads("y"), "r1"),
+                Step(B, writes("y", "new")),
+                Step(B, reads("x"), "r2"),
             )
         ),
     ),
@@ -111,10 +111,10 @@ MESSAGE_PASSING = Litmus(
     program=(
         Race(
             (
-                Step(A, Write("x", "new")),
-                Step(A, Write("y", "new")),
-                Step(B, Read("y"), "flag"),
-                Step(B, Read("x"), "data"),
+                Step(A, writes("x", "new")),
+                Step(A, writes("y", "new")),
+                Step(B, reads("y"), "flag"),
+                Step(B, reads("x"), "data"),
             )
         ),
     ),
@@ -137,19 +137,19 @@ MESSAGE_PASSING_CLOSED = Litmus(
     mounts=2,
     files=_XY,
     before=(
-        *(Step(B, Peek(name)) for name in ("x", "y")),
-        *(Step(A, Open(name, to_write=True)) for name in ("x", "y")),
+        *(Step(B, peeks(name)) for name in ("x", "y")),
+        *(Step(A, opens(name, to_write=True)) for name in ("x", "y")),
     ),
     setup_description="B has read both files once; A has both open.",
     program=(
         Race(
             (
-                Step(A, Write("x", "new")),
-                Step(A, Close("x")),
-                Step(A, Write("y", "new")),
-                Step(A, Close("y")),
-                Step(B, Peek("y"), "flag"),
-                Step(B, Peek("x"), "data"),
+                Step(A, writes("x", "new")),
+                Step(A, closes("x")),
+                Step(A, writes("y", "new")),
+                Step(A, closes("y")),
+                Step(B, peeks("y"), "flag"),
+                Step(B, peeks("x"), "data"),
             )
         ),
     ),
@@ -175,12 +175,12 @@ IRIW = Litmus(
     program=(
         Race(
             (
-                Step(A, Write("x", "new")),
-                Step(B, Write("y", "new")),
-                Step(C, Read("x"), "r1"),
-                Step(C, Read("y"), "r2"),
-                Step(D, Read("y"), "r3"),
-                Step(D, Read("x"), "r4"),
+                Step(A, writes("x", "new")),
+                Step(B, writes("y", "new")),
+                Step(C, reads("x"), "r1"),
+                Step(C, reads("y"), "r2"),
+                Step(D, reads("y"), "r3"),
+                Step(D, reads("x"), "r4"),
             )
         ),
     ),
@@ -217,18 +217,18 @@ APPENDING = Litmus(
     source="POSIX write(2) with O_APPEND; open(2), under O_APPEND (NFS does not)",
     mounts=2,
     files=(File("x", blocks=0),),
-    before=tuple(Step(who, Open("x", to_append=True)) for who in (A, B)),
+    before=tuple(Step(who, opens("x", to_append=True)) for who in (A, B)),
     setup_description=_X_OPEN,
     program=(
         Race(
             (
-                Step(A, Append("x", RECORDS)),
-                Step(A, Close("x")),
-                Step(B, Append("x", RECORDS)),
-                Step(B, Close("x")),
+                Step(A, appends("x", RECORDS)),
+                Step(A, closes("x")),
+                Step(B, appends("x", RECORDS)),
+                Step(B, closes("x")),
             )
         ),
-        Step(A, CountRecords("x"), "r"),
+        Step(A, counts_records("x"), "r"),
     ),
     outcomes=(
         Outcome("all there", "every record is intact", {"r": f"{2 * RECORDS} records"}),
@@ -260,17 +260,17 @@ LOST_UPDATE = Litmus(
     source="Lamport 1979; POSIX has no atomic read-modify-write of a file",
     mounts=2,
     files=(File("x", blocks=0),),
-    before=tuple(Step(who, Open("x", to_write=True)) for who in (A, B)),
+    before=tuple(Step(who, opens("x", to_write=True)) for who in (A, B)),
     setup_description=_X_OPEN,
     program=(
         Race(
             tuple(
                 step
                 for who in (A, B)
-                for step in (Step(who, AddOne("x"), f"by {'AB'[who]}"), Step(who, Close("x")))
+                for step in (Step(who, adds_one("x"), f"by {'AB'[who]}"), Step(who, closes("x")))
             )
         ),
-        Step(A, Number("x"), "r"),
+        Step(A, reads_number("x"), "r"),
     ),
     outcomes=_COUNTED,
     classify=_COUNTING,
@@ -284,7 +284,7 @@ LOCKED_UPDATE = Litmus(
     source="POSIX locks; Gray & Cheriton 1989",
     mounts=2,
     files=(File("x", blocks=0),),
-    before=tuple(Step(who, Open("x", to_write=True)) for who in (A, B)),
+    before=tuple(Step(who, opens("x", to_write=True)) for who in (A, B)),
     setup_description=_X_OPEN,
     program=(
         Race(
@@ -292,14 +292,14 @@ LOCKED_UPDATE = Litmus(
                 step
                 for who in (A, B)
                 for step in (
-                    Step(who, Lock("x")),
-                    Step(who, AddOne("x"), f"by {'AB'[who]}"),
-                    Step(who, Unlock("x")),
-                    Step(who, Close("x")),
+                    Step(who, locks("x")),
+                    Step(who, adds_one("x"), f"by {'AB'[who]}"),
+                    Step(who, unlocks("x")),
+                    Step(who, closes("x")),
                 )
             )
         ),
-        Step(A, Number("x"), "r"),
+        Step(A, reads_number("x"), "r"),
     ),
     outcomes=_COUNTED,
     classify=_COUNTING,

@@ -1,8 +1,7 @@
 """The actions of mounts in a litmus test, as data. Pure.
 
-``description`` describes an action, with the mount as the subject ("B reads x"). An action may
-*see* something: a short text, such as ``new``, ``absent`` or ``2``, from which ``classify`` derives
-the outcome.
+An action may *see* something: a short text, such as ``new``, ``absent`` or ``2``. The outcome of a
+run follows from these observations.
 """
 
 from typing import NamedTuple, TypeAlias
@@ -26,307 +25,146 @@ class File(NamedTuple):
     block_bytes: int = BLOCK_BYTES
 
 
-class Open(NamedTuple):
+class Action(NamedTuple):
+    """A call of the ``method`` of ``Actor``. ``description`` has the mount as its subject, as in "B
+    reads x"."""
+
+    description: str
+    method: str
+    arguments: tuple[object, ...] = ()
+
+
+def opens(file: str, *, to_write: bool = False, to_append: bool = False) -> Action:
     """Open an existing file. A mount has each file open at most once."""
-
-    file: str
-    to_write: bool = False
-    to_append: bool = False
-
-    @property
-    def description(self) -> str:
-        purpose = " to append" if self.to_append else " to write" if self.to_write else ""
-        return f"opens {self.file}{purpose}"
+    purpose = " to append" if to_append else " to write" if to_write else ""
+    return Action(f"opens {file}{purpose}", "open", (file, to_write, to_append))
 
 
-class Close(NamedTuple):
-    file: str
-
-    @property
-    def description(self) -> str:
-        return f"closes {self.file}"
+def closes(file: str) -> Action:
+    return Action(f"closes {file}", "close_file", (file,))
 
 
-class Write(NamedTuple):
+def writes(file: str, word: str, first: int = 0, blocks: int = 1) -> Action:
     """Overwrite blocks with a word, with one write(2) each."""
-
-    file: str
-    word: str
-    first: int = 0
-    blocks: int = 1
-
-    @property
-    def description(self) -> str:
-        many = f" in {self.blocks} writes" if self.blocks > 1 else ""
-        half = f" into block {self.first + 1}" if self.first else ""
-        return f"writes {self.word} to {self.file}{many}{half}"
+    many = f" in {blocks} writes" if blocks > 1 else ""
+    half = f" into block {first + 1}" if first else ""
+    return Action(f"writes {word} to {file}{many}{half}", "write", (file, word, first, blocks))
 
 
-class Read(NamedTuple):
+def reads(file: str) -> Action:
     """Sees the word that all blocks repeat, or ``old x3 new x5``."""
-
-    file: str
-
-    @property
-    def description(self) -> str:
-        return f"reads {self.file}"
+    return Action(f"reads {file}", "read", (file,))
 
 
-class Peek(NamedTuple):
+def peeks(file: str, *, direct: bool = False, beside: bool = False) -> Action:
     """Open, read and close a file. ``direct``: with O_DIRECT. ``beside``: read the file's conflict
     copy instead; sees ``none`` if there is none."""
-
-    file: str
-    direct: bool = False
-    beside: bool = False
-
-    @property
-    def description(self) -> str:
-        if self.beside:
-            return f"reads the conflict copy of {self.file}"
-        return f"opens, reads {self.file}{' with O_DIRECT' if self.direct else ''}"
+    verb = "reads the conflict copy of" if beside else "opens, reads"
+    return Action(f"{verb} {file}{' with O_DIRECT' * direct}", "peek", (file, direct, beside))
 
 
-class TryPeek(NamedTuple):
-    """Like ``Peek``, for a file that may be unavailable offline; sees ``not here`` in that case."""
-
-    file: str
-
-    @property
-    def description(self) -> str:
-        return f"tries to read {self.file}"
+def tries_peek(file: str) -> Action:
+    """Like ``peeks``, for a file that may be unavailable offline; it then sees ``not here``."""
+    return Action(f"tries to read {file}", "try_peek", (file,))
 
 
-class Sync(NamedTuple):
-    file: str
-
-    @property
-    def description(self) -> str:
-        return f"fsync of {self.file}"
+def syncs(file: str) -> Action:
+    return Action(f"fsync of {file}", "sync", (file,))
 
 
-class Size(NamedTuple):
+def gets_size(file: str) -> Action:
     """stat(2); sees the size in blocks."""
-
-    file: str
-
-    @property
-    def description(self) -> str:
-        return f"gets the size of {self.file}"
+    return Action(f"gets the size of {file}", "size", (file,))
 
 
-class Lookup(NamedTuple):
+def looks_up(name: str) -> Action:
     """stat(2); sees ``there`` or ``absent``."""
-
-    name: str
-
-    @property
-    def description(self) -> str:
-        return f"looks up {self.name}"
+    return Action(f"looks up {name}", "look_up", (name,))
 
 
-class Create(NamedTuple):
-    name: str
-
-    @property
-    def description(self) -> str:
-        return f"creates {self.name}"
+def creates(name: str) -> Action:
+    return Action(f"creates {name}", "create", (name,))
 
 
-class Make(NamedTuple):
+def makes(file: str, word: str) -> Action:
     """Write one block to a file, which is created if it does not exist."""
-
-    file: str
-    word: str
-
-    @property
-    def description(self) -> str:
-        return f"creates {self.file} with {self.word}"
+    return Action(f"creates {file} with {word}", "make", (file, word))
 
 
-class Publish(NamedTuple):
+def publishes(file: str, word: str, blocks: int) -> Action:
     """Write a new file, close it, and rename it to the name of the old one."""
-
-    file: str
-    word: str
-    blocks: int
-
-    @property
-    def description(self) -> str:
-        return f"writes another file, renames it to {self.file}"
+    return Action(f"writes another file, renames it to {file}", "publish", (file, word, blocks))
 
 
-class Rename(NamedTuple):
-    old: str
-    new: str
-
-    @property
-    def description(self) -> str:
-        return f"renames {self.old} to {self.new}"
+def renames(old: str, new: str) -> Action:
+    return Action(f"renames {old} to {new}", "rename", (old, new))
 
 
-class Delete(NamedTuple):
-    name: str
-
-    @property
-    def description(self) -> str:
-        return f"deletes {self.name}"
+def deletes(name: str) -> Action:
+    return Action(f"deletes {name}", "delete", (name,))
 
 
-class Append(NamedTuple):
+def appends(file: str, records: int) -> Action:
     """Append records with the name of the mount and a number, to a file opened with O_APPEND."""
-
-    file: str
-    records: int
-
-    @property
-    def description(self) -> str:
-        return f"appends {self.records} records"
+    return Action(f"appends {records} records", "append", (file, records))
 
 
-class CountRecords(NamedTuple):
-    """Sees ``40 records``, all complete and different, or ``torn``. ``beside``: see Peek."""
-
-    file: str
-    beside: bool = False
-
-    @property
-    def description(self) -> str:
-        return f"counts the records {'beside' if self.beside else 'in'} {self.file}"
+def counts_records(file: str, *, beside: bool = False) -> Action:
+    """Sees ``40 records``, all complete and different, or ``torn``. ``beside``: see ``peeks``."""
+    where = "beside" if beside else "in"
+    return Action(f"counts the records {where} {file}", "count_records", (file, beside))
 
 
-class AddOne(NamedTuple):
+def adds_one(file: str) -> Action:
     """Read a number and write it back plus one; sees ``0 to 1``."""
-
-    file: str
-
-    @property
-    def description(self) -> str:
-        return f"adds one to {self.file}"
+    return Action(f"adds one to {file}", "add_one", (file,))
 
 
-class Number(NamedTuple):
+def reads_number(file: str) -> Action:
     """Open a file, read the number in it, and close it; sees the number."""
-
-    file: str
-
-    @property
-    def description(self) -> str:
-        return f"opens, reads {self.file}"
+    return Action(f"opens, reads {file}", "read_number", (file,))
 
 
-class Lock(NamedTuple):
+def locks(file: str) -> Action:
     """flock(2), exclusive, of an open file; waits for the lock."""
-
-    file: str
-
-    @property
-    def description(self) -> str:
-        return f"locks {self.file}"
+    return Action(f"locks {file}", "lock", (file,))
 
 
-class TryLock(NamedTuple):
+def tries_lock(file: str) -> Action:
     """flock(2), exclusive and non-blocking; sees ``got it`` or ``refused``."""
-
-    file: str
-
-    @property
-    def description(self) -> str:
-        return f"tries to lock {self.file}"
+    return Action(f"tries to lock {file}", "try_lock", (file,))
 
 
-class Unlock(NamedTuple):
-    file: str
-
-    @property
-    def description(self) -> str:
-        return f"unlocks {self.file}"
+def unlocks(file: str) -> Action:
+    return Action(f"unlocks {file}", "unlock", (file,))
 
 
-class Map(NamedTuple):
+def maps(file: str) -> Action:
     """mmap(2), shared, of a file that is open for writing."""
-
-    file: str
-
-    @property
-    def description(self) -> str:
-        return f"maps {self.file} into memory"
+    return Action(f"maps {file} into memory", "map", (file,))
 
 
-class Store(NamedTuple):
+def stores(file: str, word: str) -> Action:
     """Change the first block through the mapping."""
-
-    file: str
-    word: str
-
-    @property
-    def description(self) -> str:
-        return f"stores {self.word} in the mapping"
+    return Action(f"stores {word} in the mapping", "store", (file, word))
 
 
-class MapSync(NamedTuple):
-    file: str
-
-    @property
-    def description(self) -> str:
-        return "msync of the mapping"
+def syncs_mapping(file: str) -> Action:
+    return Action("msync of the mapping", "sync_mapping", (file,))
 
 
-class Unmap(NamedTuple):
-    file: str
-
-    @property
-    def description(self) -> str:
-        return "unmaps it"
+def unmaps(file: str) -> Action:
+    return Action("unmaps it", "unmap", (file,))
 
 
-class Disconnect(NamedTuple):
+def disconnects(*, weak: bool = False) -> Action:
     """Take the mount offline. ``weak``: make it weakly connected instead, as on a slow link."""
-
-    weak: bool = False
-
-    @property
-    def description(self) -> str:
-        return "has a slow link" if self.weak else "goes offline"
+    return Action("has a slow link" if weak else "goes offline", "disconnect", (weak,))
 
 
-class Reconnect(NamedTuple):
+def reconnects() -> Action:
     """Reconnect the mount. The step ends when all its changes are reintegrated."""
-
-    @property
-    def description(self) -> str:
-        return "reconnects, sends its changes"
-
-
-Action: TypeAlias = (
-    Open
-    | Close
-    | Write
-    | Read
-    | Peek
-    | TryPeek
-    | Sync
-    | Size
-    | Lookup
-    | Create
-    | Make
-    | Publish
-    | Rename
-    | Delete
-    | Append
-    | CountRecords
-    | AddOne
-    | Number
-    | Lock
-    | TryLock
-    | Unlock
-    | Map
-    | Store
-    | MapSync
-    | Unmap
-    | Disconnect
-    | Reconnect
-)
+    return Action("reconnects, sends its changes", "reconnect")
 
 
 class Step(NamedTuple):

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from .formatting import time_of
 from .model import Event, Run
-from .steps import NAMES, Disconnect, Reconnect
+from .steps import NAMES, disconnects, reconnects
 
 TIME_WIDTH = 58
 LABEL_WIDTH = 138
@@ -27,8 +27,8 @@ BAND = 2 * LINE
 LABEL_CHARACTERS = 21
 SERVERS = "servers"
 TOGETHER = "at the same time"
-_LEAVES = frozenset(Disconnect(weak).description for weak in (False, True))
-_RETURNS = Reconnect().description
+_LEAVES = frozenset(disconnects(weak=weak).description for weak in (False, True))
+_RETURNS = reconnects().description
 
 
 class Line(NamedTuple):

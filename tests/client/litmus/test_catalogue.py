@@ -16,10 +16,8 @@ from tidefs.deploy.fstest.semantics.model import (
 )
 from tidefs.deploy.fstest.semantics.steps import (
     NAMES,
-    Disconnect,
     KillLeader,
     Race,
-    Reconnect,
     Step,
     Until,
 )
@@ -75,7 +73,7 @@ def test_each_test_is_well_formed(test):
     names = [outcome.name for outcome in test.outcomes]
     assert len(set(names)) == len(names)
     cuts = any(
-        isinstance(part, Step) and isinstance(part.action, Disconnect) for part in test.program
+        isinstance(part, Step) and part.action.method == "disconnect" for part in test.program
     )
     assert set(test.guarantees) == ({"coda"} if cuts else set(MODES))
     for guarantee in test.guarantees.values():
@@ -108,9 +106,11 @@ def test_only_the_last_step_measures(test):
 def test_every_disconnected_mount_is_reconnected():
     """Otherwise the next test would start with an offline mount."""
     for test in TESTS:
-        actions = [(type(part.action), part.who) for part in test.program if isinstance(part, Step)]
-        away = [who for kind, who in actions if kind is Disconnect]
-        assert away == [who for kind, who in actions if kind is Reconnect]
+        actions = [
+            (part.action.method, part.who) for part in test.program if isinstance(part, Step)
+        ]
+        away = [who for kind, who in actions if kind == "disconnect"]
+        assert away == [who for kind, who in actions if kind == "reconnect"]
 
 
 def test_most_tests_tell_the_modes_apart():

@@ -15,12 +15,12 @@ from tidefs.deploy.fstest.semantics.steps import (
     A,
     B,
     KillLeader,
-    Lookup,
-    Open,
     Race,
-    Read,
     Step,
     Until,
+    looks_up,
+    opens,
+    reads,
 )
 
 LOCAL_DISKS_MAY = {"rewrite-in-place": {"split"}, "rewrite-read-whole": {"split"}}
@@ -119,7 +119,7 @@ def test_an_unmeasured_run_does_not_poll(on_local_disk):
 
 
 def test_a_failed_call_is_an_outcome(on_local_disk):
-    test = CATALOGUE["own-write"]._replace(program=(Step(A, Open("missing")),))
+    test = CATALOGUE["own-write"]._replace(program=(Step(A, opens("missing")),))
     run = on_local_disk().run(test, 0, measure=False)
     assert run.outcome == FAILED
     assert "No such file" in run.events[0].seen
@@ -139,9 +139,9 @@ def test_the_duration_of_staleness_is_measured(on_local_disk, tmp_path, monkeypa
     found = os.stat
     monkeypatch.setattr(os, "stat", stat)
     program = (
-        Step(A, Lookup("other")),
-        Step(B, Lookup("late"), "r"),
-        Until(B, Lookup("late"), "there"),
+        Step(A, looks_up("other")),
+        Step(B, looks_up("late"), "r"),
+        Until(B, looks_up("late"), "there"),
     )
     test = CATALOGUE["create-seen"]._replace(program=program)
     run = on_local_disk().run(test, 0, measure=True)
@@ -191,7 +191,7 @@ def test_leader_kills_are_recorded(on_local_disk):
     run = on_local_disk(faults).run(test, 0, measure=False)
     assert [event.who for event in run.events].count(None) == faults.count == len(test.program)
     only = Deaths()
-    program = (Step(A, Open("x")), KillLeader(), Race((Step(A, Read("x"), "r"),)))
+    program = (Step(A, opens("x")), KillLeader(), Race((Step(A, reads("x"), "r"),)))
     test = CATALOGUE["own-write"]._replace(program=program)
     run = on_local_disk(only).run(test, 0, measure=False)
     assert [event.description for event in run.events] == ["opens x", LEADER_DIES, "reads x"]

@@ -6,7 +6,7 @@ from xml.etree import ElementTree
 import pytest
 from hypothesis import given
 from tidefs.deploy.fstest.semantics.model import Event, Run
-from tidefs.deploy.fstest.semantics.steps import Disconnect, Reconnect
+from tidefs.deploy.fstest.semantics.steps import disconnects, reconnects
 from tidefs.deploy.fstest.semantics.svg import drawn
 from tidefs.deploy.fstest.semantics.timeline import (
     GAP,
@@ -104,9 +104,9 @@ def test_a_race_has_a_band_and_its_round_trips_span_all_steps():
 def test_a_disconnected_mount_has_a_different_line_until_it_reconnects():
     words = [
         "opens x",
-        Disconnect().description,
+        disconnects().description,
         "writes B to x",
-        Reconnect().description,
+        reconnects().description,
         "reads x",
     ]
     events = [Event(1, text, "", at * 10, at * 10 + 5) for at, text in enumerate(words)]

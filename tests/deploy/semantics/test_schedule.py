@@ -13,7 +13,7 @@ from tidefs.deploy.fstest.semantics.mounts import Site
 from tidefs.deploy.fstest.semantics.plan import plan_of
 from tidefs.deploy.fstest.semantics.run import StoppedError
 from tidefs.deploy.fstest.semantics.schedule import Schedule
-from tidefs.deploy.fstest.semantics.steps import A, B, Lookup, Step, Until
+from tidefs.deploy.fstest.semantics.steps import A, B, Step, Until, looks_up
 
 MODES = ("nfs", "afs")
 TESTS = [CATALOGUE[name] for name in ("create-seen", "delete-seen", "iriw")]
@@ -62,7 +62,7 @@ def test_without_overlap_the_tests_run_in_sequence(tmp_path):
 
 def test_a_failure_is_raised_and_ends_the_waits_of_other_tests(tmp_path, monkeypatch):
     monkeypatch.setattr(run, "UNTIL_MAX_MS", 100_000)
-    endless = TESTS[0]._replace(program=(Step(A, Lookup("x")), Until(B, Lookup("x"), "there")))
+    endless = TESTS[0]._replace(program=(Step(A, looks_up("x")), Until(B, looks_up("x"), "there")))
     meeting = threading.Barrier(2 * len(MODES), timeout=30)
     stopped = threading.Semaphore(0)
 
