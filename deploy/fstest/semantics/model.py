@@ -20,11 +20,13 @@ Trips: TypeAlias = Mapping[str, int]
 
 
 class Outcome(NamedTuple):
-    """One possible outcome. ``example``: observations that lead to it."""
+    """One possible outcome. ``example``: observations that lead to it. ``others``: further such
+    observations."""
 
     name: str
     description: str
     example: Seen
+    others: tuple[Seen, ...] = ()
 
 
 class Guarantee(NamedTuple):
@@ -40,7 +42,8 @@ class Litmus(NamedTuple):
 
     ``outcomes`` are ordered from that of a local disk to the one that differs most from it.
     ``guarantees`` has an entry for each mode that supports the test. A test with ``repeats`` is a
-    race. The setup steps in ``before`` are summarised in the report, not shown.
+    race. The setup steps in ``before`` are summarised in the report, not shown. ``classify`` names
+    the outcome of a test whose observations are too many to list in ``outcomes``.
     """
 
     name: str
@@ -50,8 +53,8 @@ class Litmus(NamedTuple):
     files: tuple[File, ...]
     program: tuple[Part, ...]
     outcomes: tuple[Outcome, ...]
-    classify: Callable[[Seen], str]
     guarantees: Mapping[str, Guarantee]
+    classify: Callable[[Seen], str] | None = None
     repeats: int = 1
     kills: bool = False
     before: tuple[Step, ...] = ()
@@ -167,5 +170,10 @@ def outcome_of(test: Litmus, seen: Seen) -> str:
     """The name of the outcome."""
     if any(value.startswith(ERROR_PREFIX) for value in seen.values()):
         return FAILED
-    name = test.classify(seen)
-    return name if name in {one.name for one in test.outcomes} else UNFORESEEN
+    for outcome in test.outcomes:
+        if test.classify is not None:
+            if test.classify(seen) == outcome.name:
+                return outcome.name
+        elif any(one.items() <= seen.items() for one in (outcome.example, *outcome.others)):
+            return outcome.name
+    return UNFORESEEN

@@ -1,9 +1,9 @@
 """Litmus tests of when the data written to one file becomes visible to other mounts. Pure."""
 
 from ....fs.limits import KIB
-from .classify import by, first_new, whole_or_mixed
+from .contents import words_of
 from .guarantees import MODES, guaranteed
-from .model import Litmus, Outcome
+from .model import UNFORESEEN, Litmus, Outcome, Seen
 from .steps import (
     A,
     B,
@@ -25,7 +25,6 @@ from .steps import (
     writes,
 )
 
-_OLD_OR_NEW = {"old": "old", "new": "new"}
 _LARGE = File("x", blocks=7, block_bytes=128 * KIB)
 
 OWN_WRITE = Litmus(
@@ -44,7 +43,6 @@ OWN_WRITE = Litmus(
         Outcome("new", "A reads its own write", {"r": "new"}),
         Outcome("old", "A reads the old data", {"r": "old"}),
     ),
-    classify=by("r", _OLD_OR_NEW),
     guarantees=guaranteed(
         uncached=("new", "read"), nfs=("new", "own"), strict=("new", "order"), afs=("new", "own")
     ),
@@ -66,7 +64,6 @@ READ_AFTER_WRITE = Litmus(
         Outcome("new", "B sees what A has written", {"r": "new"}),
         Outcome("old", "B still sees the old data", {"r": "old"}),
     ),
-    classify=by("r", _OLD_OR_NEW),
     guarantees=guaranteed(
         uncached=("new", "write"),
         nfs=("new | old", "write"),
@@ -94,7 +91,6 @@ READ_AFTER_CLOSE = Litmus(
         Outcome("new", "B sees what A has written", {"r": "new"}),
         Outcome("old", "B still sees the old data", {"r": "old"}),
     ),
-    classify=by("r", _OLD_OR_NEW),
     guarantees=guaranteed(
         uncached=("new", "write"),
         nfs=("new", "close"),
@@ -122,7 +118,6 @@ ALREADY_OPEN = Litmus(
         Outcome("new", "B sees the change in the file it has open", {"r": "new"}),
         Outcome("old", "B keeps seeing the file as it was", {"r": "old"}),
     ),
-    classify=by("r", _OLD_OR_NEW),
     guarantees=guaranteed(
         uncached=("new", "read"),
         nfs=("new | old", "read"),
@@ -150,7 +145,6 @@ EMPTY_WHEN_OPENED = Litmus(
         Outcome("new", "B reads what A has filled the file with", {"r": "new"}),
         Outcome("nothing", "B reads nothing: the file was empty", {"r": "nothing"}),
     ),
-    classify=by("r", {"new": "new", "nothing": "nothing"}),
     guarantees=guaranteed(
         uncached=("new", "read"),
         nfs=("new | nothing", "read"),
@@ -174,17 +168,8 @@ SIZE_WHILE_WRITING = Litmus(
     ),
     outcomes=(
         Outcome("all of it", "B sees the new size", {"r": "4 blocks"}),
-        Outcome("some of it", "B sees a size in between", {"r": "2 blocks"}),
+        Outcome("some of it", "B sees a size in between", {"r": "2 blocks"}, ({"r": "3 blocks"},)),
         Outcome("none of it", "B sees the old size", {"r": "1 block"}),
-    ),
-    classify=by(
-        "r",
-        {
-            "4 blocks": "all of it",
-            "3 blocks": "some of it",
-            "2 blocks": "some of it",
-            "1 block": "none of it",
-        },
     ),
     guarantees=guaranteed(
         uncached=("all of it", "names"),
@@ -214,7 +199,6 @@ LAST_CLOSE = Litmus(
         Outcome("A's", "the last close wins (A)", {"r": "A"}),
         Outcome("lost", "neither: both writes are lost", {"r": "old"}),
     ),
-    classify=by("r", {"B": "B's", "A": "A's", "old": "lost"}),
     guarantees=guaranteed(
         uncached=("B's", "writers"),
         nfs=("B's | A's", "writers"),
@@ -243,7 +227,6 @@ TWO_HALVES = Litmus(
         Outcome("only A's", "B's half is lost: A closed last", {"r": "A old"}),
         Outcome("only B's", "A's half is lost, though A closed last", {"r": "old B"}),
     ),
-    classify=by("r", {"A B": "both", "A old": "only A's", "old B": "only B's"}),
     guarantees=guaranteed(
         uncached=("both", "writers"),
         nfs=("both", "writers"),
@@ -251,6 +234,16 @@ TWO_HALVES = Litmus(
         afs=("only A's", "writers"),
     ),
 )
+
+
+def _whole_or_mixed(seen: Seen) -> str:
+    """Classify a read as ``old``, ``new``, ``mixed`` (blocks of both versions), or ``split`` (both
+    versions within one block, which a single call wrote)."""
+    words = words_of(seen.get("r", ""))
+    if words == {"old", "new"}:
+        return "split" if "/" in seen["r"] else "mixed"
+    return words.pop() if len(words) == 1 else UNFORESEEN
+
 
 _PUBLISHED = (
     Outcome("new", "B sees all of the new file", {"r": "new"}),
@@ -276,7 +269,7 @@ REWRITE_IN_PLACE = Litmus(
         ),
     ),
     outcomes=_PUBLISHED,
-    classify=whole_or_mixed("r"),
+    classify=_whole_or_mixed,
     guarantees=guaranteed(
         uncached=("new | old | mixed | split", "read"),
         nfs=("new | old | mixed | split", "write"),
@@ -316,7 +309,7 @@ PUBLISH_BY_RENAME = Litmus(
     files=(_LARGE,),
     program=(Race((Step(A, publishes("x", "new", _LARGE.blocks)), Step(B, peeks("x"), "r"))),),
     outcomes=_PUBLISHED,
-    classify=whole_or_mixed("r"),
+    classify=_whole_or_mixed,
     guarantees=guaranteed(**dict.fromkeys(MODES, ("new | old", "rename"))),
     repeats=8,
 )
@@ -346,7 +339,6 @@ MAPPED = Litmus(
         ),
         Outcome("never", "B does not see it at all", {"r1": "old", "r2": "old", "r3": "old"}),
     ),
-    classify=first_new(("r1", "r2", "r3"), ("at once", "after msync", "after close"), "never"),
     guarantees=guaranteed(
         uncached=("at once | after msync", "mmap"),
         nfs=("at once | after msync", "mmap"),

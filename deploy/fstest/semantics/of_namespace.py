@@ -1,6 +1,5 @@
 """Litmus tests of namespace changes, and of a leader failure. Pure."""
 
-from .classify import by, table
 from .guarantees import MODES, guaranteed
 from .model import Litmus, Outcome
 from .steps import (
@@ -41,7 +40,6 @@ CREATE_SEEN = Litmus(
         Outcome("there", "B finds it", {"r": "there"}),
         Outcome("not yet", "B still has a stale negative entry", {"r": "absent"}),
     ),
-    classify=by("r", {"there": "there", "absent": "not yet"}),
     guarantees=guaranteed(
         uncached=("there", "names"),
         nfs=("there | not yet", "names"),
@@ -66,7 +64,6 @@ DELETE_SEEN = Litmus(
         Outcome("gone", "B sees the deletion", {"r": "absent"}),
         Outcome("not yet", "B still has a stale entry", {"r": "there"}),
     ),
-    classify=by("r", {"absent": "gone", "there": "not yet"}),
     guarantees=guaranteed(
         uncached=("gone", "names"),
         nfs=("gone | not yet", "names"),
@@ -94,15 +91,6 @@ RENAME_SEEN = Litmus(
         Outcome("not yet", "B finds it by its old name only", {"x": "there", "y": "absent"}),
         Outcome("both", "B finds it by both names", {"x": "there", "y": "there"}),
         Outcome("neither", "B finds it by neither name", {"x": "absent", "y": "absent"}),
-    ),
-    classify=table(
-        ("x", "y"),
-        {
-            ("absent", "there"): "moved",
-            ("there", "absent"): "not yet",
-            ("there", "there"): "both",
-            ("absent", "absent"): "neither",
-        },
     ),
     guarantees=guaranteed(
         uncached=("moved", "names"),
@@ -137,15 +125,6 @@ LEADER_DIES = Litmus(
         Outcome("lock lost", "B gets the lock that A holds", {"r": "new", "lock": "got it"}),
         Outcome("bytes lost", "A's data is lost", {"r": "old", "lock": "refused"}),
         Outcome("all lost", "A's data and lock are lost", {"r": "old", "lock": "got it"}),
-    ),
-    classify=table(
-        ("r", "lock"),
-        {
-            ("new", "refused"): "all",
-            ("new", "got it"): "lock lost",
-            ("old", "refused"): "bytes lost",
-            ("old", "got it"): "all lost",
-        },
     ),
     guarantees=guaranteed(**dict.fromkeys(MODES, ("all", "failover"))),
     kills=True,

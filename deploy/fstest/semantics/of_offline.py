@@ -1,10 +1,9 @@
 """Litmus tests of offline work: mount B disconnects, works offline, and reconnects. Pure."""
 
-from collections.abc import Mapping
+from functools import partial
 
-from .classify import by_example
 from .guarantees import offline_guarantee
-from .model import Guarantee, Litmus, Outcome
+from .model import Litmus, Outcome
 from .steps import (
     A,
     B,
@@ -43,19 +42,7 @@ def _rewrites(who: int, word: str) -> tuple[Step, ...]:
     )
 
 
-def _litmus(
-    name: str,
-    question: str,
-    source: str,
-    files: tuple[File, ...],
-    program: tuple[Step, ...],
-    outcomes: tuple[Outcome, ...],
-    guarantees: Mapping[str, Guarantee],
-) -> Litmus:
-    """Build a test with two mounts that is classified by the examples of its outcomes."""
-    classify = by_example(outcomes)
-    return Litmus(name, question, source, 2, files, program, outcomes, classify, guarantees)
-
+_litmus = partial(Litmus, mounts=2)
 
 CACHED = _litmus(
     name="cut-off-cached",

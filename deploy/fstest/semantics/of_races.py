@@ -3,9 +3,8 @@
 The files x and y stand for variables, the mounts for processors.
 """
 
-from .classify import by, disagreement, table
 from .guarantees import MODES, guaranteed
-from .model import Litmus, Outcome
+from .model import UNFORESEEN, Litmus, Outcome, Seen
 from .steps import (
     A,
     B,
@@ -63,17 +62,13 @@ STORE_BUFFERING = Litmus(
     ),
     outcomes=(
         Outcome("both see", "each sees the other's write", {"r1": "new", "r2": "new"}),
-        Outcome("one sees", "one of them sees the other's write", {"r1": "new", "r2": "old"}),
+        Outcome(
+            "one sees",
+            "one of them sees the other's write",
+            {"r1": "new", "r2": "old"},
+            ({"r1": "old", "r2": "new"},),
+        ),
         Outcome("none sees", "both miss the other's write", {"r1": "old", "r2": "old"}),
-    ),
-    classify=table(
-        ("r1", "r2"),
-        {
-            ("new", "new"): "both see",
-            ("new", "old"): "one sees",
-            ("old", "new"): "one sees",
-            ("old", "old"): "none sees",
-        },
     ),
     guarantees=guaranteed(
         uncached=("both see | one sees", "write"),
@@ -86,17 +81,13 @@ STORE_BUFFERING = Litmus(
 
 _PASSED = (
     Outcome("both", "B sees the flag and the data", {"flag": "new", "data": "new"}),
-    Outcome("too early", "B does not see the flag yet", {"flag": "old", "data": "old"}),
+    Outcome(
+        "too early",
+        "B does not see the flag yet",
+        {"flag": "old", "data": "old"},
+        ({"flag": "old", "data": "new"},),
+    ),
     Outcome("flag only", "B sees the flag, but not the data", {"flag": "new", "data": "old"}),
-)
-_PASSING = table(
-    ("flag", "data"),
-    {
-        ("new", "new"): "both",
-        ("old", "old"): "too early",
-        ("old", "new"): "too early",
-        ("new", "old"): "flag only",
-    },
 )
 
 MESSAGE_PASSING = Litmus(
@@ -119,7 +110,6 @@ MESSAGE_PASSING = Litmus(
         ),
     ),
     outcomes=_PASSED,
-    classify=_PASSING,
     guarantees=guaranteed(
         uncached=("both | too early", "write"),
         nfs=("both | too early | flag only", "read"),
@@ -154,7 +144,6 @@ MESSAGE_PASSING_CLOSED = Litmus(
         ),
     ),
     outcomes=_PASSED,
-    classify=_PASSING,
     guarantees=guaranteed(
         uncached=("both | too early", "write"),
         nfs=("both | too early", "close"),
@@ -163,6 +152,17 @@ MESSAGE_PASSING_CLOSED = Litmus(
     ),
     repeats=12,
 )
+
+
+def _disagreement(seen: Seen) -> str:
+    """IRIW: C reads x (r1), then y (r2); D reads y (r3), then x (r4)."""
+    r1, r2, r3, r4 = (seen.get(name, "") for name in ("r1", "r2", "r3", "r4"))
+    if not {r1, r2, r3, r4} <= {"old", "new"}:
+        return UNFORESEEN
+    if (r1, r2, r3, r4) == ("new", "old", "new", "old"):
+        return "disagree"
+    return "nothing seen" if {r1, r2, r3, r4} == {"old"} else "agree"
+
 
 IRIW = Litmus(
     name="iriw",
@@ -201,7 +201,7 @@ IRIW = Litmus(
             {"r1": "new", "r2": "old", "r3": "new", "r4": "old"},
         ),
     ),
-    classify=disagreement,
+    classify=_disagreement,
     guarantees=guaranteed(
         uncached=("agree | nothing seen | disagree", "read"),
         nfs=("agree | nothing seen | disagree", "read"),
@@ -235,10 +235,6 @@ APPENDING = Litmus(
         Outcome("one's lost", "only the records of one mount survive", {"r": f"{RECORDS} records"}),
         Outcome("torn", "records have overwritten each other", {"r": "torn"}),
     ),
-    classify=by(
-        "r",
-        {f"{2 * RECORDS} records": "all there", f"{RECORDS} records": "one's lost", "torn": "torn"},
-    ),
     guarantees=guaranteed(
         uncached=("all there", "append"),
         nfs=("all there", "append"),
@@ -252,7 +248,6 @@ _COUNTED = (
     Outcome("both count", "the number is 2", {"r": "2"}),
     Outcome("one is lost", "the number is 1: an update is lost", {"r": "1"}),
 )
-_COUNTING = by("r", {"2": "both count", "1": "one is lost"})
 
 LOST_UPDATE = Litmus(
     name="lost-update",
@@ -273,7 +268,6 @@ LOST_UPDATE = Litmus(
         Step(A, reads_number("x"), "r"),
     ),
     outcomes=_COUNTED,
-    classify=_COUNTING,
     guarantees=guaranteed(**dict.fromkeys(MODES, ("both count | one is lost", "no lock"))),
     repeats=6,
 )
@@ -302,7 +296,6 @@ LOCKED_UPDATE = Litmus(
         Step(A, reads_number("x"), "r"),
     ),
     outcomes=_COUNTED,
-    classify=_COUNTING,
     guarantees=guaranteed(**dict.fromkeys(MODES, ("both count", "lock"))),
     repeats=6,
 )
