@@ -2,14 +2,14 @@
 
 import errno
 import os
-import signal
 import subprocess
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import IO
 
 from ...interruption import interruption
+from ..stress.process_group import ProcessGroup
 from .timer import Timer
 
 POLL_S = 0.1
@@ -35,33 +35,25 @@ def run(
     """Return the output of a program. Of the user's environment it gets only PATH, so that GIT_DIR
     or TAR_OPTIONS cannot direct it to other files."""
     name = command[0]
-    try:
-        process = subprocess.Popen(
-            command,
-            cwd=directory,
-            env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C", **(variables or {})},
-            stdin=stdin or subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            errors="replace",
-            start_new_session=True,
-        )
-    except FileNotFoundError as error:
-        if error.filename != name:
-            raise
-        raise NotMeasuredError(f"{name} is not installed") from None
-    with process:
+    env = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C", **(variables or {})}
+    streams = {"stdin": stdin or subprocess.DEVNULL, "stderr": subprocess.PIPE}
+    with timer.paused():
+        group = ProcessGroup()
+    with ExitStack() as reaping:
         try:
+            process = reaping.enter_context(group.start(command, cwd=directory, env=env, **streams))
             while (texts := _output(process)) is None:
                 interruption.check()
                 if timer.seconds() > timeout_s:
                     raise NotMeasuredError(f"{name} needs more time: raise --duration")
+        except FileNotFoundError as error:
+            if error.filename != name:
+                raise
+            raise NotMeasuredError(f"{name} is not installed") from None
         finally:
-            if process.returncode is None:
-                with suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
-    output, complaint = texts
+            with timer.paused():
+                group.close()
+    output, complaint = (text.decode(errors="replace") for text in texts)
     if process.returncode == 0:
         return output
     for number in (errno.ENOSPC, errno.EDQUOT):
@@ -71,7 +63,7 @@ def run(
     raise ProgramError(f"{name} failed with exit code {process.returncode}: {first_line}")
 
 
-def _output(process: "subprocess.Popen[str]") -> tuple[str, str] | None:
+def _output(process: "subprocess.Popen[bytes]") -> tuple[bytes, bytes] | None:
     try:
         return process.communicate(timeout=POLL_S)
     except subprocess.TimeoutExpired:

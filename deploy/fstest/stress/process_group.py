@@ -5,16 +5,34 @@ import signal
 import subprocess
 import threading
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
+from typing import Any
 
 TAIL_BYTES = 8_192
 TERMINATE_S = 5
 DRAIN_S = 1
-_GUARD = ("sh", "-c", "trap '' TERM; read line; kill -KILL 0")
+_GUARD = ("/bin/sh", "-c", "trap '' TERM; read line; kill -KILL 0")
 """The leader of the group. It kills the group when its input ends, as when the caller is killed."""
 _IN_DIRECTORY = ("sh", "-c", 'cd "$0" && exec "$@"')
 """Popen's ``cwd`` would block the caller for as long as the mount blocks."""
+
+
+class ProcessGroup:
+    """Programs that end at ``close``, with all their processes. Ctrl-C does not reach them."""
+
+    def __init__(self) -> None:
+        self._guard = subprocess.Popen(_GUARD, stdin=subprocess.PIPE, process_group=0)
+        self.id = self._guard.pid
+
+    def start(self, line: Sequence[str | Path], **options: Any) -> "subprocess.Popen[bytes]":
+        """Start a program with the options of Popen, and a pipe for its output."""
+        return subprocess.Popen(line, stdout=subprocess.PIPE, process_group=self.id, **options)
+
+    def close(self) -> None:
+        """Kill what still runs."""
+        with self._guard:
+            pass  # the guard reads the end of its input
 
 
 class Program:
@@ -60,16 +78,14 @@ def running(
     line: Sequence[str], directory: Path, variables: Mapping[str, str]
 ) -> Iterator[Program]:
     """Start the program in ``directory``, without input, and with additional ``variables``."""
-    with subprocess.Popen(_GUARD, stdin=subprocess.PIPE, process_group=0) as guard:
-        process = subprocess.Popen(
+    with closing(ProcessGroup()) as group:
+        process = group.start(
             [*_IN_DIRECTORY, directory, *line],
             stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             env={**os.environ, **variables},
-            process_group=guard.pid,
         )
-        program = Program(process, guard.pid)
+        program = Program(process, group.id)
         try:
             yield program
         finally:
