@@ -1,1 +1,1 @@
-"""What the HTML reports of the commands share."""
+"""What the reports of the commands share."""

@@ -1,7 +1,10 @@
-"""The frame of a self-contained HTML page. Pure."""
+"""The frame and the elements of a self-contained HTML page. Pure."""
 
 from collections.abc import Iterable
 from html import escape
+
+GOOD, BAD = "\N{CHECK MARK}", "\N{MULTIPLICATION X}"
+"""Symbols that supplement the colours, for readers with red-green colour blindness."""
 
 
 def document(title: str, sheet: str, body: Iterable[str]) -> str:
@@ -22,3 +25,8 @@ def document(title: str, sheet: str, body: Iterable[str]) -> str:
 def sign(symbol: str, meaning: str) -> str:
     """A symbol that supplements a colour. Screen readers speak ``meaning``."""
     return f'<span class="sign" role="img" aria-label="{escape(meaning)}">{symbol}</span>'
+
+
+def section(title: str, parts: Iterable[str]) -> list[str]:
+    """A section with a heading. The arguments are HTML."""
+    return [f"<section><h2>{title}</h2>", *parts, "</section>"]

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
 
+from ..pages.tables import aligned
 from .formatting import UNKNOWN
 from .guarantees import STRICT
 from .model import Litmus, Result
@@ -43,8 +44,7 @@ def _block(
     """A heading and one row for each test, all of the same length."""
     rows = [["TEST", *headings.values()]]
     rows += [[test, *(signs.get((test, mode), UNKNOWN) for mode in headings)] for test in tests]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return [" ".join(map(str.ljust, row, widths)) for row in rows]
+    return aligned(rows, " ")
 
 
 def _sign(result: Result) -> str:

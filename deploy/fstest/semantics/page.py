@@ -5,7 +5,8 @@ from html import escape
 from itertools import groupby
 from typing import NamedTuple
 
-from ..pages.document import document, sign
+from ..pages.document import BAD, GOOD, document, section, sign
+from ..pages.tables import as_html
 from .formatting import (
     ALLOWED,
     FORBIDDEN,
@@ -23,9 +24,7 @@ from .style import SHEET
 from .svg import drawn
 from .timeline import lay_out, width_of
 
-SIGNS = {ALLOWED: "\N{CHECK MARK}", FORBIDDEN: "\N{MULTIPLICATION X}"}
-"""Symbols that supplement the colours, for readers with red-green colour blindness."""
-
+SIGNS = {ALLOWED: GOOD, FORBIDDEN: BAD}
 _DOT = " \N{MIDDLE DOT} "
 
 _NEEDS_SERVERS = "waits for its servers"
@@ -64,8 +63,8 @@ def page(heading: Heading, results: Sequence[Result]) -> str:
         SHEET,
         (
             *_front(heading, results, modes),
-            *_overview(tests, modes),
-            *_legend(),
+            _overview(tests, modes),
+            *section("How to read the diagrams", _legend()),
             *(part for one in tests for part in _section(one)),
         ),
     )
@@ -95,17 +94,16 @@ def _sign(kind: str) -> str:
     return sign(SIGNS.get(kind, ""), kind)
 
 
-def _overview(tests: Sequence[Sequence[Result]], modes: Sequence[str]) -> Iterator[str]:
+def _overview(tests: Sequence[Sequence[Result]], modes: Sequence[str]) -> str:
     heads = "".join(f'<th scope="col"><code>{mode}</code></th>' for mode in modes)
-    yield f'<table><thead><tr><th scope="col">Experiment</th>{heads}</tr></thead><tbody>'
+    rows = []
     for results in tests:
         test = results[0].test
         link = f'<a href="#{test.name}">{test.name}</a>'
-        yield f'<tr><th scope="row">{link}<small>{escape(test.question)}</small></th>'
         found = {result.mode: result for result in results}
-        yield "".join(_cell(found.get(mode)) for mode in modes)
-        yield "</tr>"
-    yield "</tbody></table>"
+        cells = "".join(_cell(found.get(mode)) for mode in modes)
+        rows.append(f'<th scope="row">{link}<small>{escape(test.question)}</small></th>{cells}')
+    return as_html(f'<th scope="col">Experiment</th>{heads}', rows)
 
 
 def _cell(result: Result | None) -> str:
@@ -137,7 +135,6 @@ def _times(text: str) -> str:
 
 
 def _legend() -> Iterator[str]:
-    yield "<section><h2>How to read the diagrams</h2>"
     yield (
         "<p>Time goes down. Each mount has a line, and a step is a bar on it, from the call to its"
         " return; two bars stand side by side when they happened at the same time. Distances are"
@@ -149,7 +146,7 @@ def _legend() -> Iterator[str]:
     )
     for word, meaning in _GLOSSARY.items():
         yield f"<dt>{word}</dt><dd>{meaning}</dd>"
-    yield "</dl></section>"
+    yield "</dl>"
 
 
 def _section(results: Sequence[Result]) -> Iterator[str]:

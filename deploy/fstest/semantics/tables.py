@@ -2,8 +2,8 @@
 
 import textwrap
 from collections.abc import Iterator, Sequence
-from itertools import zip_longest
 
+from ..pages.tables import aligned, folded
 from .formatting import (
     UNKNOWN,
     complaint,
@@ -74,9 +74,5 @@ def _cells(result: Result) -> list[str]:
 
 
 def _row(cells: Sequence[str]) -> Iterator[str]:
-    wrapped = [
-        textwrap.wrap(cell, width) or [""] for cell, (_, width) in zip(cells, _COLUMNS, strict=True)
-    ]
-    for line in zip_longest(*wrapped, fillvalue=""):
-        padded = [part.ljust(width) for part, (_, width) in zip(line, _COLUMNS, strict=True)]
-        yield "  ".join(padded).rstrip()
+    widths = [width for _, width in _COLUMNS]
+    return map(str.rstrip, aligned(folded(cells, widths, at_hyphens=True), "  ", widths))

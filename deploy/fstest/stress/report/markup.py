@@ -3,15 +3,12 @@
 from html import escape
 
 from ....console import on_one_line
-from ...pages.document import sign
+from ...pages.document import BAD, GOOD, sign
+from ...pages.tables import as_html
 from ..model import Verdict
 from .summary import Table
 
-SIGNS = {
-    Verdict.PASSED: "\N{CHECK MARK}",
-    Verdict.UNKNOWN: "?",
-    Verdict.VIOLATED: "\N{MULTIPLICATION X}",
-}
+SIGNS = {Verdict.PASSED: GOOD, Verdict.UNKNOWN: "?", Verdict.VIOLATED: BAD}
 
 
 def as_text(text: str) -> str:
@@ -36,11 +33,8 @@ def html_table(content: Table) -> str:
         f'<th scope="col" class="{kind}">{as_text(name)}</th>'
         for kind, name in zip(kinds, content.heading, strict=True)
     )
-    rows = "\n".join(f"<tr>{''.join(map(_cell, kinds, row))}</tr>" for row in content.rows)
-    return (
-        f'<div class="scrolls"><table><thead><tr>{heading}</tr></thead>'
-        f"<tbody>{rows}</tbody></table></div>"
-    )
+    rows = ("".join(map(_cell, kinds, row)) for row in content.rows)
+    return f'<div class="scrolls">{as_html(heading, rows)}</div>'
 
 
 def _cell(kind: str, text: str) -> str:

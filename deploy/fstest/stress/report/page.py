@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 
 from ....console import count
-from ...pages.document import document
+from ...pages.document import document, section
 from ..model import Check
 from ..outcome import Outcome
 from . import summary
@@ -24,19 +24,15 @@ def page(outcome: Outcome) -> str:
     body = [
         *_front(outcome),
         *(part for check in summary.findings(outcome) for part in _finding(outcome, check)),
-        *_section("Faults, throughput and latency", _over_time(outcome)),
-        *_section(
+        *section("Faults, throughput and latency", _over_time(outcome)),
+        *section(
             "Checks", [html_table(summary.check_table(outcome)) or "<p>Nothing was checked.</p>"]
         ),
-        *_section("Excuses", _excuses(outcome)),
-        *_section("Workloads", [html_table(summary.workload_table(outcome))]),
-        *_section("Faults", _faults(outcome)),
+        *section("Excuses", _excuses(outcome)),
+        *section("Workloads", [html_table(summary.workload_table(outcome))]),
+        *section("Faults", _faults(outcome)),
     ]
     return document(f"{TITLE}: {outcome.verdict.value}", SHEET, body)
-
-
-def _section(title: str, parts: Iterable[str]) -> list[str]:
-    return [f"<section><h2>{title}</h2>", *parts, "</section>"]
 
 
 def _paragraphs(sentences: Iterable[str]) -> list[str]:

@@ -2,9 +2,10 @@
 
 import textwrap
 from collections.abc import Iterable
-from itertools import zip_longest
+from itertools import repeat
 
-from ....console import on_one_line, table
+from ....console import on_one_line
+from ...pages.tables import aligned, folded
 from ..model import Check
 from ..outcome import Outcome
 from . import summary
@@ -40,21 +41,12 @@ def _wrapped(sentences: Iterable[str]) -> list[str]:
     return [line for sentence in sentences for line in wrapper.wrap(on_one_line(sentence))]
 
 
-def _folded(row: list[str]) -> list[list[str]]:
-    """Continue long cells in further rows, so that one cell does not widen the whole table."""
-    cells = [textwrap.wrap(on_one_line(cell), CELL_WIDTH, break_on_hyphens=False) for cell in row]
-    return [[*line] for line in zip_longest(*cells, fillvalue="")]
-
-
 def _aligned(content: summary.Table) -> list[str]:
     if not content.rows:
         return []
-    rows = [line for row in (content.heading, *content.rows) for line in _folded(row)]
-    for column in content.numeric:
-        width = max(len(row[column]) for row in rows)
-        for row in rows:
-            row[column] = row[column].rjust(width)
-    return table(rows)
+    cells = ([*map(on_one_line, row)] for row in (content.heading, *content.rows))
+    rows = [line for row in cells for line in folded(row, repeat(CELL_WIDTH), at_hyphens=False)]
+    return [line.rstrip() for line in aligned(rows, "  ", right=content.numeric)]
 
 
 def _finding(outcome: Outcome, check: Check) -> list[str]:
