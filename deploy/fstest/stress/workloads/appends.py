@@ -1,7 +1,7 @@
 """All mounts append numbered records with checksums to the same files, with O_APPEND."""
 
 import os
-from dataclasses import dataclass, field
+from dataclasses import replace
 from itertools import count
 
 from ..checkers.appended import COMPLETE, INTACT, ORDERED, Append, AppendChecker, Contents, record
@@ -10,7 +10,7 @@ from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload
 from .file_calls import write_all
-from .sharing import SharedFiles, commit
+from .sharing import Handle, SharedFiles, commit
 
 NAME = "appends"
 FILES = {"log-1": 1.0, "log-2": 0.2}
@@ -18,15 +18,6 @@ FILES = {"log-1": 1.0, "log-2": 0.2}
 SYNCS = 0.4
 PADDING_MAX_BYTES = 400
 """A file outgrows the inline limit after about 80 records."""
-
-
-@dataclass
-class _Handle:
-    """An open file. ``is_synced``: fsync has followed the last of the ``appends``."""
-
-    descriptor: int
-    appends: list[Append] = field(default_factory=list)
-    is_synced: bool = False
 
 
 class Appends(Workload):
@@ -38,8 +29,7 @@ class Appends(Workload):
         super().__init__(setting, workers)
         self._shared = SharedFiles(workers)
         self._numbers = count(1)
-        self._appends: dict[str, list[Append]] = {name: [] for name in FILES}
-        self._handles: dict[Worker, dict[str, _Handle]] = {worker: {} for worker in workers}
+        self._appends: dict[str, list[tuple[Append, Handle]]] = {name: [] for name in FILES}
 
     def prepare(self) -> None:
         """Create the files."""
@@ -49,56 +39,40 @@ class Appends(Workload):
 
     def step(self, worker: Worker) -> None:
         """Append one record."""
-        rng, handles, mode = worker.rng, self._handles[worker], worker.mount.mode
+        rng = worker.rng
         name, number = rng.choice([*FILES]), next(self._numbers)
-        if name not in handles:
-            handles[name] = _Handle(self._shared.open(worker, name, os.O_WRONLY | os.O_APPEND)[0])
-        handle, data = handles[name], record(number, rng.randrange(PADDING_MAX_BYTES))
-        change = self._shared.begin_change(worker, handle.descriptor)
+        handle = self._shared.open(worker, name, os.O_WRONLY | os.O_APPEND)
+        data = record(number, rng.randrange(PADDING_MAX_BYTES))
+        change = self._shared.begin_change(worker, handle)
         with worker.operation(f"append record {number} to {name}", file=name, reports=True) as step:
-            append = Append(number, len(data), step, change)
-            self._appends[name].append(append)
-            handle.appends.append(append)
+            self._appends[name].append((Append(number, len(data), step, change), handle))
             write_all(handle.descriptor, data, None)
-        if mode == "uncached":
-            commit([change], synced=False)
-        handle.is_synced = rng.random() < SYNCS
-        if handle.is_synced:
-            with worker.operation(f"fsync {name}", file=name, syncs_since_s=0):
-                os.fsync(handle.descriptor)
-            if mode not in WHOLE_FILE_MODES:
-                commit([append.change for append in handle.appends], synced=True)
+        self._shared.end_write(worker, name, syncs=rng.random() < SYNCS)
         if rng.random() < FILES[name]:
             self._close(worker, name)
         self._shared.probe_if_due(worker)
 
     def _close(self, worker: Worker, name: str) -> None:
-        handle = self._handles[worker].pop(name)
-        closed = self._shared.close(worker, name, handle.descriptor)
-        for append in handle.appends:
-            append.closed = closed
-        changes = [append.change for append in handle.appends]
+        handle = self._shared.close(worker, name)
         if worker.mount.mode in WHOLE_FILE_MODES:
             self._shared.sync_directory(worker)
-            commit(changes, synced=handle.is_synced)
-        elif worker.mount.mode == "nfs":
-            commit(changes, synced=False)
+            commit(handle.changes, synced=handle.is_synced)
 
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
         """Forget the worker's open files."""
         self._shared.abandon(worker)
-        self._handles[worker].clear()
 
     def finish(self, worker: Worker) -> None:
         """Close the worker's files."""
-        for name in [*self._handles[worker]]:
+        for name in [*self._shared.handles[worker]]:
             self._close(worker, name)
 
     def check(self) -> list[Check]:
         """Check the files and their conflict copies."""
         self._shared.probe_connections()
         exposure, records = self._shared.exposure(), 0
-        for name, appends in self._appends.items():
+        for name, written in self._appends.items():
+            appends = [replace(append, closed=handle.file.closed) for append, handle in written]
             checker = AppendChecker(appends, self.setting.plan.guarantees, exposure)
             found = []
             for worker in self.workers:

@@ -32,7 +32,6 @@ class Counters(Workload):
         super().__init__(setting, workers)
         self._shared = SharedFiles(workers)
         self._increments: dict[str, list[Increment]] = {FLOCK: [], FCNTL: []}
-        self._open_files: dict[Worker, dict[str, int]] = {worker: {} for worker in workers}
 
     def prepare(self) -> None:
         """Create the counters."""
@@ -44,14 +43,12 @@ class Counters(Workload):
         name = worker.rng.choice([*self._increments])
         self._increment(worker, name)
         if worker.rng.random() < CLOSES:
-            self._shared.close(worker, name, self._open_files[worker].pop(name))
+            self._shared.close(worker, name)
         self._shared.probe_if_due(worker)
 
     def _increment(self, worker: Worker, name: str) -> None:
-        files = self._open_files[worker]
-        if name not in files:
-            files[name], _ = self._shared.open(worker, name, os.O_RDWR)
-        descriptor, change = files[name], self._shared.begin_change(worker, files[name])
+        handle = self._shared.open(worker, name, os.O_RDWR)
+        descriptor, change = handle.descriptor, self._shared.begin_change(worker, handle)
         with worker.operation(f"lock {name}", file=name, reports=True) as step:
             self._lock(name, descriptor, release=False)
         increment = Increment(change, step)
@@ -91,13 +88,11 @@ class Counters(Workload):
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
         """Forget the worker's open files, whose close has released their locks."""
         self._shared.abandon(worker)
-        self._open_files[worker].clear()
 
     def finish(self, worker: Worker) -> None:
         """Close the worker's files."""
-        files = self._open_files[worker]
-        for name in [*files]:
-            self._shared.close(worker, name, files.pop(name))
+        for name in [*self._shared.handles[worker]]:
+            self._shared.close(worker, name)
 
     def check(self) -> list[Check]:
         """Increment once more on every mount, and check the histories."""

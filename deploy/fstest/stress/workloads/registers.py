@@ -7,7 +7,7 @@ import errno
 import os
 from collections import Counter
 from collections.abc import Collection
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from itertools import count, groupby
 
@@ -16,7 +16,6 @@ from ..checkers.exposure import WHOLE_FILE_MODES, Change
 from ..checkers.shared_register import (
     UNCHANGING,
     UNTORN,
-    OpenFile,
     ReadCall,
     Register,
     RegisterChecker,
@@ -27,7 +26,7 @@ from ..model import Check, Setting, Verdict
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload
-from .sharing import SharedFiles, commit
+from .sharing import Handle, SharedFiles, commit
 
 NAME = "registers"
 WORD_BYTES = 8
@@ -73,16 +72,6 @@ def _described(values: tuple[int, ...], data: bytes) -> str:
     return str(values[0]) if len(values) == 1 else f"parts of {', '.join(map(str, values[:4]))}"
 
 
-@dataclass
-class _Handle:
-    """An open file. ``is_synced``: fsync has followed the last of the ``changes``."""
-
-    descriptor: int
-    file: OpenFile
-    changes: list[Change] = field(default_factory=list)
-    is_synced: bool = False
-
-
 class Registers(Workload):
     """Each worker has at most one descriptor for a file."""
 
@@ -94,7 +83,6 @@ class Registers(Workload):
             name: Register(name, is_data=True, in_chunks=size > INLINE_MAX_BYTES)
             for name, (size, _) in FILES.items()
         } | {name: Register(name) for name in (RENAMED, SYMLINK, XATTR)}
-        self._handles: dict[Worker, dict[str, _Handle]] = {worker: {} for worker in workers}
         self._unsynced_names: dict[Worker, list[Change]] = {worker: [] for worker in workers}
         self._began_s: float | None = None
         self._review_after_s = FIRST_REVIEW_S
@@ -136,20 +124,21 @@ class Registers(Workload):
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
         """Forget the worker's open files."""
         self._shared.abandon(worker)
-        self._handles[worker].clear()
         self._unsynced_names[worker].clear()
 
     def finish(self, worker: Worker) -> None:
         """Close the worker's files."""
-        for name in [*self._handles[worker]]:
+        for name in [*self._shared.handles[worker]]:
             self._close(worker, name)
         self._sync_names(worker)
 
     # --- files that are overwritten in place -----------------------------------------------------
 
     def _use_file(self, worker: Worker, name: str) -> None:
-        rng, handle = worker.rng, self._handles[worker].get(name)
-        handle = handle or self._open(worker, name, writable=rng.random() < WRITABLE)
+        rng, handle = worker.rng, self._shared.handles[worker].get(name)
+        if handle is None:
+            flags = os.O_RDWR if rng.random() < WRITABLE else os.O_RDONLY
+            handle = self._shared.open(worker, name, flags)
         if handle.file.writable and rng.random() < WRITES:
             self._write(worker, name, handle)
         else:
@@ -157,12 +146,7 @@ class Registers(Workload):
         if rng.random() < FILES[name][1]:
             self._close(worker, name)
 
-    def _open(self, worker: Worker, name: str, *, writable: bool) -> _Handle:
-        descriptor, step = self._shared.open(worker, name, os.O_RDWR if writable else os.O_RDONLY)
-        handle = self._handles[worker][name] = _Handle(descriptor, OpenFile(step, writable))
-        return handle
-
-    def _read(self, worker: Worker, name: str, handle: _Handle) -> None:
+    def _read(self, worker: Worker, name: str, handle: Handle) -> None:
         size, file = FILES[name][0], handle.file
         with worker.operation(f"read {name}", file=name) as step:
             data = os.pread(handle.descriptor, size + 1, 0)
@@ -171,29 +155,18 @@ class Registers(Workload):
         file.latest = ReadCall(values, step, worker.mount, file, file.latest)
         self._registers[name].reads.append(file.latest)
 
-    def _write(self, worker: Worker, name: str, handle: _Handle) -> None:
-        value, file, mode = next(self._values), handle.file, worker.mount.mode
-        change = self._shared.begin_change(worker, handle.descriptor)
-        handle.changes.append(change)
+    def _write(self, worker: Worker, name: str, handle: Handle) -> None:
+        value, file = next(self._values), handle.file
+        change = self._shared.begin_change(worker, handle)
         with worker.operation(f"write {value} to {name}", file=name, reports=True) as step:
             file.latest = WriteCall(value, step, change, file)
             self._registers[name].writes.append(file.latest)
             os.pwrite(handle.descriptor, encoded(value, FILES[name][0]), 0)
-        if mode == "uncached":
-            commit([change], synced=False)
-        handle.is_synced = worker.rng.random() < SYNCS
-        if handle.is_synced:
-            with worker.operation(f"fsync {name}", file=name, syncs_since_s=0):
-                os.fsync(handle.descriptor)
-            if mode not in WHOLE_FILE_MODES:
-                commit(handle.changes, synced=True)
+        self._shared.end_write(worker, name, syncs=worker.rng.random() < SYNCS)
 
     def _close(self, worker: Worker, name: str) -> None:
-        handle = self._handles[worker].pop(name)
-        handle.file.closed = self._shared.close(worker, name, handle.descriptor)
-        if worker.mount.mode == "nfs":
-            commit(handle.changes, synced=False)
-        elif worker.mount.mode in WHOLE_FILE_MODES:
+        handle = self._shared.close(worker, name)
+        if worker.mount.mode in WHOLE_FILE_MODES:
             self._unsynced_names[worker] += handle.changes
             if handle.is_synced:
                 self._sync_names(worker)
@@ -261,7 +234,7 @@ class Registers(Workload):
         for worker in self.workers:
             for name in self._registers:
                 if name in FILES:
-                    self._read(worker, name, self._open(worker, name, writable=False))
+                    self._read(worker, name, self._shared.open(worker, name, os.O_RDONLY))
                     self._close(worker, name)
                 else:
                     self._read_name(worker, name)

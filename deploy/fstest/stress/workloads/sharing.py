@@ -2,10 +2,12 @@
 
 import os
 from contextlib import suppress
+from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
 
-from ..checkers.exposure import Change, Exposure
+from ..checkers.exposure import WHOLE_FILE_MODES, Change, Exposure
+from ..checkers.shared_register import OpenFile
 from ..connection import Connection
 from ..model import Step
 from ..time_source import now_s
@@ -13,13 +15,24 @@ from ..worker import Worker
 from .file_calls import sync_directory
 
 
+@dataclass
+class Handle:
+    """An open file. ``is_synced``: fsync has followed the last of the ``changes``."""
+
+    descriptor: int
+    file: OpenFile
+    changes: list[Change] = field(default_factory=list)
+    is_synced: bool = False
+
+
 class SharedFiles:
-    """Tracks the descriptors, the uncommitted changes and the connection of each worker."""
+    """Tracks the open files, the uncommitted changes and the connection of each worker. A worker
+    has each file open at most once."""
 
     def __init__(self, workers: list[Worker]) -> None:
         self._first = workers[0]
         self._connections = {worker.mount.name: Connection(worker) for worker in workers}
-        self._descriptors: dict[Worker, dict[int, Step]] = {worker: {} for worker in workers}
+        self.handles: dict[Worker, dict[str, Handle]] = {worker: {} for worker in workers}
         self._changes: dict[Worker, list[Change]] = {worker: [] for worker in workers}
 
     def abandon(self, worker: Worker) -> None:
@@ -28,9 +41,9 @@ class SharedFiles:
         for change in self._changes[worker]:
             change.failed = change.committed_s == inf
         self._changes[worker].clear()
-        while self._descriptors[worker]:
+        while self.handles[worker]:
             with suppress(OSError):
-                os.close(self._descriptors[worker].popitem()[0])
+                os.close(self.handles[worker].popitem()[1].descriptor)
 
     def probe_if_due(self, worker: Worker) -> None:
         """Find out whether the mount is still connected. Called after each step."""
@@ -51,7 +64,7 @@ class SharedFiles:
             self._first.ledger,
         )
 
-    def begin_change(self, worker: Worker, descriptor: int | None = None) -> Change:
+    def begin_change(self, worker: Worker, handle: Handle | None = None) -> Change:
         """Return the record of a change that the worker is about to make.
 
         In ``coda``, a change through a descriptor is exposed to every fault since the open: after a
@@ -59,24 +72,43 @@ class SharedFiles:
         (docs/reference/offline.md).
         """
         change = Change(worker.mount, now_s())
-        if descriptor is not None and worker.mount.mode == "coda":
-            change.began_s = self._descriptors[worker][descriptor].began_s
+        if handle is not None:
+            handle.changes.append(change)
+            if worker.mount.mode == "coda":
+                change.began_s = handle.file.opened.began_s
         self._changes[worker].append(change)
         return change
 
-    def open(self, worker: Worker, name: str, flags: int) -> tuple[int, Step]:
-        """Open a file in the workload's directory, and return the descriptor."""
-        with worker.operation(f"open {name}", file=name) as step:
-            descriptor = os.open(worker.directory / name, flags, 0o644)
-            self._descriptors[worker][descriptor] = step
-        return descriptor, step
+    def open(self, worker: Worker, name: str, flags: int) -> Handle:
+        """Open a file in the workload's directory, unless the worker has it open."""
+        handles = self.handles[worker]
+        if name not in handles:
+            with worker.operation(f"open {name}", file=name) as step:
+                descriptor = os.open(worker.directory / name, flags)
+                handles[name] = Handle(descriptor, OpenFile(step, writable=flags != os.O_RDONLY))
+        return handles[name]
 
-    def close(self, worker: Worker, name: str, descriptor: int) -> Step:
-        """Close a descriptor from ``open``."""
+    def end_write(self, worker: Worker, name: str, *, syncs: bool) -> None:
+        """Record what the write that has just returned commits, and perhaps call fsync(2)."""
+        handle, mode = self.handles[worker][name], worker.mount.mode
+        if mode == "uncached":
+            commit(handle.changes[-1:], synced=False)
+        handle.is_synced = syncs
+        if syncs:
+            with worker.operation(f"fsync {name}", file=name, syncs_since_s=0):
+                os.fsync(handle.descriptor)
+            if mode not in WHOLE_FILE_MODES:
+                commit(handle.changes, synced=True)
+
+    def close(self, worker: Worker, name: str) -> Handle:
+        """Close a file. In mode ``nfs``, that commits its changes."""
         with worker.operation(f"close {name}", file=name, reports=True) as step:
-            del self._descriptors[worker][descriptor]
-            os.close(descriptor)
-        return step
+            handle = self.handles[worker].pop(name)
+            os.close(handle.descriptor)
+        handle.file.closed = step
+        if worker.mount.mode == "nfs":
+            commit(handle.changes, synced=False)
+        return handle
 
     def create(self, name: str, data: bytes) -> Step:
         """Create a file durably, through the first worker."""
