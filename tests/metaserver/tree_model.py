@@ -1,30 +1,22 @@
-"""A file system as a tree of dicts: the simplest implementation of the POSIX semantics."""
+"""The model of the state machine: a tree whose nodes have numbers, inline data and chunks."""
 
+from tidefs.deploy.fstest.stress.checkers import tree
+from tidefs.deploy.fstest.stress.checkers.tree import RefusedError
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
 from tidefs.fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES
-from tidefs.fs.messages.meta import RenameFlags
 
 
-class RefusedError(Exception):
-    """The model's errors."""
-
-    def __init__(self, code):
-        self.code = code
-
-
-class Node:
+class Node(tree.Node):
     """An inode of the model."""
 
-    def __init__(self, kind):
-        self.kind = kind
-        self.entries = {}  # name -> inode number, in order of creation
-        self.parents = []  # (directory, name) of each of its names
+    def __init__(self, kind, number):
+        super().__init__(kind, is_root=number == 1)
+        self.number = number
         self.size = 0
         self.content = b""  # of an inline file, without the zeros at its end
         self.chunks = {}  # index -> Chunk
         self.dropped = {}  # index -> handle
-        self.xattrs = {}
         self.data_versions = 1
 
 
@@ -40,7 +32,7 @@ class Model:
     """The tree."""
 
     def __init__(self):
-        self.nodes = {1: Node(Kind.DIRECTORY)}
+        self.nodes = {1: Node(Kind.DIRECTORY, 1)}
         self.next_inode = 2
 
     def node(self, number):
@@ -49,18 +41,10 @@ class Model:
         return self.nodes[number]
 
     def directory(self, number):
-        node = self.node(number)
-        if node.kind is not Kind.DIRECTORY:
-            raise RefusedError(Code.NOT_A_DIRECTORY)
-        if number != 1 and not node.parents:
+        node = self.node(number).as_directory()
+        if not node.expected_links():
             raise RefusedError(Code.NO_ENTRY)
         return node
-
-    def entry(self, directory, name):
-        if name not in directory.entries:
-            raise RefusedError(Code.NO_ENTRY)
-        number = directory.entries[name]
-        return number, self.nodes[number]
 
     def file(self, number):
         node = self.node(number)
@@ -70,93 +54,43 @@ class Model:
             raise RefusedError(Code.INVALID)
         return node
 
-    def links(self, number):
-        node = self.nodes[number]
-        if node.kind is not Kind.DIRECTORY:
-            return len(node.parents)
-        if number != 1 and not node.parents:
-            return 0
-        below = [self.nodes[entry].kind for entry in node.entries.values()]
-        return 2 + below.count(Kind.DIRECTORY)
-
     # --- the operations
 
     def make(self, parent, name, kind):
-        directory = self.directory(parent)
-        if name in directory.entries:
-            raise RefusedError(Code.EXISTS)
         number = self.next_inode
+        self.nodes[number] = self.directory(parent).make(name, Node(kind, number))
         self.next_inode += 1
-        self.nodes[number] = Node(kind)
-        self._enter(parent, name, number)
         return number
 
     def open_or_make(self, parent, name):
-        directory = self.directory(parent)
-        if name not in directory.entries:
+        node = self.directory(parent).names.get(name)
+        if node is None:
             return self.make(parent, name, Kind.FILE)
-        kind = self.nodes[directory.entries[name]].kind
-        if kind is Kind.DIRECTORY:
-            raise RefusedError(Code.IS_A_DIRECTORY)
-        if kind is not Kind.FILE:
-            raise RefusedError(Code.EXISTS)
-        return directory.entries[name]
+        if node.kind is not Kind.FILE:
+            raise RefusedError(Code.IS_A_DIRECTORY if node.is_directory else Code.EXISTS)
+        return node.number
 
     def link(self, number, parent, name):
+        """Unlike Linux, the servers check the inode before the name."""
         node = self.node(number)
-        if node.kind is Kind.DIRECTORY:
-            raise RefusedError(Code.NOT_PERMITTED)
-        if not node.parents:
-            raise RefusedError(Code.NO_ENTRY)
-        if name in self.directory(parent).entries:
-            raise RefusedError(Code.EXISTS)
-        self._enter(parent, name, number)
+        if node.is_directory or not node.links:
+            raise RefusedError(Code.NOT_PERMITTED if node.is_directory else Code.NO_ENTRY)
+        self.directory(parent).link(name, node)
 
     def unlink(self, parent, name):
-        number, node = self.entry(self.directory(parent), name)
-        if node.kind is Kind.DIRECTORY:
-            raise RefusedError(Code.IS_A_DIRECTORY)
-        self._leave(parent, name)
-        return number
+        return self.directory(parent).unlink(name).number
 
     def rmdir(self, parent, name):
-        number, node = self.entry(self.directory(parent), name)
-        if node.kind is not Kind.DIRECTORY:
-            raise RefusedError(Code.NOT_A_DIRECTORY)
-        if node.entries:
-            raise RefusedError(Code.NOT_EMPTY)
-        self._leave(parent, name)
-        return number
+        return self.directory(parent).rmdir(name).number
 
     def rename(self, parent, name, new_parent, new_name, flags):
-        old, new = self.directory(parent), self.directory(new_parent)
-        moved, node = self.entry(old, name)
-        if flags == RenameFlags.NOREPLACE and new_name in new.entries:
-            raise RefusedError(Code.EXISTS)
-        if flags == RenameFlags.EXCHANGE:
-            self.entry(new, new_name)
-        there = new.entries.get(new_name)
-        if there == moved:
-            return
-        self._refuse_below(moved, new_parent)
-        if flags == RenameFlags.EXCHANGE:
-            self._refuse_below(there, parent)
-            self._change(parent, name, there)
-            self._change(new_parent, new_name, moved)
-            return
-        if there is None:
-            self._leave(parent, name)
-            self._enter(new_parent, new_name, moved)
-            return
-        other = self.nodes[there]
-        if node.kind is not Kind.DIRECTORY and other.kind is Kind.DIRECTORY:
-            raise RefusedError(Code.IS_A_DIRECTORY)
-        if node.kind is Kind.DIRECTORY and other.kind is not Kind.DIRECTORY:
-            raise RefusedError(Code.NOT_A_DIRECTORY)
-        if other.entries:
-            raise RefusedError(Code.NOT_EMPTY)
-        self._leave(parent, name)
-        self._change(new_parent, new_name, moved)
+        """Unlike Linux, the servers compare the kinds first if the target contains the source."""
+        try:
+            self.directory(parent).rename(name, self.directory(new_parent), new_name, flags)
+        except RefusedError as refusal:
+            if Code.IS_A_DIRECTORY in refusal.codes:
+                raise RefusedError(Code.IS_A_DIRECTORY) from None
+            raise
 
     def resize(self, number, size):
         node = self.file(number)
@@ -226,7 +160,7 @@ class Model:
     def publish(self, number, source, size, content):
         node = self.file(number)
         given = self.file(source) if source else None
-        if given is not None and (given.parents or given is node):
+        if given is not None and (given.links or given is node):
             raise RefusedError(Code.INVALID)
         if len(content) > (0 if given else min(size, INLINE_MAX_BYTES)):
             raise RefusedError(Code.INVALID)
@@ -249,29 +183,3 @@ class Model:
         if not node.chunks:
             raise RefusedError(Code.LAYOUT_CHANGED)
         node.data_versions += 1
-
-    def _enter(self, parent, name, number):
-        self.nodes[parent].entries[name] = number
-        self.nodes[number].parents.append((parent, name))
-
-    def _leave(self, parent, name):
-        number = self.nodes[parent].entries.pop(name)
-        self.nodes[number].parents.remove((parent, name))
-
-    def _change(self, parent, name, number):
-        """Point a name at another inode, without changing its position in the listing."""
-        old = self.nodes[parent].entries[name]
-        self.nodes[parent].entries[name] = number
-        self.nodes[old].parents.remove((parent, name))
-        for place in list(self.nodes[number].parents):
-            if self.nodes[place[0]].entries.get(place[1]) != number:
-                self.nodes[number].parents.remove(place)
-        self.nodes[number].parents.append((parent, name))
-
-    def _refuse_below(self, moved, number):
-        while True:
-            if number == moved and self.nodes[moved].kind is Kind.DIRECTORY:
-                raise RefusedError(Code.INVALID)
-            if number == 1:
-                return
-            number = self.nodes[number].parents[0][0]

@@ -140,12 +140,12 @@ def probes(model: Model, trash: Trash) -> Iterator[Probe]:
 def _in_snapshot(path: Path, above: Chain, node: Node) -> Iterator[Probe]:
     chain = (*above, node.permissions)
     yield Probe("snapshots", path, chain, _content(node))
-    for name, below in (node.entries or {}).items():
+    for name, below in node.names.items():
         yield from _in_snapshot((*path, name), chain, below)
 
 
 def _content(node: Node) -> list[str] | bytes:
-    return sorted(node.entries) if node.is_directory else node.data
+    return sorted(node.names) if node.is_directory else node.data
 
 
 async def check_access(process: Process, user: User, probe: Probe) -> bool:

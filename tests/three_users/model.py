@@ -4,10 +4,12 @@ The trash is a flat list of deletions. Hourly directories and numbered versions 
 they depend on the clock; ``comparison.py`` assigns each deletion its path in ``.trash``.
 """
 
-from collections.abc import Iterator
 from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import NamedTuple
+
+from tidefs.deploy.fstest.stress.checkers import tree
+from tidefs.fs.attributes import Kind
 
 Path = tuple[str, ...]
 
@@ -69,11 +71,10 @@ def allows(chain: Chain, user: User, wanted: int) -> bool:
 
 
 @dataclass(eq=False)
-class Node:
-    """A directory if it has ``entries``, otherwise a file."""
+class Node(tree.Node):
+    """A directory or a file."""
 
     permissions: Permissions
-    entries: "dict[str, Node] | None" = None
     data: bytes = b""
     writes: int = 0
     snapshots: "dict[str, Node]" = field(default_factory=dict)
@@ -81,16 +82,6 @@ class Node:
     """The number that the file system has reported. A file keeps it through the trash."""
     deleted_as: tuple[Permissions, int] | None = None
     """``permissions`` and ``writes`` of a file when the first of its names entered the trash."""
-
-    @property
-    def is_directory(self) -> bool:
-        return self.entries is not None
-
-    def walk(self, path: Path = ()) -> "Iterator[tuple[Path, Node]]":
-        """The node and everything below it, each directory before its entries."""
-        yield path, self
-        for name, below in sorted((self.entries or {}).items()):
-            yield from below.walk((*path, name))
 
 
 @dataclass(eq=False)
@@ -125,20 +116,18 @@ class Model:
 
     def __init__(self) -> None:
         everybody = Permissions(*ROOT, 0o777)
-        self.root = Node(everybody, {TEAM[0]: Node(everybody, {})})
+        self.root = Node(Kind.DIRECTORY, everybody, is_root=True)
+        self.root.make(TEAM[0], Node(Kind.DIRECTORY, everybody))
         self.has_trash = False
         self.trash: list[Deletion] = []
         self.trash_directories: set[tuple[Path, Chain]] = set()
         """The directories that have led to a deletion. They may stay when they are empty."""
 
     def along(self, path: Path) -> list[Node]:
-        nodes = [self.root]
-        for name in path:
-            nodes.append(nodes[-1].entries[name])
-        return nodes
+        return [self.at(path[:depth]) for depth in range(len(path) + 1)]
 
     def at(self, path: Path) -> Node:
-        return self.along(path)[-1]
+        return self.root.find(*path)
 
     def find(self, path: Path) -> Node | None:
         return dict(self.root.walk()).get(path)
@@ -147,17 +136,18 @@ class Model:
         return tuple(node.permissions for node in self.along(path))
 
     def links(self, file: Node) -> int:
+        """A restore drops whole directories, so only the names in the tree count."""
         return sum(node is file for _, node in self.root.walk())
 
     def put(self, path: Path, node: Node) -> None:
         """Give a node a name. The file that had the name goes to the trash."""
         if self.find(path) is not None:
             self.record(self.deletion(path, is_replaced=True))
-        self.at(path[:-1]).entries[path[-1]] = node
+        self.at(path[:-1]).put(path[-1], node)
 
     def take(self, path: Path) -> Node:
         """Remove a name, as a rename does."""
-        return self.at(path[:-1]).entries.pop(path[-1])
+        return self.at(path[:-1]).take(path[-1])
 
     def delete(self, path: Path) -> None:
         self.record(self.deletion(path, is_replaced=False))
@@ -189,7 +179,7 @@ class Model:
         """A file is linked again; a directory is created anew, without entries."""
         node = deletion.node
         self.purge(deletion)
-        self.put(path, Node(node.permissions, {}) if node.is_directory else node)
+        self.put(path, Node(Kind.DIRECTORY, node.permissions) if node.is_directory else node)
 
     def deleted_within(self, path: Path) -> list[Deletion]:
         """The deletions at and below a path, in its volume, the oldest first."""
@@ -203,7 +193,7 @@ class Model:
         """Create a snapshot. It has an empty directory in place of another volume."""
         copy = deepcopy(self.at(path))
         if not path:
-            copy.entries[TEAM[0]].entries.clear()
+            copy.names[TEAM[0]].names.clear()
         for _, node in copy.walk():
             node.snapshots = {}
         self.at(path).snapshots[name] = copy

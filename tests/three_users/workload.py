@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from tidefs.fs.acl import ACCESS
+from tidefs.fs.attributes import Kind
 from tidefs.fs.limits import INLINE_MAX_BYTES
 
 from . import comparison
@@ -255,12 +256,12 @@ class Workload:
     async def _create(self) -> None:
         path, mode, data = self._target(FILE_NAMES), self._pick(FILE_MODES), self._data()
         user = await self._call(self._may_change_names(path), "create", path, mode, data)
-        self._name(path, Node(Permissions(*user, mode), data=data))
+        self._name(path, Node(Kind.FILE, Permissions(*user, mode), data=data))
 
     async def _mkdir(self) -> None:
         path, mode = self._target(DIRECTORY_NAMES), self._pick(DIRECTORY_MODES)
         user = await self._call(self._may_change_names(path), "mkdir", path, mode)
-        self._name(path, Node(Permissions(*user, mode), {}))
+        self._name(path, Node(Kind.DIRECTORY, Permissions(*user, mode)))
 
     def _name(self, path: Path, node: Node) -> None:
         self.model.put(path, node)
@@ -359,7 +360,7 @@ class Workload:
 
     async def _create_snapshot(self) -> None:
         path = self._pick(
-            [one for one in self._paths(directories=True) if self.model.at(one).entries]
+            [one for one in self._paths(directories=True) if self.model.at(one).names]
         )
         if len(self._snapshots()) >= SNAPSHOTS_MAX:
             await self._remove_snapshot()
@@ -413,10 +414,10 @@ class Workload:
             )
             expect(is_same, True, f"{text(path)} is unchanged or in the trash")
             if node.is_directory:
-                node.entries = {n: one for n, one in node.entries.items() if (*path, n) == TEAM}
+                node.names = {n: one for n, one in node.names.items() if (*path, n) == TEAM}
         copies = {saved[path]: node for path, node in kept.items()}
         for path, old in saved.items():
-            copy = Node(old.permissions, {} if old.is_directory else None, old.data)
+            copy = Node(old.kind, old.permissions, old.data)
             node = kept.get(path) or copies.setdefault(old, copy)
             node.permissions = old.permissions
             if path != top:
@@ -469,7 +470,7 @@ class Workload:
         """A directory that was removed gets only the entries that were removed from it."""
         item, deletion = trash[place]
         if deletion is None:
-            self.model.put(path, Node(item.chain[-1], {}))
+            self.model.put(path, Node(Kind.DIRECTORY, item.chain[-1]))
         else:
             self.model.restore(deletion, path)
         for other, (below, its_deletion) in trash.items():

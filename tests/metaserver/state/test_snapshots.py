@@ -138,7 +138,7 @@ class BytesWithSnapshots(WithSnapshots, BytesMachine):
         inodes = [self.any(place) for place in inodes]
         self.cluster.do(Reap(inodes))
         for number in {*inodes} - {1}:
-            if number in self.model.nodes and not self.model.nodes[number].parents:
+            if number in self.model.nodes and not self.model.nodes[number].links:
                 del self.model.nodes[number]
 
     @rule(
@@ -150,7 +150,7 @@ class BytesWithSnapshots(WithSnapshots, BytesMachine):
     def publish(self, inode, source, size, content):
         inode = self.file(inode)
         if source:
-            nameless = [number for number, node in self.model.nodes.items() if not node.parents]
+            nameless = [number for number, node in self.model.nodes.items() if not node.links]
             source = nameless[-1] if source < 80 else self.file(source)
             content = b""
         request = meta.Publish(inode, source, size, None, 0)

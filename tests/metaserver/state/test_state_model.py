@@ -122,7 +122,7 @@ class Pair(RuleBasedStateMachine):
         dropped = []
         for number in inodes:
             node = self.model.nodes.get(number)
-            if node is not None and number != 1 and not node.parents:
+            if node is not None and number != 1 and not node.links:
                 dropped += [node.chunks[index].handle for index in sorted(node.chunks)]
                 del self.model.nodes[number]
         assert self.cluster.effects == ([ChunksDropped(dropped)] if dropped else [])
@@ -144,7 +144,7 @@ class Pair(RuleBasedStateMachine):
                 continue
             attributes = state.attributes(number)
             assert attributes.kind is node.kind
-            assert attributes.links == self.model.links(number)
+            assert attributes.links == node.expected_links()
             assert state.xattr_names(number) == sorted(b"trusted." + name for name in node.xattrs)
             for name, value in node.xattrs.items():
                 assert state.xattr(number, b"trusted." + name) == value
@@ -161,12 +161,12 @@ class Pair(RuleBasedStateMachine):
         state = self.cluster.state
         listing = state.listing(number, 0, 1000)
         assert listing.end
-        assert [entry.name for entry in listing.entries] == list(node.entries)
+        assert [entry.name for entry in listing.entries] == list(node.names)
         for entry in listing.entries:
-            assert entry.attributes.inode == node.entries[entry.name]
+            assert entry.attributes.inode == node.names[entry.name].number
             assert state.lookup(number, entry.name).attributes == entry.attributes
-        if number != 1 and node.parents:
-            assert state.lookup(number, b"..").attributes.inode == node.parents[0][0]
+            if entry.attributes.kind is Kind.DIRECTORY:
+                assert state.lookup(entry.attributes.inode, b"..").attributes.inode == number
 
     def _same_file(self, number, node):
         attributes, inline = self.cluster.state.content(number)
@@ -246,7 +246,7 @@ class NamesMachine(Pair):
         parent = self.directory(parent)
         _, number = self.both(Unlink(parent, name), lambda: self.model.unlink(parent, name))
         if number:
-            orphaned = [] if self.model.nodes[number].parents else [Orphaned(number)]
+            orphaned = [] if self.model.nodes[number].links else [Orphaned(number)]
             assert self.cluster.effects == orphaned
 
     @rule(parent=PLACES, name=NAMES)
@@ -330,7 +330,7 @@ class BytesMachine(Pair):
         """Publish, usually from an orphan. If there is none, the request is refused."""
         inode = self.file(inode)
         if source:
-            nameless = [number for number, node in self.model.nodes.items() if not node.parents]
+            nameless = [number for number, node in self.model.nodes.items() if not node.links]
             source = nameless[-1] if source < 80 else self.file(source)
             content = b""
         request = Publish(inode, source, size, None, 0)

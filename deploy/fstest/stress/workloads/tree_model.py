@@ -3,14 +3,25 @@
 Symbolic links point into a missing directory, so a call that follows one fails with ENOENT.
 """
 
-from dataclasses import dataclass, field, replace
-from errno import EEXIST, EINVAL, EISDIR, ENODATA, ENOENT, ENOTDIR, ENOTEMPTY, EPERM
+from copy import copy
+from dataclasses import dataclass
+from errno import EEXIST, EISDIR, ENODATA, ENOENT, ENOTDIR, ENOTEMPTY, EPERM
 from typing import NamedTuple
+
+from .....fs.attributes import Kind
+from .....fs.errors import TideError
+from .....fs.messages.meta import RenameFlags
+from ..checkers import tree
 
 Names = tuple[str, ...]
 """A path below the top of the tree."""
 FILE, DIRECTORY, SYMLINK = "file", "directory", "symlink"
 FILE_MODE, DIRECTORY_MODE = 0o600, 0o700
+_RENAMES = {
+    "rename": RenameFlags.NONE,
+    "rename_noreplace": RenameFlags.NOREPLACE,
+    "rename_exchange": RenameFlags.EXCHANGE,
+}
 
 
 class Entry(NamedTuple):
@@ -31,7 +42,7 @@ class Entry(NamedTuple):
 
 
 class Call(NamedTuple):
-    """``verb``: a method of Tree. ``other``: the new name. ``number``: the other argument."""
+    """``verb``: the name of the call. ``other``: the new name. ``number``: the other argument."""
 
     verb: str
     path: Names
@@ -52,37 +63,54 @@ def target_of(number: int) -> str:
     return f"missing/{number}"
 
 
-@dataclass(frozen=True)
-class Tree:
-    """One state of the tree. Each call returns the next state, or raises RefusedError."""
+@dataclass(eq=False)
+class _Node(tree.Node):
+    shows: Entry
 
-    names: dict[Names, int] = field(default_factory=dict)
-    inodes: dict[int, Entry] = field(default_factory=dict)
+
+def _new(entry: Entry) -> _Node:
+    return _Node(Kind[entry.kind.upper()], entry)
+
+
+class Tree:
+    """One state of the tree, which never changes. ``names``: all paths below the top."""
+
+    def __init__(self, top: _Node | None = None) -> None:
+        self._top = top or _new(Entry(DIRECTORY))
+        self.names = {path: node for path, node in self._top.walk() if path}
 
     def after(self, call: Call) -> "Tree":
-        """The state after the call."""
+        """The state after the call. RefusedError."""
         paths = (call.path, call.other) if call.other else (call.path,)
         if errors := [error for path in paths if (error := self._error_of_parent(path))]:
             raise RefusedError(*errors, *[ENOENT] * (bool(call.other) and not self.kind(call.path)))
-        changed: Tree = getattr(self, f"_{call.verb}")(call)
-        return changed
+        copies = {node: copy(node) for node in (self._top, *self.names.values())}
+        for node in copies.values():
+            node.names = {name: copies[below] for name, below in node.names.items()}
+        try:
+            _apply(copies[self._top], call)
+        except tree.RefusedError as refusal:
+            errors = [TideError(code).errno for code in refusal.codes]
+            # POSIX allows these errors in place of those of Linux.
+            errors += [EEXIST] * (ENOTEMPTY in errors)
+            errors += [EPERM] * (EISDIR in errors and call.verb == "unlink")
+            raise RefusedError(*errors) from None
+        return Tree(copies[self._top])
 
     def kind(self, path: Names) -> str:
         """The kind of an entry; empty if it is missing."""
         if not path:
             return DIRECTORY
-        return self.inodes[self.names[path]].kind if path in self.names else ""
+        return self.names[path].shows.kind if path in self.names else ""
 
     def entry(self, path: Names) -> Entry:
         """What an existing name shows."""
-        inode = self.names[path]
-        entry = self.inodes[inode]
-        links = 0 if entry.kind == DIRECTORY else [*self.names.values()].count(inode)
-        return entry._replace(links=links)
+        node = self.names[path]
+        return node.shows._replace(links=0 if node.is_directory else node.links)
 
     def listing(self, path: Names) -> list[str]:
         """The sorted names in a directory."""
-        return sorted(names[-1] for names in self.names if names[:-1] == path)
+        return sorted(self._top.find(*path).names)
 
     def differences(self, found: dict[Names, Entry]) -> list[Names]:
         """The paths at which ``found`` contradicts this state."""
@@ -96,122 +124,42 @@ class Tree:
         kinds = (self.kind(path[:depth]) for depth in range(1, len(path)))
         return next((ENOTDIR if one == FILE else ENOENT for one in kinds if one != DIRECTORY), 0)
 
-    def _add(self, path: Names, entry: Entry) -> "Tree":
-        if path in self.names:
-            raise RefusedError(EEXIST)
-        live = {inode: self.inodes[inode] for inode in self.names.values()}
-        inode = max(live, default=0) + 1
-        return Tree(self.names | {path: inode}, live | {inode: entry})
 
-    def _existing(self, path: Names) -> Entry:
-        if path not in self.names:
-            raise RefusedError(ENOENT)
-        return self.inodes[self.names[path]]
-
-    def _followed(self, path: Names) -> Entry:
-        if self.kind(path) == SYMLINK:
-            raise RefusedError(ENOENT)
-        return self._existing(path)
-
-    def _with(self, path: Names, entry: Entry) -> "Tree":
-        return replace(self, inodes=self.inodes | {self.names[path]: entry})
-
-    def _without(self, path: Names) -> "Tree":
-        return replace(self, names={one: inode for one, inode in self.names.items() if one != path})
-
-    def _moved(self, moves: dict[Names, Names]) -> "Tree":
-        def moved(path: Names) -> Names:
-            tops = (top for top in moves if _is_within(path, top))
-            return next((moves[top] + path[len(top) :] for top in tops), path)
-
-        return replace(self, names={moved(path): inode for path, inode in self.names.items()})
-
-    def _create(self, call: Call) -> "Tree":
-        if call.path not in self.names:
-            return self._create_exclusive(call)
-        if self._followed(call.path).kind == DIRECTORY:
-            raise RefusedError(EISDIR)
-        return self
-
-    def _create_exclusive(self, call: Call) -> "Tree":
-        return self._add(call.path, Entry(FILE, FILE_MODE))
-
-    def _mkdir(self, call: Call) -> "Tree":
-        return self._add(call.path, Entry(DIRECTORY, DIRECTORY_MODE))
-
-    def _symlink(self, call: Call) -> "Tree":
-        return self._add(call.path, Entry(SYMLINK, target=target_of(call.number)))
-
-    def _link(self, call: Call) -> "Tree":
-        is_directory = self._existing(call.path).kind == DIRECTORY
-        if errors := [EPERM] * is_directory + [EEXIST] * (call.other in self.names):
-            raise RefusedError(*errors)
-        return replace(self, names=self.names | {call.other: self.names[call.path]})
-
-    def _unlink(self, call: Call) -> "Tree":
-        if self._existing(call.path).kind == DIRECTORY:
-            raise RefusedError(EISDIR, EPERM)
-        return self._without(call.path)
-
-    def _rmdir(self, call: Call) -> "Tree":
-        if self._existing(call.path).kind != DIRECTORY:
-            raise RefusedError(ENOTDIR)
-        if self.listing(call.path):
-            raise RefusedError(ENOTEMPTY, EEXIST)
-        return self._without(call.path)
-
-    def _rename(self, call: Call) -> "Tree":
-        is_directory = self._existing(call.path).kind == DIRECTORY
-        if self.names[call.path] == self.names.get(call.other):
-            return self
-        replaced = self.kind(call.other)
-        errors = [EINVAL] * _is_within(call.other, call.path)
-        errors += [ENOTEMPTY, EEXIST] * bool(self.listing(call.other))
-        if replaced and is_directory != (replaced == DIRECTORY):
-            errors.append(ENOTDIR if is_directory else EISDIR)
-        if errors:
-            raise RefusedError(*errors)
-        return self._without(call.other)._moved({call.path: call.other})
-
-    def _rename_noreplace(self, call: Call) -> "Tree":
-        self._existing(call.path)
-        if call.other in self.names:
-            raise RefusedError(EEXIST)
-        return self._rename(call)
-
-    def _rename_exchange(self, call: Call) -> "Tree":
-        self._existing(call.path)
-        self._existing(call.other)
-        if call.path == call.other:
-            return self
-        if _is_within(call.path, call.other) or _is_within(call.other, call.path):
-            raise RefusedError(EINVAL)
-        return self._moved({call.path: call.other, call.other: call.path})
-
-    def _chmod(self, call: Call) -> "Tree":
-        return self._with(call.path, self._followed(call.path)._replace(mode=call.number))
-
-    def _utimens(self, call: Call) -> "Tree":
-        entry = self._followed(call.path)
-        if entry.kind == DIRECTORY:
-            return self
-        return self._with(call.path, entry._replace(mtime_s=call.number))
-
-    def _truncate(self, call: Call) -> "Tree":
-        entry = self._followed(call.path)
-        if entry.kind == DIRECTORY:
-            raise RefusedError(EISDIR)
-        return self._with(call.path, entry._replace(size=call.number, mtime_s=None))
-
-    def _setxattr(self, call: Call) -> "Tree":
-        return self._with(call.path, self._followed(call.path)._replace(xattr=b"%d" % call.number))
-
-    def _removexattr(self, call: Call) -> "Tree":
-        entry = self._followed(call.path)
-        if entry.xattr is None:
-            raise RefusedError(ENODATA)
-        return self._with(call.path, entry._replace(xattr=None))
+def _apply(top: _Node, call: Call) -> None:
+    parent, name = top.find(*call.path[:-1]), call.path[-1]
+    match call.verb:
+        case "create" | "create_exclusive" if call.verb != "create" or name not in parent.names:
+            parent.make(name, _new(Entry(FILE, FILE_MODE)))
+        case "mkdir":
+            parent.make(name, _new(Entry(DIRECTORY, DIRECTORY_MODE)))
+        case "symlink":
+            parent.make(name, _new(Entry(SYMLINK, target=target_of(call.number))))
+        case "link":
+            top.find(*call.other[:-1]).link(call.other[-1], parent.find(name))
+        case "unlink":
+            parent.unlink(name)
+        case "rmdir":
+            parent.rmdir(name)
+        case verb if verb in _RENAMES:
+            parent.rename(name, top.find(*call.other[:-1]), call.other[-1], _RENAMES[verb])
+        case _:
+            node = parent.find(name)
+            node.shows = _changed(node.shows, call)
 
 
-def _is_within(path: Names, top: Names) -> bool:
-    return path[: len(top)] == top
+def _changed(entry: Entry, call: Call) -> Entry:
+    """The result of a call that follows symbolic links."""
+    if entry.kind == SYMLINK:
+        raise RefusedError(ENOENT)
+    if entry.kind == DIRECTORY and call.verb in ("create", "truncate"):
+        raise RefusedError(EISDIR)
+    if entry.xattr is None and call.verb == "removexattr":
+        raise RefusedError(ENODATA)
+    return {
+        "create": entry,
+        "chmod": entry._replace(mode=call.number),
+        "utimens": entry if entry.kind == DIRECTORY else entry._replace(mtime_s=call.number),
+        "truncate": entry._replace(size=call.number, mtime_s=None),
+        "setxattr": entry._replace(xattr=b"%d" % call.number),
+        "removexattr": entry._replace(xattr=None),
+    }[call.verb]
