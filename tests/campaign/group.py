@@ -5,10 +5,16 @@ import shutil
 import time
 
 import trio
-from leader_kills import kill_leaders
-from load import Load, under_load
+from load import PROGRAMS, Load, under_load
 from registry import campaign
 from stage import CampaignError, Stage, alive, say, stage, tidefs, wait_until
+from tidefs.deploy.admin.leader.group_view import GroupObserver
+from tidefs.deploy.admin.leader.target import Target
+from tidefs.deploy.exits import Failure
+from tidefs.deploy.fstest.testbed.effects import leader_killed
+from tidefs.deploy.fstest.testbed.health import Health
+from tidefs.deploy.fstest.testbed.janitor import employed
+from tidefs.fs.errors import TideError
 from tidefs.fs.limits import CHECKPOINT_ENTRIES
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.machine import State
@@ -16,6 +22,8 @@ from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 from tidefs.tests.bench.group import CALLERS, leader_address, open_creator
 
 STEP_S = 5.0
+KILLS = 10
+LATE_MAX_S, POLL_S = 0.5, 0.02
 
 
 @campaign
@@ -23,7 +31,11 @@ def failover(options: argparse.Namespace) -> None:
     """kill -9 of the leader every 5 s, ten times, under tar, fio and a loop over names."""
     with stage(3, 3, metaservers=3) as cluster:
         with under_load(cluster, options.tarball) as load:
-            kill_leaders(cluster, load)
+            wait_until(lambda: load.complaints or load.at_work == PROGRAMS, "all programs run")
+            try:
+                trio.run(_kill_leaders, cluster, load)
+            except (Failure, TideError) as error:
+                raise CampaignError(str(error)) from error
         _members_agree(cluster)
         _check_name_space(cluster)
 
@@ -54,6 +66,37 @@ def members(options: argparse.Namespace) -> None:
             raise CampaignError(f"the members are {cluster.members()}")
         _members_agree(cluster)
         _check_name_space(cluster)
+
+
+async def _kill_leaders(cluster: Stage, load: Load) -> None:
+    """Kill number n is due after n * STEP_S, and the group must have recovered by then."""
+    health = Health(Target(str(cluster.cluster)))
+    async with employed("tidefs-campaign", cluster.cluster, say) as janitor:
+        began_s = trio.current_time()
+        for number in range(1, KILLS + 2):
+            await trio.sleep_until(due_s := began_s + number * STEP_S)
+            load.check()
+            with trio.move_on_at(due_s + LATE_MAX_S) as waiting:
+                while not (await health.ask(_is_whole) and load.at_work == PROGRAMS):  # noqa: ASYNC110
+                    await trio.sleep(POLL_S)
+            if waiting.cancelled_caught:
+                raise CampaignError(
+                    f"not ready for kill {number}: the members are {cluster.members()}, and"
+                    f" {sorted(load.at_work)} run"
+                )
+            if number <= KILLS:
+                async with leader_killed(health, janitor):
+                    say(f"kill {number}, {trio.current_time() - due_s:.3f} s after it was due")
+
+
+async def _is_whole(observer: GroupObserver) -> bool:
+    """Whether all members respond, and a majority reports the same leader and term."""
+    view = await observer.observe()
+    statuses = [member.status for member in view.members]
+    if view.leader is None or None in statuses:
+        return False
+    wanted = view.leader.server, view.leader.status.term
+    return 2 * sum((one.leader, one.term) == wanted for one in statuses) > len(statuses)
 
 
 def _outgrow_the_log(cluster: Stage) -> None:
