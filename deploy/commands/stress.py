@@ -19,7 +19,7 @@ from ...fs.ports.randomness import RealRandomness
 from ...fs.process.quantities import parse_duration
 from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
-from ..fstest.stress import session
+from ..fstest.stress import faults, session
 from ..fstest.stress.model import Plan, Verdict
 from ..fstest.stress.outcome import Outcome
 from ..fstest.stress.report.as_json import as_json
@@ -27,7 +27,6 @@ from ..fstest.stress.report.page import page
 from ..fstest.stress.report.text import lines
 from ..fstest.stress.workloads import catalogue
 from ..fstest.stress.workloads.reference import syntax
-from ..fstest.testbed import faults
 from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import os_failures, write_safely
 from ..report_file import check_writable

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import IO
 
 from ...interruption import interruption
-from ..stress.process_group import ProcessGroup
+from ..testbed.process_group import ProcessGroup
 from .timer import Timer
 
 POLL_S = 0.1

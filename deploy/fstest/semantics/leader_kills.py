@@ -2,10 +2,10 @@
 
 import trio
 
-from ..stress.time_source import now_s
 from ..testbed.effects import leader_killed
 from ..testbed.health import Health
 from ..testbed.janitor import Janitor
+from ..testbed.time_source import now_s
 
 KILL_EVERY_S = 4
 """The minimum time between two kills, so that some steps run against a healthy group."""

@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from ..stress.time_source import now_s
+from ..testbed.time_source import now_s
 from .actor import Actor
 from .lanes import Lane, at_once
 from .leader_kills import LeaderKills

@@ -10,10 +10,10 @@ from pathlib import Path
 import xxhash
 from msgspec.structs import replace
 
+from ..testbed.time_source import now_s
 from . import channel
 from .checkers.exposure import STALE_MAX_S
 from .model import MOUNTS, Check, Mount, Setting, Step, Verdict
-from .time_source import now_s
 
 AGREE = "all mounts show the same tree at the end"
 READABLE = "the tree is readable at the end"

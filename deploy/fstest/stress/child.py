@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager, suppress
 import msgspec
 import trio
 
+from ..testbed.time_source import now_s
 from .checkers.excuses import Usage
 from .messages import Checked, Done, Message, Progress
 from .model import Check, Setting, Step, Verdict
-from .time_source import now_s
 from .workload_process import COMPLETES
 
 STDERR_TAIL_BYTES = 2_000

@@ -6,7 +6,7 @@ import os
 from contextlib import suppress
 from math import inf
 
-from .time_source import now_s
+from ..testbed.time_source import now_s
 from .worker import Worker
 
 STATS = "user.tidefs.stats"

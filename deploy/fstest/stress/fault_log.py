@@ -8,8 +8,8 @@ import os
 
 import msgspec
 
+from ..testbed.time_source import now_s
 from .model import TAKEOVER, Fault
-from .time_source import now_s
 
 
 class FaultLog:

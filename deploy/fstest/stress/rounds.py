@@ -11,14 +11,14 @@ from contextlib import AsyncExitStack, closing
 import trio
 
 from ....fs.ports.randomness import RealRandomness
-from ..testbed.cluster_bed import Testbed
+from ..testbed.time_source import now_s
 from .child import Child, started
 from .fault_log import FaultLog
 from .messages import CHECK, STOP, WORK, Progress
 from .model import DIRECTORY_PREFIX, MOUNTS, Check, Setting, Verdict
 from .outcome import Outcome
 from .report.progress import ProgressDisplay
-from .time_source import now_s
+from .testbed import Testbed
 from .workload_process import COMPLETES
 
 LOAD_MAX_S = 60.0

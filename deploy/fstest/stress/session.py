@@ -2,14 +2,14 @@
 
 import trio
 
-from ..testbed.cluster_bed import Testbed, open_testbed
 from ..testbed.recordings import around
+from ..testbed.time_source import now_s, wall_s
 from ..testbed.together import until_signal
 from .model import Plan, Verdict
 from .outcome import Outcome
 from .report.progress import ProgressDisplay
 from .rounds import Rounds
-from .time_source import now_s, wall_s
+from .testbed import Testbed, open_testbed
 
 
 async def run(plan: Plan, omitted: dict[str, str]) -> Outcome:

@@ -10,13 +10,13 @@ from contextlib import contextmanager
 from math import inf
 from pathlib import Path
 
+from ..testbed.time_source import now_s
 from .checkers import excused
 from .checkers.call_errors import NO_ERRORS, Call, CallErrors
 from .checkers.excuses import ExcuseLedger
 from .fault_log import FaultLog
 from .latencies import Histogram
 from .model import CannotContinueError, Fault, Mount, Setting, Step, ViolationError
-from .time_source import now_s
 
 RECENT_STEPS = 12
 POLL_S = 0.05

@@ -12,13 +12,13 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from ..testbed.time_source import now_s
 from . import channel
 from .checkers.call_errors import NO_ERRORS
 from .checkers.excuses import Usage, summed
 from .fault_log import FaultLog
 from .messages import CHECK, STOP, WORK, Done, Progress
 from .model import CannotContinueError, Check, Setting, Verdict, ViolationError
-from .time_source import now_s
 from .worker import InterruptedByFaultError, Meter, Worker
 from .workloads.catalogue import load
 from .workloads.file_calls import sync_directory

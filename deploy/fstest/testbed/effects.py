@@ -14,13 +14,13 @@ import trio
 from ...exits import Exit, Failure
 from ...local_cluster.cluster import open_cluster
 from ...local_cluster.cluster_directory import check_owner
-from ..stress.time_source import now_s
 from . import bitflips
 from .clients import Client
 from .health import Health
 from .janitor import Janitor
 from .process import Process
 from .servers import Server, Servers
+from .time_source import now_s
 from .together import together
 
 

@@ -29,11 +29,11 @@ from ...local_cluster.cluster import Cluster, open_cluster
 from ...local_cluster.cluster_directory import locked, os_failures
 from ...local_cluster.mount_refs import remove_stale_refs, use_cluster
 from ...local_cluster.processes import is_server_process
-from ..stress.time_source import now_s
 from . import recordings
 from .janitor import Duties, Greeting, as_line
 from .layout import Layout
 from .marked import MarkedProcesses, has_ended
+from .time_source import now_s
 
 EVENTS = "events.txt"
 WORKLOADS_END_S = 5

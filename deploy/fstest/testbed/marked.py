@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ....client.fuse.attach import process_ids
 from ....fs import linux
-from ..stress.time_source import now_s
+from .time_source import now_s
 
 
 class MarkedProcesses:

@@ -19,7 +19,7 @@ from functools import partial
 
 import msgspec
 
-from ..stress.time_source import now_s
+from .time_source import now_s
 
 READ_BYTES = 256 << 10
 QUEUE_MAX_BYTES = 4 << 20

@@ -6,9 +6,9 @@ from contextlib import contextmanager
 
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
 from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting
-from tidefs.deploy.fstest.stress.time_source import now_s
 from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError, Meter, Worker
 from tidefs.deploy.fstest.stress.workloads.catalogue import load
+from tidefs.deploy.fstest.testbed.time_source import now_s
 
 
 class LocalRound:

@@ -5,7 +5,7 @@ from tidefs.deploy.fstest.stress.child import started
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
 from tidefs.deploy.fstest.stress.messages import WORK
 from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting
-from tidefs.deploy.fstest.stress.time_source import now_s
+from tidefs.deploy.fstest.testbed.time_source import now_s
 
 
 async def until(condition):

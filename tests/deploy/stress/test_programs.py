@@ -136,7 +136,7 @@ def test_a_run_that_outlasts_the_round_is_terminated_with_its_children(tmp_path,
 
 def test_programs_end_when_the_workload_is_killed(tmp_path):
     script = (
-        "from tidefs.deploy.fstest.stress.process_group import running\n"
+        "from tidefs.deploy.fstest.testbed.process_group import running\n"
         "with running(['sh', '-c', 'echo $$ > pid; exec sleep 1000'], '.', {}) as program:\n"
         "    program.wait(1000)"
     )

@@ -5,10 +5,10 @@ import re
 import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.stress.model import Plan, Verdict
+from tidefs.deploy.fstest.stress.testbed import NO_INTERNAL_ERROR
+from tidefs.deploy.fstest.stress.testbed import Testbed as Bed
 from tidefs.deploy.fstest.testbed import process
 from tidefs.deploy.fstest.testbed.clients import Client
-from tidefs.deploy.fstest.testbed.cluster_bed import NO_INTERNAL_ERROR
-from tidefs.deploy.fstest.testbed.cluster_bed import Testbed as Bed
 from tidefs.deploy.fstest.testbed.janitor import employed
 from tidefs.deploy.fstest.testbed.recordings import OF_FILES_MAX, RINGS, Recorded, around
 from tidefs.fs.flight_recorder import NAMED, NO_INODE, Event

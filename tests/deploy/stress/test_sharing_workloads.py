@@ -15,9 +15,9 @@ from tidefs.deploy.fstest.stress.checkers import appended, locked_counter, share
 from tidefs.deploy.fstest.stress.checkers.exposure import SESSION_EXPIRY_S, Change, Exposure
 from tidefs.deploy.fstest.stress.checkers.locked_counter import Increment, check_counter
 from tidefs.deploy.fstest.stress.model import Fault, Mount, Step, ViolationError
-from tidefs.deploy.fstest.stress.time_source import now_s
 from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError
 from tidefs.deploy.fstest.stress.workloads import appends, counters, registers, transfers
+from tidefs.deploy.fstest.testbed.time_source import now_s
 from tidefs.tests.deploy.stress.local_round import local_round
 
 

@@ -20,8 +20,8 @@ from tidefs.client.mount.status_file import began, runtime_directory
 from tidefs.deploy.admin.own_commands import command
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.stress.model import Plan, Verdict
+from tidefs.deploy.fstest.stress.testbed import open_testbed
 from tidefs.deploy.fstest.testbed import bitflips, disks, effects
-from tidefs.deploy.fstest.testbed.cluster_bed import open_testbed
 from tidefs.deploy.fstest.testbed.janitor import employed
 from tidefs.deploy.fstest.testbed.network import CUT
 from tidefs.deploy.local_cluster.cluster import open_cluster

@@ -12,9 +12,9 @@ from tidefs.deploy.fstest.stress.checkers.call_errors import Call, CallErrors
 from tidefs.deploy.fstest.stress.connection import STATS
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
 from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting, ViolationError
-from tidefs.deploy.fstest.stress.time_source import now_s
 from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError, Meter, Worker
 from tidefs.deploy.fstest.stress.workloads.mixed.actor import Actor
+from tidefs.deploy.fstest.testbed.time_source import now_s
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Collection
 
 from .....fs.process.quantities import DURATION_UNITS_MS
-from ...testbed.faults import FAULTS
+from ..faults import FAULTS
 from ..outcome import Outcome
 from ..workloads.catalogue import RUN, WORKLOADS, exclusion
 

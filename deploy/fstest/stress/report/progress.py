@@ -7,9 +7,9 @@ import click
 import trio
 
 from ....console import ERASE_LINE
+from ...testbed.time_source import now_s
 from ..fault_log import FaultLog
 from ..latencies import Histogram
-from ..time_source import now_s
 
 TICK_S = 0.25
 LOG_EVERY_S = 10.0

@@ -3,10 +3,10 @@
 import threading
 from collections.abc import Callable
 
+from ...testbed.time_source import now_s
 from ..checkers.exposure import RECOVERY_S, STALE_MAX_S, WHOLE_FILE_MODES
 from ..fault_log import FaultLog
 from ..model import TAKEOVER, Plan, ViolationError
-from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload
 

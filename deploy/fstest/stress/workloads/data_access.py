@@ -10,10 +10,10 @@ from math import inf
 
 from .....fs.limits import CHECKSUM_BLOCK_BYTES, INLINE_MAX_BYTES
 from .....fs.linux import fallocate
+from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..checkers.exposure import Exposure
 from ..model import Setting, Step, ViolationError
-from ..time_source import now_s
 from ..worker import Worker
 from . import file_calls
 from .allowances import has_sessions, shows_writes_at_once

@@ -3,10 +3,10 @@
 import threading
 from collections import deque
 
+from ...testbed.time_source import now_s
 from ..checkers.exposure import Change
 from ..fault_log import FaultLog
 from ..model import Mount, Step
-from ..time_source import now_s
 from .allowances import may_lose
 
 STEPS_SHOWN = 12

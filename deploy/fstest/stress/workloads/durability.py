@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from .....fs.limits import INLINE_MAX_BYTES
+from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..connection import Connection
 from ..model import Check, Setting, Step, Verdict, ViolationError
-from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .allowances import (
     has_sessions,

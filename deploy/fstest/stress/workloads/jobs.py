@@ -11,10 +11,10 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
+from ...testbed.process_group import running
 from ..checkers import excused
 from ..checkers.exposure import AFTERMATH_S
 from ..model import CannotContinueError, Check, Fault, Mount, Step, Verdict, ViolationError
-from ..process_group import running
 from ..tree_removal import remove_tree
 from ..worker import POLL_S, InterruptedByFaultError, Worker
 from .file_calls import sync_directory

@@ -10,8 +10,8 @@ from collections import defaultdict, deque
 from contextlib import suppress
 from itertools import pairwise
 
+from ...testbed.time_source import now_s
 from ..model import Check, Step, Verdict, ViolationError
-from ..time_source import now_s
 from ..worker import Worker
 from .file_calls import sync_directory
 from .tree_calls import perform

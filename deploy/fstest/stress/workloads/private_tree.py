@@ -7,10 +7,10 @@ from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 
+from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..connection import Connection
 from ..model import Plan, Step, ViolationError
-from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from . import tree_calls
 from .allowances import may_withhold

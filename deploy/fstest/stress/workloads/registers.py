@@ -12,6 +12,7 @@ from functools import partial
 from itertools import count, groupby
 
 from .....fs.limits import INLINE_MAX_BYTES
+from ...testbed.time_source import now_s
 from ..checkers.exposure import WHOLE_FILE_MODES, Change
 from ..checkers.shared_register import (
     UNCHANGING,
@@ -23,7 +24,6 @@ from ..checkers.shared_register import (
     guarantee_of,
 )
 from ..model import Check, Setting, Verdict
-from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload
 from .sharing import Handle, SharedFiles, commit

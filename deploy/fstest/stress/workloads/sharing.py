@@ -6,11 +6,11 @@ from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
 
+from ...testbed.time_source import now_s
 from ..checkers.exposure import WHOLE_FILE_MODES, Change, Exposure
 from ..checkers.shared_register import OpenFile
 from ..connection import Connection
 from ..model import Step
-from ..time_source import now_s
 from ..worker import Worker
 from .file_calls import sync_directory
 

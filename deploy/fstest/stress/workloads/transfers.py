@@ -15,11 +15,11 @@ from itertools import count
 from math import inf
 from pathlib import Path
 
+from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..checkers.call_errors import Call
 from ..checkers.exposure import SESSION_EXPIRY_S, Change
 from ..model import Check, Setting, Step, Verdict, ViolationError
-from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .allowances import after_late_error
 from .base import Workload

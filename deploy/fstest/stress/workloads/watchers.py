@@ -18,11 +18,11 @@ from pathlib import Path
 from threading import Event
 from typing import Any, NamedTuple
 
+from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..checkers.excuses import Scope
 from ..connection import STATS
 from ..model import CannotContinueError, Check, Setting, Step, Verdict, ViolationError
-from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .allowances import after_late_error
 from .base import Workload

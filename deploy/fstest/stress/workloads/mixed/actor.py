@@ -11,12 +11,12 @@ from pathlib import Path
 from ......client.coda.disconnected.connectivity import Order
 from ......fs.limits import INLINE_MAX_BYTES
 from ......fs.messages.mount import FlushLog
+from ....testbed.time_source import now_s
 from ...checkers import excused
 from ...checkers.call_errors import NO_ERRORS
 from ...checkers.delivery import Delivery, faults_near
 from ...connection import Connection
 from ...model import Step, ViolationError
-from ...time_source import now_s
 from ...worker import Worker
 from .. import file_calls
 from . import control

@@ -13,8 +13,8 @@ from ......fs.messages.base import Message, Request
 from ......fs.messages.mount import ConflictEntry, ConnectionStatus, ListConflicts, OrderConnection
 from .....admin.mounts.call import call_mount
 from .....admin.mounts.client import REPEATABLE, RETRY_S, may_get_successor
+from ....testbed.time_source import now_s
 from ...model import Mount
-from ...time_source import now_s
 
 R = TypeVar("R", bound=Message)
 

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
 
+from ....testbed.time_source import now_s
 from ...checkers.delivery import faults_near
 from ...checkers.exposure import STALE_MAX_S
 from ...checkers.offline_edits import Action, Document, Edit
 from ...model import Step
-from ...time_source import now_s
 from .actor import Actor, Directory, any_size, content_of, label_of
 from .layout import DOCUMENTS, FILES
 

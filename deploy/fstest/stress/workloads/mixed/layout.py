@@ -19,9 +19,9 @@ from .....admin.leader.session import Session, in_session
 from .....admin.leader.target import Target
 from .....admin.snapshots import mounted as snapshots
 from .....exits import Failure
+from ....testbed.time_source import now_s
 from ...checkers.quota_usage import Quota
 from ...model import Mount, Setting, ViolationError
-from ...time_source import now_s
 from ...worker import POLL_S, Worker
 from ..catalogue import MIXED
 from ..file_calls import sync_directory

@@ -8,6 +8,7 @@ from math import inf
 
 from .....admin import quotas, volumes
 from .....admin.leader.session import Session
+from ....testbed.time_source import now_s
 from ...checkers import excused
 from ...checkers.offline_edits import SURVIVES
 from ...checkers.quota_usage import (
@@ -19,7 +20,6 @@ from ...checkers.quota_usage import (
     needs_excuse,
 )
 from ...model import Check, Verdict, ViolationError
-from ...time_source import now_s
 from ...worker import InterruptedByFaultError
 from ..catalogue import MIXED
 from .actor import Actor, content_of, label_of

@@ -13,11 +13,11 @@ from ......fs.messages.own_snapshots import NONCE_BYTES, CreateOwnSnapshot, Remo
 from ......fs.permissions import SUPERUSER
 from .....admin.snapshots import relay as snapshot_relay
 from .....exits import Failure
+from ....testbed.time_source import now_s
 from ...checkers import excused
 from ...checkers.call_errors import NO_ERRORS
 from ...checkers.delivery import UNSYNCED_S, faults_near
 from ...model import Check, Step, Verdict, ViolationError
-from ...time_source import now_s
 from ...worker import InterruptedByFaultError
 from ..catalogue import MIXED
 from .actor import Actor, label_of

@@ -6,10 +6,10 @@ from contextlib import suppress
 from functools import partial
 
 from ......fs.errors import TideError
+from ....testbed.time_source import now_s
 from ...checkers import excused
 from ...checkers.offline_edits import HAS_CAUSE, SURVIVES
 from ...model import Check, Mount, Setting, Verdict, ViolationError
-from ...time_source import now_s
 from ...worker import InterruptedByFaultError, Worker
 from ..base import Workload
 from ..catalogue import MIXED

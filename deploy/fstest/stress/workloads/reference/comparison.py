@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ......client.fuse.notifications import linux_version
+from ....testbed.time_source import now_s
 from ...model import Step
-from ...time_source import now_s
 from ...tree_removal import remove_tree
 from .caller import Caller, Result
 from .calls import Place

@@ -14,8 +14,8 @@ from pathlib import Path, PurePath
 from ......fs import acl
 from ......fs.errors import TideError
 from .....exits import Failure
+from ....testbed.time_source import now_s
 from ...model import CannotContinueError, Check, Mount, Setting, Verdict, ViolationError
-from ...time_source import now_s
 from ...tree_removal import remove_tree
 from ...worker import POLL_S, InterruptedByFaultError, Worker
 from ..allowances import may_lose, shows_writes_at_once

@@ -20,23 +20,23 @@ from ...admin.leader.target import Target
 from ...console import count
 from ...exits import Exit, Failure
 from ...fsck.run import Options
-from ..stress.child import command
-from ..stress.cluster_checks import ClusterChecks, repeated_if_unknown
-from ..stress.fault_log import FaultLog
-from ..stress.messages import JANITOR
-from ..stress.model import CLUSTER, Check, Mount, Plan, Setting, Verdict
-from ..stress.workloads.catalogue import MIXED
-from . import recordings
+from ..testbed import recordings
+from ..testbed.clients import Client, mount_all, unmount_all, unwritable_root
+from ..testbed.health import Health
+from ..testbed.janitor import Janitor, Removal, employed, environment
+from ..testbed.process import Process
+from ..testbed.recordings import Recorded
+from ..testbed.servers import Servers
+from .child import command
 from .choices import ClientChoices, ServerChoices
-from .clients import Client, mount_all, unmount_all, unwritable_root
+from .cluster_checks import ClusterChecks, repeated_if_unknown
+from .fault_log import FaultLog
+from .fault_schedule import Schedule
 from .faults import NEED_DISKS, NEED_RELAY
-from .health import Health
-from .janitor import Janitor, Removal, employed, environment
+from .messages import JANITOR
+from .model import CLUSTER, Check, Mount, Plan, Setting, Verdict
 from .preflight import check_file_system
-from .process import Process
-from .recordings import Recorded
-from .schedule import Schedule
-from .servers import Servers
+from .workloads.catalogue import MIXED
 
 NAME = "tidefs-stress"
 SCRATCH_MODE = 0o711

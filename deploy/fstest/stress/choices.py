@@ -12,13 +12,13 @@ import trio
 
 from ....fs.limits import FREE_SPACE_RESERVE_BYTES, SESSION_KEEPALIVE_MS, SESSION_LEASE_MS
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
-from ..stress.model import TAKEOVER, Fault
-from ..stress.time_source import now_s
-from . import bitflips, effects
-from .clients import Client
-from .health import Health
-from .network import CUT, Links
-from .servers import Server, Servers
+from ..testbed import bitflips, effects
+from ..testbed.clients import Client
+from ..testbed.health import Health
+from ..testbed.network import CUT, Links
+from ..testbed.servers import Server, Servers
+from ..testbed.time_source import now_s
+from .model import TAKEOVER, Fault
 
 ISOLATION_S = SESSION_LEASE_MS / 1000 + 3
 CLIENT_REST_S = SESSION_KEEPALIVE_MS / 1000

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from ....fs.errors import TideError
 from ...exits import Failure
-from ..stress.fault_log import FaultLog
-from ..stress.time_source import now_s
+from ..testbed.time_source import now_s
 from .choices import ISOLATION_S, Injection, Part, Variant
+from .fault_log import FaultLog
 
 FAULT_S = (1.0, 4.0)
 CALM_S = (1.0, 2.0)

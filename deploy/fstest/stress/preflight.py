@@ -11,10 +11,10 @@ from ....fs.ports.randomness import RealRandomness
 from ...admin.mounts.call import is_in_tidefs
 from ...admin.restores.trash import purge_below
 from ...exits import Exit, Failure
-from ..stress.model import DIRECTORY_PREFIX, Mount, Plan
-from ..stress.workloads.catalogue import HOLE_BYTES
-from .janitor import Janitor
-from .spare_space import spare_space
+from ..testbed.janitor import Janitor
+from ..testbed.spare_space import spare_space
+from .model import DIRECTORY_PREFIX, Mount, Plan
+from .workloads.catalogue import HOLE_BYTES
 
 WORKER_BYTES, WORKER_INODES = 10 * MIB, 1_000
 """What one workload on one mount creates in a round, including the files that it deletes."""

@@ -4,9 +4,9 @@ import os
 
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ...admin.leader.target import Target
-from ..stress.model import TAKEOVER, Plan
-from . import disks
-from .health import GROUP_MIN
+from ..testbed import disks
+from ..testbed.health import GROUP_MIN
+from .model import TAKEOVER, Plan
 
 FAULTS: dict[str, str] = {
     "kill-leader": "kill -9 and restart the leader",
