@@ -28,11 +28,11 @@ from ..fstest.semantics.guarantees import MODES as LEASED
 from ..fstest.semantics.leader_kills import LeaderKills
 from ..fstest.semantics.model import Litmus, Result
 from ..fstest.semantics.mounts import mounted
-from ..fstest.semantics.overview import overview
 from ..fstest.semantics.page import Heading, page
 from ..fstest.semantics.plan import plan_of
-from ..fstest.semantics.runner import Runner
+from ..fstest.semantics.run import Runner
 from ..fstest.semantics.schedule import Schedule
+from ..fstest.semantics.tables import overview
 from ..fstest.testbed.health import Health
 from ..fstest.testbed.janitor import employed
 from ..fstest.testbed.together import until_signal

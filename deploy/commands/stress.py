@@ -19,7 +19,7 @@ from ...fs.ports.randomness import RealRandomness
 from ...fs.process.quantities import parse_duration
 from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
-from ..fstest.stress import faults, session
+from ..fstest.stress import faults, rounds
 from ..fstest.stress.model import Plan, Verdict
 from ..fstest.stress.outcome import Outcome
 from ..fstest.stress.report.as_json import as_json
@@ -187,7 +187,7 @@ def stress(
             logs.mkdir(exist_ok=True)
         plan = replace(plan, logs=str(resolved(logs)))
     _announce(plan, omitted)
-    _finish(trio.run(session.run, plan, omitted), report, in_json=in_json)
+    _finish(trio.run(rounds.run, plan, omitted), report, in_json=in_json)
 
 
 def _check_texts(source: str | None, commands: Collection[str], paths: Collection[str]) -> None:

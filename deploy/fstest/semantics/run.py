@@ -1,20 +1,70 @@
-"""Executes and records one run of a litmus test."""
+"""Executes and records the runs of litmus tests, each in a directory that is in no cache yet."""
 
 from __future__ import annotations
 
+import json
+import os
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from ....fs.errors import Code, TideError
 from ..testbed.time_source import now_s
-from .actor import Actor
+from .actor import Actor, Link
 from .lanes import Lane, at_once
 from .leader_kills import LeaderKills
 from .model import ERROR_PREFIX, Event, Litmus, Run, Trips, outcome_of
-from .stats import Meter
-from .steps import KillLeader, Race, Step, Until
+from .steps import NAMES, KillLeader, Race, Step, Until
+
+ATTRIBUTE = "user.tidefs.stats"
+BACKGROUND = frozenset({"KeepAlive", "GetMember", "Release", "NoteReadings", "ListVolumes"})
+"""Background and deferred requests, which are not attributed to a step."""
+
+
+class Meter:
+    """Counts the round trips of one mount between two samples.
+
+    Reading the attribute itself causes round trips if the kernel has no cached attributes for the
+    permission check. The attribute is therefore read twice at first, and the difference is
+    subtracted from each sample.
+    """
+
+    def __init__(self, point: Path) -> None:
+        self._point = point
+        first = _read_counts(point)
+        self._last = _read_counts(point)
+        self._cost = between(first, self._last)
+
+    def read(self) -> Trips | None:
+        """Return the requests since the last sample; None if unknown."""
+        before, self._last = self._last, _read_counts(self._point)
+        return between(self._cost, between(before, self._last))
+
+
+def _read_counts(point: Path) -> Trips | None:
+    """How often each request was sent since the mount."""
+    try:
+        fields = json.loads(os.getxattr(point, ATTRIBUTE))
+    except (OSError, ValueError):
+        return None
+    trips = fields.get("round_trips") if isinstance(fields, dict) else None
+    return trips if isinstance(trips, dict) else None
+
+
+def between(before: Trips | None, after: Trips | None) -> Trips | None:
+    """Return the increase of each count; None if either sample is unknown. Pure."""
+    if before is None or after is None:
+        return None
+    return {
+        name: count - before.get(name, 0)
+        for name, count in after.items()
+        if count > before.get(name, 0) and name not in BACKGROUND
+    }
+
 
 UNTIL_MAX_MS = 10_000
 """The maximum time that a run waits for the new state to become visible."""
@@ -183,3 +233,79 @@ def head_start_ms(who: int, mounts: int, number: int) -> int:
     """How long mount ``who`` waits in run ``number`` of a race, so that the timing varies. Pure."""
     turn, whose = divmod(number, mounts)
     return HEAD_STARTS_MS[turn % len(HEAD_STARTS_MS)] if who == whose else 0
+
+
+FOUND_MAX_S = 20
+
+
+class Runner:
+    """Runs tests on the mounts ``points``, with one lane for each mount until ``close``.
+
+    ``directory``: an existing directory for the tests, relative to the root. Setting ``stop``
+    abandons the runs. ``link_of`` returns the ``Link`` of a mount point.
+    """
+
+    def __init__(
+        self,
+        points: Sequence[Path],
+        directory: str,
+        faults: LeaderKills | None,
+        stop: threading.Event,
+        link_of: Callable[[Path], Link] = Link,
+    ) -> None:
+        self._points = points
+        self._directory = directory
+        self._link_of = link_of
+        self._faults = faults
+        self._lanes = [Lane(name) for name in NAMES[: len(points)]]
+        self._stop = stop
+        self._runs = 0
+
+    def close(self) -> list[Future[None]]:
+        """End the lanes. The futures complete when the lanes have closed their files."""
+        drained = [lane.start(lambda: None) for lane in self._lanes]
+        for lane in self._lanes:
+            lane.close()
+        return drained
+
+    def run(self, test: Litmus, number: int, *, measure: bool) -> Run:
+        """Execute run ``number`` (from 0) of a test. ``measure``: also measure staleness, which
+        takes longer.
+
+        TIMED_OUT if a step does not return; StoppedError.
+        """
+        pause(self._stop, 0)
+        self._runs += 1
+        with self._stage(test, f"{self._directory}/{test.name}-{self._runs}") as stage:
+            return OneRun(stage, test, number).run(measure=measure)
+
+    @contextmanager
+    def _stage(self, test: Litmus, directory: str) -> Iterator[Stage]:
+        """A new directory with the files of the test, which all its mounts see."""
+        lanes = self._lanes[: test.mounts]
+        points = self._points[: test.mounts]
+        actors = [
+            Actor(who, point / directory, test.files, self._link_of(point))
+            for who, point in enumerate(points)
+        ]
+        lanes[0].do(partial(actors[0].prepare, test.files))
+        for lane, point in zip(lanes[1:], points[1:], strict=True):
+            lane.do(partial(self._until_found, point / directory))
+        try:
+            for lane, actor in zip(lanes, actors, strict=True):
+                lane.do(actor.enter)
+            yield Stage(lanes, actors, points, self._faults, self._stop)
+        finally:
+            for lane, actor in zip(lanes, actors, strict=True):
+                lane.start(actor.close)
+
+    def _until_found(self, directory: Path) -> None:
+        """Wait until the directory is visible: the mount may have cached a negative entry."""
+        began_s = now_s()
+        while not directory.exists():
+            if now_s() - began_s > FOUND_MAX_S:
+                raise TideError(
+                    Code.TIMED_OUT,
+                    f"{directory} was created by another mount and is not visible here",
+                )
+            pause(self._stop, POLL_MS)

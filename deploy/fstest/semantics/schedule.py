@@ -16,7 +16,7 @@ from .leader_kills import LeaderKills
 from .model import Litmus, Result
 from .mounts import Site
 from .plan import Plan, Share
-from .runner import Runner
+from .run import Runner
 
 STOP_MAX_S = 5
 """How long the command waits for the current steps after an interruption or a failure."""

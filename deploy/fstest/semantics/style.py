@@ -1,6 +1,6 @@
 """The style sheet of the report. Pure."""
 
-from ..pages.style import sheet
+from ..pages.document import sheet
 
 _RULES = """
 tbody th small { display: block; font-weight: 400; max-width: 22rem }

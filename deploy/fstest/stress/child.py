@@ -9,8 +9,8 @@ import msgspec
 import trio
 
 from ..testbed.time_source import now_s
+from .channel import Checked, Done, Message, Progress
 from .checkers.excuses import Usage
-from .messages import Checked, Done, Message, Progress
 from .model import Check, Setting, Step, Verdict
 from .workload_process import COMPLETES
 

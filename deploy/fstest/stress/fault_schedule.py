@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from ....fs.errors import TideError
 from ...exits import Failure
 from ..testbed.time_source import now_s
-from .choices import ISOLATION_S, Injection, Part, Variant
 from .fault_log import FaultLog
+from .faults import ISOLATION_S, Injection, Part, Variant
 
 FAULT_S = (1.0, 4.0)
 CALM_S = (1.0, 2.0)

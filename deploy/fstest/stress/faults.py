@@ -1,12 +1,281 @@
-"""The kinds of fault, and where each can be injected."""
+"""The kinds of fault, where each can be injected, and the choice of its victims and variant."""
 
 import os
+import random
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from enum import Flag, auto
+from functools import partial
+from itertools import product
+from typing import NamedTuple
 
+import trio
+
+from ....fs.limits import FREE_SPACE_RESERVE_BYTES, SESSION_KEEPALIVE_MS, SESSION_LEASE_MS
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ...admin.leader.target import Target
-from ..testbed import disks
-from ..testbed.health import GROUP_MIN
-from .model import TAKEOVER, Plan
+from ..testbed import bitflips, disks, effects
+from ..testbed.clients import Client
+from ..testbed.health import GROUP_MIN, Health
+from ..testbed.network import CUT, Links
+from ..testbed.servers import Server, Servers
+from ..testbed.time_source import now_s
+from .model import TAKEOVER, Fault, Plan
+
+ISOLATION_S = SESSION_LEASE_MS / 1000 + 3
+CLIENT_REST_S = SESSION_KEEPALIVE_MS / 1000
+"""The time between two faults of one client, in which the client renews its session. A single short
+fault, added to the renewal interval, is well below the session lease."""
+POWER_REST_S = 10
+"""The time after a power loss in which the other servers sync what only they still have."""
+OUTAGE_S = 1
+"""How long all servers stay down. Their restart and an election add several seconds."""
+TAKEOVER_S = 0.1
+"""A takeover lasts as long as it takes; this is the least."""
+DELAYS_MS = (20, 50, 100, 200, 300)
+
+
+class Part(Flag):
+    """What a fault disturbs. Faults overlap only if they disturb different parts."""
+
+    METASERVERS = auto()
+    CHUNKSERVERS = auto()
+    CLIENTS = auto()
+    LATENCY = auto()
+    ALL = METASERVERS | CHUNKSERVERS | CLIENTS | LATENCY
+
+
+class Injection(NamedTuple):
+    """A fault that is ready to be injected. The schedule supplies the kind and the times of
+    ``fault``. ``duration_s``: 0 for the usual short time."""
+
+    fault: Fault
+    parts: Part
+    effect: Callable[[], AbstractAsyncContextManager[None]]
+    duration_s: float = 0
+    client: Client | None = None
+
+    @property
+    def stalls(self) -> bool:
+        """Whether the other mounts can have to wait until a session has expired."""
+        return bool(self.fault.restarts or self.fault.isolates)
+
+
+Variant = Callable[[random.Random], Awaitable[Injection | None]]
+"""Prepares a fault without injecting it. None: the fault is impossible at the moment."""
+
+LEADER, FOLLOWER = "leader", "follower"
+_fault = partial(Fault, "", began_s=0)
+
+
+def _part_of(server: Server) -> Part:
+    return Part.METASERVERS if server.member.role == METASERVER else Part.CHUNKSERVERS
+
+
+class ClientChoices:
+    """The faults that need no access to the servers."""
+
+    def __init__(self, clients: Sequence[Client]) -> None:
+        self.clients = clients
+
+    def variants(self) -> dict[str, list[Variant]]:
+        """The variants of each kind; a repeated variant is more frequent."""
+        short, long = partial(self._pause, 0), partial(self._pause, ISOLATION_S)
+        return {
+            "kill-client": [self._kill],
+            "pause-client": [short, short, long],
+            TAKEOVER: [self._take_over],
+        }
+
+    def rested(self, rng: random.Random) -> Client | None:
+        """A client that has had no fault recently."""
+        found = [one for one in self.clients if now_s() - one.disturbed_s > CLIENT_REST_S]
+        return rng.choice(found) if found else None
+
+    async def _kill(self, rng: random.Random) -> Injection:
+        client = rng.choice(self.clients)
+        fault = _fault(f"kill -9 of the client of {client.name}", restarts=(client.name,))
+        return Injection(fault, Part.CLIENTS, partial(effects.client_killed, client), 0, client)
+
+    async def _take_over(self, rng: random.Random) -> Injection:
+        """No other fault overlaps, since a takeover needs the servers."""
+        client = rng.choice(self.clients)
+        fault = _fault(f"takeover of {client.name}")
+        return Injection(fault, Part.ALL, partial(effects.taken_over, client), TAKEOVER_S)
+
+    async def _pause(self, duration_s: float, rng: random.Random) -> Injection | None:
+        if (client := self.rested(rng)) is None:
+            return None
+        fault = _of_client(f"pause of the client of {client.name}", client, duration_s)
+        return Injection(fault, Part.CLIENTS, partial(effects.paused, client), duration_s, client)
+
+
+def _of_client(description: str, client: Client, duration_s: float) -> Fault:
+    if not duration_s:
+        return _fault(description)
+    return _fault(f"{description}, beyond its session lease", isolates=(client.name,))
+
+
+class ServerChoices:
+    """The faults of the servers in a cluster directory, and of the links to them."""
+
+    def __init__(self, servers: Servers, health: Health, clients: ClientChoices) -> None:
+        self._servers = servers
+        self._health = health
+        self._clients = clients
+
+    def variants(self) -> dict[str, list[Variant]]:
+        """The variants of each kind; a repeated variant is more frequent."""
+        roles = (LEADER, FOLLOWER, CHUNKSERVER)
+        return {
+            **{f"kill-{role}": [partial(self._kill, role)] for role in roles},
+            **{f"pause-{role}": [partial(self._pause, role)] for role in roles},
+            "kill-servers": [self._kill_all],
+            "partition": [
+                self._cut_leader_from_peers,
+                *(partial(self._cut_server, role) for role in roles),
+                *(partial(self._cut_client, duration_s) for duration_s in (0, ISOLATION_S)),
+                self._cut_client_from_chunkserver,
+                self._cut_leader_with_client,
+            ],
+            "delay": [self._delay],
+            "bitflip": [self._flip],
+            "disk-full": [
+                *(partial(self._fill, role) for role in (*roles, *roles)),
+                self._fill_all,
+            ],
+            "power-loss": [*[self._cut_all_power] * 3, self._cut_power],
+        }
+
+    async def _victim(self, role: str, rng: random.Random) -> tuple[Server, str] | None:
+        """A server that the cluster can do without, and its description."""
+        spare = await self._health.spare()
+        if spare is None or not (spare.chunkserver if role == CHUNKSERVER else spare.metaserver):
+            return None
+        found = [
+            server
+            for server in self._servers.of(CHUNKSERVER if role == CHUNKSERVER else METASERVER)
+            if server.is_running and (server.member.server == spare.leader) == (role == LEADER)
+        ]
+        if not found:
+            return None
+        server = rng.choice(found)
+        return server, f"{'the' if role == LEADER else 'a'} {role}, {server.name}"
+
+    async def _kill(self, role: str, rng: random.Random) -> Injection | None:
+        if (victim := await self._victim(role, rng)) is None:
+            return None
+        server, name = victim
+        effect = partial(effects.servers_killed, self._servers, [server])
+        return Injection(_fault(f"kill -9 of {name}"), _part_of(server), effect)
+
+    async def _kill_all(self, rng: random.Random) -> Injection:
+        effect = partial(effects.servers_killed, self._servers, self._servers.all)
+        return Injection(_fault("kill -9 of all servers"), Part.ALL, effect, OUTAGE_S)
+
+    async def _pause(self, role: str, rng: random.Random) -> Injection | None:
+        if (victim := await self._victim(role, rng)) is None:
+            return None
+        server, name = victim
+        effect = partial(effects.server_paused, self._servers, server)
+        return Injection(_fault(f"pause of {name}"), _part_of(server), effect)
+
+    # --- links ---------------------------------------------------------------------------------
+
+    def _names(self, role: str = "") -> list[str]:
+        """The servers with a role; by default, all servers and clients."""
+        everything = [*self._servers.all, *self._clients.clients]
+        return [one.name for one in (self._servers.of(role) if role else everything)]
+
+    def _shaped(self, fault: Fault, parts: Part, links: Links, delay_s: float | None) -> Injection:
+        assert self._servers.network is not None
+        return Injection(fault, parts, partial(self._servers.network.shaped, [*links], delay_s))
+
+    async def _cut_leader_from_peers(self, rng: random.Random) -> Injection | None:
+        if (victim := await self._victim(LEADER, rng)) is None:
+            return None
+        fault = _fault(f"partition of {victim[1]}, from the other metaservers")
+        links = product([victim[0].name], self._names(METASERVER))
+        return self._shaped(fault, Part.METASERVERS, links, CUT)
+
+    async def _cut_server(self, role: str, rng: random.Random) -> Injection | None:
+        if (victim := await self._victim(role, rng)) is None:
+            return None
+        server, name = victim
+        fault = _fault(f"partition of {name}, from all servers and clients")
+        return self._shaped(fault, _part_of(server), product([server.name], self._names()), CUT)
+
+    async def _cut_client(self, duration_s: float, rng: random.Random) -> Injection | None:
+        if (client := self._clients.rested(rng)) is None:
+            return None
+        fault = _of_client(f"partition of {client.name} from all servers", client, duration_s)
+        cut = self._shaped(fault, Part.CLIENTS, product([client.name], self._names()), CUT)
+        return cut._replace(duration_s=duration_s, client=client)
+
+    async def _cut_client_from_chunkserver(self, rng: random.Random) -> Injection:
+        link = rng.choice(self._clients.clients).name, rng.choice(self._names(CHUNKSERVER))
+        fault = _fault(f"partition of {link[0]} from {link[1]}")
+        return self._shaped(fault, Part.CHUNKSERVERS, [link], CUT)
+
+    async def _cut_leader_with_client(self, rng: random.Random) -> Injection | None:
+        client, victim = self._clients.rested(rng), await self._victim(LEADER, rng)
+        if client is None or victim is None:
+            return None
+        side = [victim[0].name, client.name]
+        links = product(side, (name for name in self._names() if name not in side))
+        fault = _fault(f"partition of {victim[1]}, and {client.name} from the rest")
+        cut = self._shaped(fault, Part.METASERVERS | Part.CLIENTS, links, CUT)
+        return cut._replace(client=client)
+
+    async def _delay(self, rng: random.Random) -> Injection:
+        slow, delay_ms = sorted(rng.sample(self._names(), 2)), rng.choice(DELAYS_MS)
+        fault = _fault(f"delay of {delay_ms} ms on the links of {' and '.join(slow)}")
+        return self._shaped(fault, Part.LATENCY, product(slow, self._names()), delay_ms / 1000)
+
+    # --- disks ---------------------------------------------------------------------------------
+
+    async def _flip(self, rng: random.Random) -> Injection | None:
+        chunkservers = self._servers.of(CHUNKSERVER)
+        victim = self._servers.damaged or rng.choice(chunkservers)
+        others = [server.data for server in chunkservers if server is not victim]
+        own_rng = random.Random(rng.random())  # the number of chunks must not affect ``rng``
+        blocks = await trio.to_thread.run_sync(bitflips.choose, victim.data, others, own_rng)
+        blocks = {one: blocks[one] for one in await self._health.fully_replicated([*blocks])}
+        if not blocks:
+            return None
+        fault = _fault(f"flipped bits in the replicas on {victim.name}")
+        effect = partial(effects.bits_flipped, self._servers, victim, blocks, own_rng)
+        return Injection(fault, Part.CHUNKSERVERS, effect)
+
+    async def _fill(self, role: str, rng: random.Random) -> Injection | None:
+        """One full disk causes no ENOSPC (docs/guides/full-disk.md)."""
+        if (victim := await self._victim(role, rng)) is None:
+            return None
+        server, name = victim
+        spare_bytes = rng.choice([0, FREE_SPACE_RESERVE_BYTES])
+        effect = partial(effects.disks_full, self._servers, [server], spare_bytes)
+        return Injection(_fault(f"full disk of {name}"), _part_of(server), effect)
+
+    async def _fill_all(self, rng: random.Random) -> Injection:
+        effect = partial(effects.disks_full, self._servers, self._servers.of(CHUNKSERVER), 0)
+        return Injection(
+            _fault("full disks of all chunkservers", fills_disk=True), Part.ALL, effect
+        )
+
+    async def _cut_power(self, rng: random.Random) -> Injection | None:
+        role = rng.choice([LEADER, CHUNKSERVER])
+        victim = await self._victim(role, rng)
+        if victim is None or now_s() - self._servers.powered_s < POWER_REST_S:
+            return None
+        server, name = victim
+        effect = partial(effects.power_lost, self._servers, [server])
+        return Injection(_fault(f"power loss of {name}"), _part_of(server), effect)
+
+    async def _cut_all_power(self, rng: random.Random) -> Injection:
+        effect = partial(effects.power_lost, self._servers, self._servers.all)
+        fault = _fault("power loss of all servers", loses_power=True)
+        return Injection(fault, Part.ALL, effect, OUTAGE_S)
+
 
 FAULTS: dict[str, str] = {
     "kill-leader": "kill -9 and restart the leader",

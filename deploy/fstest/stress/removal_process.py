@@ -19,10 +19,10 @@ from ...admin.restores import mount_files, trash
 from ...console import on_one_line
 from ...exits import Failure
 from . import channel
-from .messages import JANITOR, Done
+from .channel import JANITOR, Done
 from .model import DIRECTORY_PREFIX, MOUNTS, Check, Setting, Verdict
-from .tree_removal import remove_tree
 from .workloads.catalogue import load
+from .workloads.file_calls import remove_tree
 
 REMOVED = "the files of the test can be removed"
 ALL_VOLUMES = 0

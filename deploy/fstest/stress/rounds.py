@@ -1,4 +1,4 @@
-"""Runs a stress test as a sequence of rounds.
+"""Runs a stress test as a sequence of rounds, from set-up to clean-up.
 
 A round has a new directory and new workload processes. It applies load and faults, repairs the
 faults, checks the results and removes its files. Only counts outlive a round, so the memory of a
@@ -11,14 +11,16 @@ from contextlib import AsyncExitStack, closing
 import trio
 
 from ....fs.ports.randomness import RealRandomness
-from ..testbed.time_source import now_s
+from ..testbed.recordings import around
+from ..testbed.time_source import now_s, wall_s
+from ..testbed.together import until_signal
+from .channel import CHECK, STOP, WORK, Progress
 from .child import Child, started
 from .fault_log import FaultLog
-from .messages import CHECK, STOP, WORK, Progress
-from .model import DIRECTORY_PREFIX, MOUNTS, Check, Setting, Verdict
+from .model import DIRECTORY_PREFIX, MOUNTS, Check, Plan, Setting, Verdict
 from .outcome import Outcome
 from .report.progress import ProgressDisplay
-from .testbed import Testbed
+from .testbed import Testbed, open_testbed
 from .workload_process import COMPLETES
 
 LOAD_MAX_S = 60.0
@@ -215,3 +217,39 @@ def _stuck(child: Child) -> Check:
         return Check(child.subject, COMPLETES, Verdict.UNKNOWN, 0, detail)
     detail = f"no call of {child.subject} has returned for {STUCK_S:.0f} s"
     return Check(MOUNTS, RETURNS, Verdict.VIOLATED, 1, detail, tuple(child.pending))
+
+
+async def run(plan: Plan, omitted: dict[str, str]) -> Outcome:
+    """Run the test. A signal cancels it; further signals do not disturb the clean-up."""
+    outcome = Outcome(plan, omitted, now_s(), wall_s())
+    display = ProgressDisplay(outcome.began_s)
+
+    def note_signal() -> None:
+        display.say("interrupted: cleaning up")
+        outcome.is_interrupted = True
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(display.run)
+        async with (
+            until_signal(note_signal),
+            open_testbed(plan, display.say, outcome.began_s) as testbed,
+        ):
+            try:
+                await Rounds(testbed, outcome, display).run()
+                # After a failure, the faults of a temporary cluster may not have been repaired.
+                if outcome.verdict is not Verdict.VIOLATED or not plan.is_temporary:
+                    await testbed.unmount()
+            finally:
+                outcome.ended_s = now_s()
+                outcome.add(testbed.check_processes())
+                _add_events(outcome, testbed)
+        nursery.cancel_scope.cancel()
+    return outcome
+
+
+def _add_events(outcome: Outcome, testbed: Testbed) -> None:
+    violations = [one for one in outcome.checks if one.verdict is Verdict.VIOLATED and one.paths]
+    recorded = testbed.recorded() if violations else []
+    for check in violations:
+        calls = [(step.began_s, step.ended_s) for step in check.steps]
+        outcome.set_events(check, around(check.paths, calls, recorded, outcome.began_s))

@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from ..testbed.time_source import now_s
 from . import channel
+from .channel import CHECK, STOP, WORK, Done, Progress
 from .checkers.call_errors import NO_ERRORS
 from .checkers.excuses import Usage, summed
 from .fault_log import FaultLog
-from .messages import CHECK, STOP, WORK, Done, Progress
 from .model import CannotContinueError, Check, Setting, Verdict, ViolationError
 from .worker import InterruptedByFaultError, Meter, Worker
 from .workloads.catalogue import load

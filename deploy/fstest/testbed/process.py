@@ -2,6 +2,7 @@
 
 import os
 import re
+import select
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -13,7 +14,6 @@ import trio
 from ....fs import linux
 from ...local_cluster.processes import last_log_line
 from .layout import LOG
-from .marked import has_ended
 from .recordings import remove_ended
 
 TRACEBACK = re.compile(rb"Traceback \(most recent call last\).*(?:\n .*)*(?:\n[^\d\n].*)?")
@@ -138,3 +138,10 @@ def tracebacks_in(log: bytes) -> Iterator[str]:
         if len(lines) > 2 * TRACEBACK_END_LINES:
             lines[TRACEBACK_END_LINES:-TRACEBACK_END_LINES] = ["    ..."]
         yield "\n".join(lines)
+
+
+def has_ended(descriptor: int, timeout_s: float = 0) -> bool:
+    """Whether the process of a pidfd_open(2) descriptor exits within the timeout."""
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN)
+    return bool(poll.poll(max(0, timeout_s) * 1000))

@@ -8,9 +8,7 @@ import pytest
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.lanes import Lane, at_once
 from tidefs.deploy.fstest.semantics.model import FAILED, Result
-from tidefs.deploy.fstest.semantics.run import LEADER_DIES, head_start_ms
-from tidefs.deploy.fstest.semantics.runner import Runner
-from tidefs.deploy.fstest.semantics.stats import between
+from tidefs.deploy.fstest.semantics.run import LEADER_DIES, Runner, between, head_start_ms
 from tidefs.deploy.fstest.semantics.steps import (
     A,
     B,

@@ -3,7 +3,7 @@
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.guarantees import MODES
 from tidefs.deploy.fstest.semantics.model import Result, Run
-from tidefs.deploy.fstest.semantics.overview import overview
+from tidefs.deploy.fstest.semantics.tables import overview
 from tidefs.tests.client.litmus.results import ALL
 
 

@@ -1,9 +1,9 @@
 """What the command learns from a workload's process."""
 
 import trio
+from tidefs.deploy.fstest.stress.channel import WORK
 from tidefs.deploy.fstest.stress.child import started
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
-from tidefs.deploy.fstest.stress.messages import WORK
 from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting
 from tidefs.deploy.fstest.testbed.time_source import now_s
 

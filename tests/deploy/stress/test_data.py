@@ -7,8 +7,7 @@ from contextlib import nullcontext
 import pytest
 from tidefs.deploy.fstest.stress.model import ViolationError
 from tidefs.deploy.fstest.stress.workloads import data_access, file_calls
-from tidefs.deploy.fstest.stress.workloads.data_access import READS, Access
-from tidefs.deploy.fstest.stress.workloads.data_model import FileModel
+from tidefs.deploy.fstest.stress.workloads.data_access import READS, Access, FileModel
 from tidefs.deploy.fstest.stress.workloads.versions import contradiction
 from tidefs.tests.deploy.stress.local_round import local_round
 

@@ -3,8 +3,7 @@
 from math import inf
 
 import pytest
-from tidefs.deploy.fstest.stress.checkers.delivery import Delivery
-from tidefs.deploy.fstest.stress.checkers.file_states import FileStates, State
+from tidefs.deploy.fstest.stress.checkers.delivery import Delivery, FileStates, State
 from tidefs.deploy.fstest.stress.checkers.offline_edits import Action, Document, Edit
 from tidefs.deploy.fstest.stress.checkers.quota_usage import (
     Charge,

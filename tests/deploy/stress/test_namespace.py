@@ -5,11 +5,16 @@ import json
 import os
 
 import pytest
-from tidefs.deploy.fstest.stress.connection import STATS
 from tidefs.deploy.fstest.stress.model import ViolationError
-from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError
-from tidefs.deploy.fstest.stress.workloads.name_races import CONSERVED, ONE_WINNER, Races
-from tidefs.deploy.fstest.stress.workloads.private_tree import PREDICTED, PREFIX, PrivateTree
+from tidefs.deploy.fstest.stress.worker import STATS, InterruptedByFaultError
+from tidefs.deploy.fstest.stress.workloads.namespace import (
+    CONSERVED,
+    ONE_WINNER,
+    PREDICTED,
+    PREFIX,
+    PrivateTree,
+    Races,
+)
 from tidefs.deploy.fstest.stress.workloads.tree_model import Call
 from tidefs.tests.deploy.stress.local_round import local_round
 

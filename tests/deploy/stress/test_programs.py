@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.deploy.fstest.stress.model import CannotContinueError, Fault, ViolationError
-from tidefs.deploy.fstest.stress.workloads import jobs
+from tidefs.deploy.fstest.stress.workloads import programs
 from tidefs.deploy.fstest.stress.workloads.programs import Fio, StressNg, anchored
 from tidefs.tests.deploy.stress.local_round import local_round
 from tidefs.tests.waiting import wait_until
@@ -114,7 +114,7 @@ def test_only_a_fault_that_can_cause_errors_excuses_a_failure(tmp_path, effects,
 
 
 def test_an_old_fault_excuses_nothing(tmp_path, monkeypatch):
-    monkeypatch.setattr(jobs, "AFTERMATH_S", 0)
+    monkeypatch.setattr(programs, "AFTERMATH_S", 0)
     with commands(tmp_path, "false") as round_:
         round_.fault(fills_disk=True)
         with pytest.raises(ViolationError):
@@ -122,7 +122,7 @@ def test_an_old_fault_excuses_nothing(tmp_path, monkeypatch):
 
 
 def test_a_run_that_outlasts_the_round_is_terminated_with_its_children(tmp_path, monkeypatch):
-    monkeypatch.setattr(jobs, "FINISH_S", 0)
+    monkeypatch.setattr(programs, "FINISH_S", 0)
     pids = tmp_path / "pids"
     with commands(tmp_path, f"sleep 1000 & echo $! $$ > {pids}; wait") as round_:
         worker = round_.workers[0]

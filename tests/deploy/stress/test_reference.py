@@ -8,11 +8,9 @@ from pathlib import Path
 
 import pytest
 from tidefs.deploy.fstest.stress.workloads.catalogue import REFERENCE, exclusion
-from tidefs.deploy.fstest.stress.workloads.reference.calls import Calls
-from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View
+from tidefs.deploy.fstest.stress.workloads.reference.calls import Calls, Omission
+from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View, shrink
 from tidefs.deploy.fstest.stress.workloads.reference.descriptions import Times, describe_times
-from tidefs.deploy.fstest.stress.workloads.reference.omissions import Omission
-from tidefs.deploy.fstest.stress.workloads.reference.shrinking import shrink
 from tidefs.deploy.fstest.stress.workloads.reference.syntax import events_of, parse
 from tidefs.tests.deploy.stress.outcomes import empty
 from tidefs.tests.deploy.stress.reference_sites import program, random_programs

@@ -5,8 +5,8 @@ import re
 import pytest
 from tidefs.deploy.fstest.stress.latencies import Histogram
 from tidefs.deploy.fstest.stress.model import Check, Fault, Step, Verdict
+from tidefs.deploy.fstest.stress.report.markup import SHEET, colour_of
 from tidefs.deploy.fstest.stress.report.page import page
-from tidefs.deploy.fstest.stress.report.style import SHEET, colour_of
 from tidefs.tests.deploy.stress.browser import check_in_browser
 from tidefs.tests.deploy.stress.outcomes import (
     CONTROLS,

@@ -9,13 +9,13 @@ import pytest
 import tidefs
 from click.testing import CliRunner
 from tidefs.deploy.commands.stress import stress
-from tidefs.deploy.fstest.stress import session
+from tidefs.deploy.fstest.stress import rounds
 from tidefs.deploy.fstest.stress.checkers.excuses import Scope, Usage
 from tidefs.deploy.fstest.stress.model import Check, Verdict
 from tidefs.deploy.fstest.stress.outcome import Outcome
 from tidefs.deploy.fstest.stress.report.as_json import as_json
-from tidefs.deploy.fstest.stress.report.invocation import command_line
 from tidefs.deploy.fstest.stress.report.page import page
+from tidefs.deploy.fstest.stress.report.summary import command_line
 from tidefs.deploy.fstest.stress.report.text import lines
 from tidefs.tests.deploy.stress.outcomes import (
     BUG,
@@ -120,7 +120,7 @@ def test_the_command_line_repeats_the_plan(arguments, tmp_path, monkeypatch):
         outcomes.append(Outcome(plan, omitted, 0, 0))
         return outcomes[-1]
 
-    monkeypatch.setattr(session, "run", record)
+    monkeypatch.setattr(rounds, "run", record)
     CliRunner().invoke(stress, ["--path", str(tmp_path), *arguments])
     script = "tidefs() { printf '%s\\0' \"${@:2}\"; }; " + command_line(outcomes[0])
     repeated = subprocess.check_output(["bash", "-c", script]).decode().split("\0")[:-1]

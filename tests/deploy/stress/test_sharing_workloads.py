@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tidefs.deploy.fstest.stress import connection
+from tidefs.deploy.fstest.stress import worker as connection
 from tidefs.deploy.fstest.stress.checkers import appended, locked_counter, shared_register
 from tidefs.deploy.fstest.stress.checkers.exposure import SESSION_EXPIRY_S, Change, Exposure
 from tidefs.deploy.fstest.stress.checkers.locked_counter import Increment, check_counter

@@ -9,10 +9,9 @@ import pytest
 import trio
 from msgspec.structs import replace
 from tidefs.deploy.exits import Exit, Failure
-from tidefs.deploy.fstest.stress.choices import ISOLATION_S, Injection, Part
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
 from tidefs.deploy.fstest.stress.fault_schedule import Schedule
-from tidefs.deploy.fstest.stress.faults import FAULTS, obstacle
+from tidefs.deploy.fstest.stress.faults import FAULTS, ISOLATION_S, Injection, Part, obstacle
 from tidefs.deploy.fstest.stress.model import Fault, Plan
 from tidefs.deploy.local_cluster.cluster import open_or_create
 from tidefs.deploy.local_cluster.cluster_file import Shape

@@ -9,10 +9,9 @@ from math import inf
 import pytest
 from tidefs.deploy.fstest.stress.checkers import excused
 from tidefs.deploy.fstest.stress.checkers.call_errors import Call, CallErrors
-from tidefs.deploy.fstest.stress.connection import STATS
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
 from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting, ViolationError
-from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError, Meter, Worker
+from tidefs.deploy.fstest.stress.worker import STATS, InterruptedByFaultError, Meter, Worker
 from tidefs.deploy.fstest.stress.workloads.mixed.actor import Actor
 from tidefs.deploy.fstest.testbed.time_source import now_s
 

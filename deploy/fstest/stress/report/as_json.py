@@ -11,7 +11,7 @@ from ..latencies import Histogram
 from ..model import Check, Plan, Step
 from ..outcome import Outcome
 from . import summary
-from .invocation import command_line
+from .summary import command_line
 
 DIGITS = 6
 

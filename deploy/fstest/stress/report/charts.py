@@ -14,9 +14,8 @@ from ..latencies import SHORTEST_S, Histogram, combined
 from ..model import Fault
 from ..outcome import Outcome
 from . import summary
-from .markup import as_text, labelled
+from .markup import as_text, colour_of, labelled
 from .progress import clock_text
-from .style import colour_of
 
 WIDTH, HEIGHT = 2000, 200
 BAND_WIDTH_MIN = 3

@@ -9,7 +9,7 @@ from ...pages.tables import aligned, folded
 from ..model import Check
 from ..outcome import Outcome
 from . import summary
-from .invocation import command_line
+from .summary import command_line
 
 WIDTH = 100
 CELL_WIDTH = 72

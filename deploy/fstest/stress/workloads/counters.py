@@ -10,8 +10,7 @@ from functools import partial
 from ..checkers.locked_counter import EXCLUSIVE, NO_LOST_UPDATE, TOKENS, Increment, check_counter
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import after_late_error
-from .base import Workload
+from .base import Workload, after_late_error
 from .sharing import SharedFiles, commit
 
 NAME = "counters"

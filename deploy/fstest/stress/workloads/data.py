@@ -12,10 +12,8 @@ from contextlib import suppress
 from .....fs.limits import CHECKSUM_BLOCK_BYTES, CHUNK_BYTES
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import WITHHELD, has_sessions, may_go_offline, shows_writes_at_once
-from .base import Workload
-from .data_access import OPERATIONS, READS, SIZE_MAX_BYTES, Access
-from .data_model import FileModel
+from .base import WITHHELD, Workload, has_sessions, may_go_offline, shows_writes_at_once
+from .data_access import OPERATIONS, READS, SIZE_MAX_BYTES, Access, FileModel
 from .file_calls import opened
 
 FILES_PER_MOUNT = 3

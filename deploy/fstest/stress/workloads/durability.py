@@ -17,16 +17,9 @@ from functools import partial
 from .....fs.limits import INLINE_MAX_BYTES
 from ...testbed.time_source import now_s
 from ..checkers import excused
-from ..connection import Connection
 from ..model import Check, Setting, Step, Verdict, ViolationError
-from ..worker import InterruptedByFaultError, Worker
-from .allowances import (
-    has_sessions,
-    may_go_offline,
-    may_withhold,
-    once_caches_expire,
-)
-from .base import Workload
+from ..worker import Connection, InterruptedByFaultError, Worker
+from .base import Workload, has_sessions, may_go_offline, may_withhold, once_caches_expire
 from .file_calls import opened, read_all, sync_directory, write_all
 from .versions import contradiction, first_foreign_byte, overwritten
 

@@ -9,10 +9,26 @@ import ctypes
 import errno
 import mmap
 import os
+import shutil
+import stat
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+
+def remove_tree(top: Path) -> None:
+    """Remove ``top`` with its contents, whatever their permissions."""
+    try:
+        shutil.rmtree(top)
+    except PermissionError:  # a program has left a directory without write permission
+        top.chmod(stat.S_IRWXU)
+        for directory, names, _ in os.walk(top):
+            for path in (Path(directory, name) for name in names):
+                if not path.is_symlink():
+                    path.chmod(stat.S_IRWXU)
+        shutil.rmtree(top)
+
 
 PUNCH_HOLE = 0x1 | 0x2
 """FALLOC_FL_KEEP_SIZE | FALLOC_FL_PUNCH_HOLE, in include/uapi/linux/falloc.h"""

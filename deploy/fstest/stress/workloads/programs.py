@@ -1,12 +1,184 @@
 """Workloads that run other programs: the commands of ``--run``, fio and stress-ng."""
 
+import errno
 import os
 import re
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from types import MappingProxyType
+from typing import NamedTuple
 
-from ..model import Check, Mount, Setting
-from ..worker import Worker
+from ...testbed.process_group import running
+from ..checkers import excused
+from ..checkers.exposure import AFTERMATH_S
+from ..model import CannotContinueError, Check, Fault, Mount, Setting, Step, Verdict, ViolationError
+from ..worker import POLL_S, InterruptedByFaultError, Worker
 from .base import Workload
-from .jobs import NOT_EXECUTABLE, NOT_FOUND, Job, JobRunner
+from .file_calls import remove_tree, sync_directory
+
+FINISH_S = 30
+"""The time that a running program gets after the end of the load."""
+LINES_SHOWN = 12
+LINE_CHARACTERS_MAX = 200
+NOT_EXECUTABLE, NOT_FOUND = 126, 127
+"""The exit codes of the shell (POSIX, Shell Command Language, 2.8.2)."""
+
+
+class Job(NamedTuple):
+    """One run of a program. ``title``: its name in reports. ``variables``: its additional
+    environment."""
+
+    guarantee: str
+    title: str
+    line: list[str]
+    variables: Mapping[str, str] = MappingProxyType({})
+    runs_anywhere: bool = False
+    """Whether a failure on the local disk too shows that the program is unusable."""
+    has_failed: Callable[[int, str], bool] = lambda status, output: status != 0
+    is_corruption: Callable[[str], bool] = lambda output: False
+    """Whether the output reports a failure that no fault excuses."""
+    advice: Callable[[int], str] = lambda status: ""
+    """Sentences on the probable cause of a failure, if no run has succeeded."""
+
+
+class JobRunner:
+    """Runs one job after another on each mount, each in a new directory. Only the jobs count as
+    operations. ``job_of`` returns a worker's run with a number, which counts from 0. ``scratch``: a
+    local directory."""
+
+    def __init__(
+        self, workers: list[Worker], job_of: Callable[[Worker, int], Job], scratch: str
+    ) -> None:
+        self._workers = workers
+        self._job_of = job_of
+        self._scratch = scratch
+        self._numbers = {worker: count() for worker in workers}
+        self._leftovers: dict[Worker, list[Path]] = {worker: [] for worker in workers}
+        self._passed: dict[Worker, Counter[str]] = {worker: Counter() for worker in workers}
+
+    def passed(self, guarantee: str) -> int:
+        """The number of successful runs in this round."""
+        return sum(counts[guarantee] for counts in self._passed.values())
+
+    def prepare(self) -> None:
+        """Create a directory for each mount."""
+        for worker in self._workers:
+            with worker.operation(f"mkdir {worker.mount.name}", counted=False):
+                (worker.directory / worker.mount.name).mkdir()
+                sync_directory(worker.directory)
+
+    def run_next(self, worker: Worker) -> None:
+        """Run the worker's next job."""
+        self.remove_leftovers(worker)
+        number = next(self._numbers[worker])
+        directory = worker.directory / worker.mount.name / f"run-{number + 1}"
+        self._leftovers[worker].append(directory)
+        with worker.operation(f"mkdir {directory.name}", counted=False):
+            directory.mkdir()
+        self._run(worker, self._job_of(worker, number), directory)
+
+    def check(self, guarantees: Iterable[str]) -> list[Check]:
+        """Count the successful runs, and remove the last directories."""
+        for worker in self._workers:  # a fault may have interrupted the last removal
+            self.remove_leftovers(worker)
+        detail = (
+            f"no run has completed: faults interrupted each one, or it was terminated {FINISH_S} s"
+            " after the end of the load; give a longer --duration, or fewer faults and workloads"
+        )
+        name = self._workers[0].directory.name
+        return [
+            Check(name, guarantee, Verdict.PASSED, self.passed(guarantee), if_unchecked=detail)
+            for guarantee in guarantees
+        ]
+
+    def _run(self, worker: Worker, job: Job, directory: Path) -> None:
+        output = ""
+        try:
+            with worker.operation(f"run {job.title}") as step:
+                status, output = self._execute(worker, job, directory)
+                step.result = _ending(status)
+                if status is None:
+                    return
+                if job.has_failed(status, output):
+                    faults = worker.log.since(step.began_s - AFTERMATH_S)
+                    if any(can_cause_errors(fault, worker.mount) for fault in faults):
+                        scope = step.scope(directory.relative_to(worker.directory))
+                        worker.ledger.use(excused.FAILED_PROGRAM, scope)
+                        raise InterruptedByFaultError(step, restarted=False)
+                    advice = "" if self.passed(job.guarantee) else job.advice(status)
+                    failure = _violation(job, step, output, advice)
+                    if status in (NOT_FOUND, NOT_EXECUTABLE) and not self.passed(job.guarantee):
+                        raise CannotContinueError(failure.detail)
+                    if job.runs_anywhere and not job.is_corruption(output):
+                        self._check_usable(worker, job)
+                    raise failure
+        except InterruptedByFaultError as error:
+            if job.is_corruption(output):
+                raise _violation(job, error.step, output, "") from None
+            raise
+        self._passed[worker][job.guarantee] += status == 0
+
+    def _check_usable(self, worker: Worker, job: Job) -> None:
+        """CannotContinueError if the job also fails outside the file system under test."""
+        with tempfile.TemporaryDirectory(
+            dir=self._scratch, ignore_cleanup_errors=True
+        ) as directory:
+            status, output = self._execute(worker, job, Path(directory))
+        if status is not None and job.has_failed(status, output):
+            sentence = (
+                f"{job.title} also fails in the temporary directory ({_ending(status)}): repair its"
+                " installation, or choose other workloads with --workload."
+            )
+            raise CannotContinueError(_with_output(sentence, output))
+
+    def _execute(self, worker: Worker, job: Job, directory: Path) -> tuple[int | None, str]:
+        """Return the exit code, or None if the program had to be terminated, and the output."""
+        with running(job.line, directory, job.variables) as program:
+            while (status := program.wait(POLL_S)) is None:
+                if worker.stopping.is_set():
+                    status = program.wait(FINISH_S)
+                    break
+        return status, program.output.decode(errors="replace")
+
+    def remove_leftovers(self, worker: Worker) -> None:
+        """Remove the directories of earlier runs. A killed background process can still change
+        them; the next call retries."""
+        for directory in [*self._leftovers[worker]]:
+            races = errno.ENOENT, errno.ENOTEMPTY
+            what = f"rm -r {directory.name}"
+            with suppress(OSError), worker.operation(what, races, counted=False):
+                if os.path.lexists(directory):
+                    remove_tree(directory)
+                self._leftovers[worker].remove(directory)
+
+
+def can_cause_errors(fault: Fault, mount: Mount) -> bool:
+    """Whether a correct program on the mount can fail because of the fault. A power loss can undo
+    unsynced writes, and any fault can take a ``coda`` mount offline."""
+    is_affected = mount.name in (*fault.restarts, *fault.isolates)
+    return is_affected or fault.fills_disk or fault.loses_power or mount.mode == "coda"
+
+
+def _ending(status: int | None) -> str:
+    if status is None:
+        return "terminated at the end of the round"
+    return f"exit code {status}" if status >= 0 else f"killed by signal {-status}"
+
+
+def _violation(job: Job, step: Step, output: str, advice: str) -> ViolationError:
+    sentences = f"{job.title} failed on {step.mount} ({step.result}). {advice}".rstrip()
+    return ViolationError(job.guarantee, _with_output(sentences, output), [step])
+
+
+def _with_output(sentences: str, output: str) -> str:
+    lines = [line[:LINE_CHARACTERS_MAX] for line in output.strip().splitlines()[-LINES_SHOWN:]]
+    heading = "Its output ends with:" if lines else "It printed nothing."
+    return "\n".join([f"{sentences} {heading}", *lines])
+
 
 ORIGIN = "TIDEFS_STRESS_ORIGIN"
 

@@ -9,9 +9,8 @@ from pathlib import Path
 from ...testbed.time_source import now_s
 from ..checkers.exposure import WHOLE_FILE_MODES, Change, Exposure
 from ..checkers.shared_register import OpenFile
-from ..connection import Connection
 from ..model import Step
-from ..worker import Worker
+from ..worker import Connection, Worker
 from .file_calls import sync_directory
 
 

@@ -21,8 +21,7 @@ from ..checkers.call_errors import Call
 from ..checkers.exposure import SESSION_EXPIRY_S, Change
 from ..model import Check, Setting, Step, Verdict, ViolationError
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import after_late_error
-from .base import Workload
+from .base import Workload, after_late_error
 from .sharing import SharedFiles, commit
 
 NAME = "sqlite"

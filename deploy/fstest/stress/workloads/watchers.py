@@ -21,11 +21,9 @@ from typing import Any, NamedTuple
 from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..checkers.excuses import Scope
-from ..connection import STATS
 from ..model import CannotContinueError, Check, Setting, Step, Verdict, ViolationError
-from ..worker import InterruptedByFaultError, Worker
-from .allowances import after_late_error
-from .base import Workload
+from ..worker import STATS, InterruptedByFaultError, Worker
+from .base import Workload, after_late_error
 from .file_calls import sync_directory
 from .inotify_calls import Inotify, Mask
 

@@ -15,9 +15,8 @@ from ....testbed.time_source import now_s
 from ...checkers import excused
 from ...checkers.call_errors import NO_ERRORS
 from ...checkers.delivery import Delivery, faults_near
-from ...connection import Connection
 from ...model import Step, ViolationError
-from ...worker import Worker
+from ...worker import Connection, Worker
 from .. import file_calls
 from . import control
 from .users import acting_as

@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
 
-from ...checkers.delivery import Delivery
-from ...checkers.file_states import FileStates, State
+from ...checkers.delivery import Delivery, FileStates, State
 from ...model import ViolationError
 from .actor import Actor, any_size, content_of, label_of
 from .layout import DIRECTORIES, FILES, SHARED, Layout, private

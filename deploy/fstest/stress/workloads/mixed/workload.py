@@ -13,10 +13,10 @@ from ...model import Check, Mount, Setting, Verdict, ViolationError
 from ...worker import InterruptedByFaultError, Worker
 from ..base import Workload
 from ..catalogue import MIXED
-from . import conflicts, layout
+from . import layout
 from .actor import Actor, label_of
 from .control import OFFLINE_MODE
-from .documents import Documents, document_in
+from .documents import Documents, check_cause, document_in, listed_by
 from .layout import DOCUMENTS, FILES, LIMITED, Layout
 from .limited_files import LimitedFiles
 from .own_files import PRIVATE, OwnFiles
@@ -158,18 +158,14 @@ class Mixed(Workload):
         self._documents.check_errors()
         first = self._ordinary[0]
         reader = self._laptop if first.worker.mount.mode == "nfs" else first  # with current names
-        listed = [
-            one
-            for actor in self._actors.values()
-            for one in conflicts.listed_by(actor, self.setting)
-        ]
+        listed = [one for actor in self._actors.values() for one in listed_by(actor, self.setting)]
         kept = {content for conflict in listed for content in conflict.kept}
         tree = reader.read_tree(FILES)
         checks = [Check(MIXED, SURVIVES, Verdict.PASSED, self._check_survival(reader, tree, kept))]
         documents = {document.name: document for document in self._documents.all}
         refused = {f"{LIMITED}/{one.name}" for one in self._limited.charges if one.refused}
         for conflict in listed:
-            conflicts.check_cause(conflict, documents, refused)
+            check_cause(conflict, documents, refused)
         checks.append(Check(MIXED, HAS_CAUSE, Verdict.PASSED, len(listed) + len(documents)))
         if len(self._layout.users) > 1:
             checks.append(Check(MIXED, PRIVATE, Verdict.PASSED, len(self._files.denials)))

@@ -8,9 +8,8 @@ import subprocess
 import sys
 import tempfile
 
-from .calls import Calls, Place
+from .calls import Calls, LeftOutError, Place
 from .descriptions import Times, describe_error
-from .omissions import LeftOutError
 from .syntax import parse
 
 Result = str | Times | None

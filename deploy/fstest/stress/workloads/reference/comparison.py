@@ -1,10 +1,12 @@
-"""Runs programs in a local directory and on a site, and compares the results."""
+"""Runs programs in a local directory and on a site, compares the results, and reduces a program
+with a difference to a few calls."""
 
 import errno
 import os
+import re
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain, count, zip_longest
 from pathlib import Path
@@ -13,7 +15,7 @@ from typing import NamedTuple
 from ......client.fuse.notifications import linux_version
 from ....testbed.time_source import now_s
 from ...model import Step
-from ...tree_removal import remove_tree
+from ..file_calls import remove_tree
 from .caller import Caller, Result
 from .calls import Place
 from .descriptions import Times, describe_times
@@ -224,3 +226,50 @@ def _wait_for_tick(after_ns: int) -> None:
     the same time."""
     while time.clock_gettime_ns(CLOCK_REALTIME_COARSE) <= after_ns:
         threading.Event().wait(TICK_POLL_S)
+
+
+Trial = Callable[[list[Program]], list[Difference]]
+"""Runs programs, and returns their differences; nothing, once the time for shrinking is over."""
+
+
+def shrink(difference: Difference, trial: Trial) -> Difference:
+    """Return the difference of a program that no single edit makes simpler. The candidates of a
+    pass form one trial, so that they can share their events."""
+    symptom = difference.symptom
+
+    def similar(programs: Iterable[Program]) -> list[Difference]:
+        """Otherwise a rare bug would shrink to a frequent one."""
+        return [one for one in trial([*programs]) if one.symptom == symptom]
+
+    while True:
+        program = difference.program
+        edits = {_edited(program, {at: line}): (at, line) for at, line in _edits(program)}
+        found = similar(edits)
+        if not found:
+            return difference
+        harmless = sorted((edits[one.program] for one in found), key=_removals_first)
+        combined = {
+            _edited(program, dict(reversed(harmless[:count]))): None
+            for count in range(2, len(harmless) + 1)
+        }
+        difference = min([*found, *similar(combined)], key=_size)
+
+
+def _edits(program: Program) -> Iterator[tuple[int, str]]:
+    """Positions, each with a simpler line; an empty line removes the call."""
+    for at, line in enumerate(program):
+        yield at, ""
+        for flag in re.findall(r"\|O_\w+", line):
+            yield at, line.replace(flag, "")
+
+
+def _removals_first(edit: tuple[int, str]) -> tuple[bool, int]:
+    return bool(edit[1]), -edit[0]
+
+
+def _edited(program: Program, lines: dict[int, str]) -> Program:
+    return tuple(filter(None, (lines.get(at, line) for at, line in enumerate(program))))
+
+
+def _size(difference: Difference) -> tuple[int, int]:
+    return len(difference.program), sum(map(len, difference.program))

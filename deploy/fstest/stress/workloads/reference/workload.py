@@ -16,18 +16,15 @@ from ......fs.errors import TideError
 from .....exits import Failure
 from ....testbed.time_source import now_s
 from ...model import CannotContinueError, Check, Mount, Setting, Verdict, ViolationError
-from ...tree_removal import remove_tree
 from ...worker import POLL_S, InterruptedByFaultError, Worker
-from ..allowances import may_lose, shows_writes_at_once
-from ..base import Workload
+from ..base import Workload, may_lose, shows_writes_at_once
 from ..catalogue import REFERENCE
-from ..file_calls import sync_directory
+from ..file_calls import remove_tree, sync_directory
 from ..mixed.control import OFFLINE_MODE
 from ..mixed.layout import on_leader, remove_volumes
 from ..mixed.users import acting_as, can_act_as
-from .comparison import Comparer, Difference, Site, View
+from .comparison import Comparer, Difference, Site, View, shrink
 from .generation import OTHER_USER, random_events, random_program
-from .shrinking import shrink
 from .syntax import Program, events_of, names_in, without_unopened
 from .traveller import Traveller
 
