@@ -64,10 +64,6 @@ class Document:
         """The edit that wrote exactly this content."""
         return next((edit for edit in self.edits if edit.content == content), None)
 
-    def is_doubtful(self) -> bool:
-        """Whether a fault may have undone or damaged an edit."""
-        return any(edit.delivery.is_doubtful for edit in self._effective())
-
     def check_survival(self, files: Mapping[str, bytes], kept: Collection[bytes], end: Step) -> int:
         """Return the number of versions that were checked, or raise ViolationError.
 
