@@ -5,7 +5,8 @@ import os
 import re
 import signal
 import subprocess
-from contextlib import suppress
+import sys
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -16,8 +17,10 @@ from tidefs.client.wholefile.cache_dir import ELSEWHERE
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.semantics.mounts import DIRECTORY_PREFIX
+from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.mount_refs import live_refs
 from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.deploy.private_machine import Machine
 
 pytestmark = pytest.mark.timeout(400)
 """These tests start dozens of processes, and each start takes seconds on a busy machine."""
@@ -223,6 +226,26 @@ def test_a_stopped_cluster_runs_for_the_duration_of_the_command(
     tidefs_command("semantics", embedded.directory, *chosen)
     assert embedded.pids() == {}
     nothing_is_left(embedded)
+
+
+@pytest.mark.full
+@pytest.mark.mount
+@pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root")
+def test_an_ordinary_user_tests_the_servers_at_an_address():
+    with closing(Machine()) as machine:
+        top = machine.directory
+        line = ["env", f"TMPDIR={top}", f"HOME={top}", sys.executable, "-m", "tidefs.deploy"]
+        machine.user(*line, "up", f"{top}/cluster", "--metaservers", "1", "--chunkservers", "1")
+        try:
+            cluster = open_cluster(top / "cluster")
+            address = cluster.addresses(cluster.file.of("metaserver")[0])[-1]
+            chosen = [*only("own-write"), "--modes", "coda", "--rounds", "1"]
+            done = machine.user(*line, "semantics", address, *chosen)
+        finally:
+            machine.user(*line, "down", f"{top}/cluster")
+        assert done.stderr.splitlines()[1:] == ["1/1 coda, own-write: new x1"]
+        assert not list(top.glob(f"{DIRECTORY_PREFIX}*"))
+        assert "fuse.tidefs" not in machine.root("cat", "/proc/self/mounts").stdout
 
 
 def test_invalid_arguments(tmp_path):

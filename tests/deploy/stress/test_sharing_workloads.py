@@ -10,12 +10,11 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from tidefs.deploy.fstest.stress import worker as connection
 from tidefs.deploy.fstest.stress.checkers import appended, locked_counter, shared_register
 from tidefs.deploy.fstest.stress.checkers.exposure import SESSION_EXPIRY_S, Change, Exposure
 from tidefs.deploy.fstest.stress.checkers.locked_counter import Increment, check_counter
 from tidefs.deploy.fstest.stress.model import Fault, Mount, Step, ViolationError
-from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError
+from tidefs.deploy.fstest.stress.worker import STATS, Connection, InterruptedByFaultError
 from tidefs.deploy.fstest.stress.workloads import appends, counters, registers, transfers
 from tidefs.deploy.fstest.testbed.time_source import now_s
 from tidefs.tests.deploy.stress.local_round import local_round
@@ -231,11 +230,11 @@ def test_a_probe_proves_only_the_time_since_the_last_change_of_state(tmp_path):
     with local_round("counters", tmp_path, mounts=1) as round_:
         (worker,) = round_.workers
         worker.mount = replace(worker.mount, mode="coda")
-        probe, began_s = connection.Connection(worker), now_s()
+        probe, began_s = Connection(worker), now_s()
 
         def report(state, state_ms):
             status = {"connection": {"state": state, "state_ms": state_ms}}
-            os.setxattr(tmp_path, connection.STATS, json.dumps(status).encode())
+            os.setxattr(tmp_path, STATS, json.dumps(status).encode())
             probe.probe()
 
         assert not probe.was_connected(began_s, began_s)

@@ -3,9 +3,9 @@
 `deploy/fstest/stress/workload_process.py` calls the methods of a workload.
 """
 
-import threading
-
 # ruff: noqa: B027 (the empty methods are optional hooks)
+
+import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import ClassVar
