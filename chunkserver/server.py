@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
 from ..fs.messages.hello import CHUNKSERVER
-from ..fs.ports import Ports
 from ..fs.ports.directories_real import RealDirectories
 from ..fs.ports.disk_real import RealDisk
 from ..fs.ports.randomness import RealRandomness

@@ -6,12 +6,10 @@ from functools import partial
 import click
 import trio
 
-from ..fs.access.identity_files import AuthorityFiles
 from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
 from ..fs.log import set_up
 from ..fs.messages.hello import METASERVER
-from ..fs.ports import Ports
 from ..fs.ports.clock import RealClock
 from ..fs.ports.disk_real import RealDisk
 from ..fs.ports.real import real_ports

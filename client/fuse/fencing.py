@@ -16,11 +16,6 @@ from typing import Any
 from ...fs.messages.locks import LockKind
 from ..locks.processes import Acquired, LockingProcesses, Process
 from ..servers.session import fenced
-from .dispatch import NAMES, Dispatcher
-from .kinship import exists, has_open, is_thread_of, lineage
-from .operations import Call
-from .protocol.opcodes import WRITE_CACHE, Opcode
-from ..servers.fenced import fenced
 from .callers import exists, has_open, is_thread_of, lineage
 from .dispatch import Call, Dispatcher
 from .protocol.opcodes import NAMES, WRITE_CACHE, Opcode

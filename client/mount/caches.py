@@ -19,14 +19,11 @@ from ...fs.attributes import Kind
 from ...fs.messages.meta import Publish
 from ...fs.process.identity import LOCK
 from ..coda.disconnected.local import JOURNAL
-from ..coda.disconnected.logged import request_of
-from ..coda.disconnected.records import LOCAL_VERSIONS
+from ..coda.disconnected.records import LOCAL_VERSIONS, request_of
 from ..coda.disconnected.salvage import QUARANTINE, Backlog, JournalImage
 from ..fuse.mountinfo import mount_at
 from ..wholefile.cache_dir import OFFLINE_SUFFIX, all_directories, default_directory
-from ..wholefile.container_files import IDENTITY
-from .cache_contents import CacheContents, Origin
-from ..wholefile.paths import DIRECTORY, IDENTITY
+from ..wholefile.container_files import DIRECTORY, IDENTITY
 from .remembered import remembered_in
 
 _CONTAINER = re.compile(r"(kept\.|open\.)?([0-9a-f]+)\.([0-9a-f]+)\.(?:[0-9a-f]+\.)*([0-9a-f]+)")

@@ -66,15 +66,12 @@ from ..client import Client, Disconnection
 from ..coda.disconnected.conflicts import Action, Conflict
 from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.records import inodes_of, request_of
-from ..coda.disconnected.logged import inodes_of, request_of
 from ..coda.disconnected.salvage import QUARANTINE
 from ..coda.hoard.hoard import Hoard
 from ..coda.hoard.walk import Walked
 from ..coda.planner.units import LocalState
+from ..coda.resolution.inspection import Found, Inspector, Locator, Versions, shown
 from ..wholefile.container_files import was_synced
-from ..coda.resolution.inspection import Inspector, Versions, shown
-from ..coda.resolution.locator import Found, Locator
-from ..wholefile.paths import was_synced
 from .clients import Clients
 
 T = TypeVar("T")

@@ -40,7 +40,7 @@ from ..fuse.logged_device import AccessSink
 from ..notify.service import Inotify
 from ..options import DriverName
 from ..takeover_record import InotifyRecord
-from ..vfs.nested_volumes import omission
+from ..vfs.snapshot_xattrs import omission
 from . import sd_notify
 from .access_log import AccessFile, AccessLog
 from .clients import Clients

@@ -22,11 +22,9 @@ from ...fs.messages.leases import ClaimFree, Nodes
 from ...fs.messages.meta import Change, Entry, Lookup, RemoveDirectory, Rename, Unlink
 from ...fs.ports.clock import Clock
 from ..cache.dentries import Absence
-from ..coda.disconnected.logged import entries_of
+from ..coda.disconnected.records import entries_of
 from ..coda.disconnected.servers import DisconnectableServers
 from ..modlog.write_back import WriteBack
-from ..coda.disconnected.records import entries_of
-from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from .leases import Leases

@@ -27,8 +27,7 @@ from ..admin.leader.rpc_client import run_with_client
 from ..admin.leader.session import Session
 from ..admin.leader.target import Target, connection_settings_of, observer_of
 from ..admin.volumes import named
-from ..confirmation import confirm
-from ..console import count, echo, on_one_line, table
+from ..console import confirm, count, echo, on_one_line, table
 from ..exits import Exit, Failure
 from ..local_cluster import access as files
 from ..local_cluster.cluster import Cluster, open_cluster

@@ -8,10 +8,8 @@ from ...fs.process.quantities import format_size
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers.disks import DiskCommands, DiskReport, reports
-from ..confirmation import confirm
-from ..console import on_one_line, table
-from .common import json_option, print_json, print_lines, source_argument
 from ..console import confirm, on_one_line, table
+from .common import json_option, print_json, print_lines, source_argument
 
 HEADING = ["CHUNKSERVER", "HOST", "PATH", "STATE", "USED", "SPACE", "CHUNKS", "CAUSE"]
 

@@ -4,7 +4,7 @@ import click
 
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.maintenance import DURATION_MAX_MS, DURATION_MIN_MS, ServerWindow
-from ...fs.process.quantities import format_clock, parse_duration
+from ...fs.process.quantities import format_clock
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers import maintenance as admin

@@ -22,7 +22,7 @@ from ...fs.tls.certificates import (
     public_key_of,
     sign,
 )
-from ...metaserver.state.new_authority import AuthorityChoice
+from ...metaserver.state.new_history import AuthorityChoice
 from ...metaserver.state.tables.catalog import Tables
 from ..local_cluster.access import write_secrets
 from ..local_cluster.cluster_directory import os_failures

@@ -40,12 +40,12 @@ from ...fs.snapshot_inodes import inode_in
 from ..admin import quotas
 from ..admin.leader.batching import RequestSender
 from ..admin.leader.paths import NO_SUCH_PATH, Directories, inode_at
-from ..admin.leader.rpc_client import background
 from ..admin.leader.session import Session
 from ..admin.results import Schedule
 from ..admin.snapshots import requests as snapshot_requests
 from ..admin.snapshots.lists import all_schedules
 from ..admin.snapshots.requests import some
+from ..admin.tasks import background
 from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
 from ..interruption import SIGNALS

@@ -21,7 +21,6 @@ from ..log import WarningLimiter
 from ..messages.hello import CLIENT
 from ..ports.network import UNAUTHENTICATED, Listener, Network, Stream
 from ..ports.resolver import not_counted
-from .signatures import ParsedCertificate, certificates_in, examine
 from .certificates import ParsedCertificate, certificates_in, examine
 from .stream import PlaintextError, TlsStream, UntrustedError
 

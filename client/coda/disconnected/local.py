@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -20,7 +19,6 @@ from ....fs.ports.replace_file import replace_file
 from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import decoded
 from ...servers.metaserver import MetaClient
-from .conflicts import Conflict, Conflicts, Kind
 from . import records
 from .conflicts import Conflict, Conflicts, Kind, RemoteEntry
 from .connectivity import Connectivity, Order, State

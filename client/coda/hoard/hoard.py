@@ -30,11 +30,6 @@ from ..disconnected.local import Local, hoard_entries, put_hoard_entries
 from ..disconnected.records import HoardCheck, HoardEntry
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import decoded
-from .members import Members
-from .refresh import Refresher
-from .used_inodes import UsedInodes
-from .walk import Walk, Walked
-from .cached_versions import CachedVersions
 from .refresh import Refresher, UsedInodes
 from .walk import Members, Walk, Walked
 

@@ -13,8 +13,8 @@ from hashlib import sha256
 from typing import TypeVar
 
 import msgspec
-from msgspec.structs import replace
 import trio
+from msgspec.structs import replace
 
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.access.tokens import SECRET_BYTES, new_token

@@ -12,9 +12,8 @@ from ....client.servers.metaserver import MetaClient
 from ....fs.access.keyring import ClientNetwork, client_network
 from ....fs.log import set_up
 from ....fs.messages.base import Message, Request
-from ...local_cluster.access import real_ports
-from ..tasks import background
 from ....fs.ports.real import real_ports
+from ..tasks import background
 from .group_view import LEADER_TIMEOUT_MS
 from .target import Target
 

@@ -15,13 +15,13 @@ from ....client.modes import Mode
 from ....client.options import AccessTimes
 from ....fs.errors import Code, TideError
 from ....fs.messages.hello import ANY_CLUSTER
+from ....fs.ports.real import real_ports
 from ...admin.leader.batching import RequestSender
 from ...admin.leader.group_view import GroupObserver, GroupView, no_leader_error
 from ...admin.leader.leader_client import LeaderClient
 from ...admin.leader.rpc_client import RpcClient
 from ...admin.leader.session import open_session
 from ...admin.leader.target import Target
-from ...local_cluster.access import real_ports
 from ..files.clients import options_for
 from ..files.tree import Tree, View, open_tree
 

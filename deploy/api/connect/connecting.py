@@ -24,7 +24,7 @@ import trio
 from ....client.client import Client, Identity, open_client
 from ....client.modes import MODES, Mode
 from ....client.wholefile.cache_dir import default_directory
-from ....client.wholefile.paths import IDENTITY
+from ....client.wholefile.container_files import IDENTITY
 from ....fs.access.keyring import Keyring, Limits, client_network, keyring_directory
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
@@ -33,8 +33,8 @@ from ....fs.messages.volumes import ListVolumes
 from ....fs.ports import reactor
 from ....fs.ports.disk_real import RealDisk
 from ....fs.ports.network_real import wait_resolved
-from ....fs.process.process import locked
 from ....fs.ports.real import real_ports
+from ....fs.process.process import locked
 from ...admin.leader.opening import open_target
 from ...admin.leader.target import Target, readdressed
 from ...admin.library_errors import library_errors

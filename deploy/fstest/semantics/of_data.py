@@ -1,31 +1,30 @@
 """Litmus tests of when the data written to one file becomes visible to other mounts. Pure."""
 
 from ....fs.limits import KIB
-from .classify import by, first_new, whole_or_mixed
+from .contents import words_of
 from .guarantees import MODES, guaranteed
-from .model import Litmus, Outcome
+from .model import UNFORESEEN, Litmus, Outcome, Seen
 from .steps import (
     A,
     B,
     C,
-    Close,
     File,
-    Map,
-    MapSync,
-    Open,
-    Peek,
-    Publish,
     Race,
-    Read,
-    Size,
     Step,
-    Store,
-    Unmap,
     Until,
-    Write,
+    closes,
+    gets_size,
+    maps,
+    opens,
+    peeks,
+    publishes,
+    reads,
+    stores,
+    syncs_mapping,
+    unmaps,
+    writes,
 )
 
-_OLD_OR_NEW = {"old": "old", "new": "new"}
 _LARGE = File("x", blocks=7, block_bytes=128 * KIB)
 
 OWN_WRITE = Litmus(
@@ -35,16 +34,15 @@ OWN_WRITE = Litmus(
     mounts=1,
     files=(File("x"),),
     program=(
-        Step(A, Open("x", to_write=True)),
-        Step(A, Write("x", "new")),
-        Step(A, Read("x"), "r"),
-        Step(A, Close("x")),
+        Step(A, opens("x", to_write=True)),
+        Step(A, writes("x", "new")),
+        Step(A, reads("x"), "r"),
+        Step(A, closes("x")),
     ),
     outcomes=(
         Outcome("new", "A reads its own write", {"r": "new"}),
         Outcome("old", "A reads the old data", {"r": "old"}),
     ),
-    classify=by("r", _OLD_OR_NEW),
     guarantees=guaranteed(
         uncached=("new", "read"), nfs=("new", "own"), strict=("new", "order"), afs=("new", "own")
     ),
@@ -57,16 +55,15 @@ READ_AFTER_WRITE = Litmus(
     mounts=2,
     files=(File("x"),),
     program=(
-        Step(A, Open("x", to_write=True)),
-        Step(A, Write("x", "new")),
-        Step(B, Peek("x"), "r"),
-        Until(B, Peek("x"), "new"),
+        Step(A, opens("x", to_write=True)),
+        Step(A, writes("x", "new")),
+        Step(B, peeks("x"), "r"),
+        Until(B, peeks("x"), "new"),
     ),
     outcomes=(
         Outcome("new", "B sees what A has written", {"r": "new"}),
         Outcome("old", "B still sees the old data", {"r": "old"}),
     ),
-    classify=by("r", _OLD_OR_NEW),
     guarantees=guaranteed(
         uncached=("new", "write"),
         nfs=("new | old", "write"),
@@ -82,19 +79,18 @@ READ_AFTER_CLOSE = Litmus(
     mounts=2,
     files=(File("x"),),
     program=(
-        Step(B, Peek("x"), "before"),
-        Step(A, Open("x", to_write=True)),
-        Step(A, Write("x", "new")),
-        Step(A, Close("x")),
-        Step(B, Open("x")),
-        Step(B, Read("x"), "r"),
-        Step(B, Close("x")),
+        Step(B, peeks("x"), "before"),
+        Step(A, opens("x", to_write=True)),
+        Step(A, writes("x", "new")),
+        Step(A, closes("x")),
+        Step(B, opens("x")),
+        Step(B, reads("x"), "r"),
+        Step(B, closes("x")),
     ),
     outcomes=(
         Outcome("new", "B sees what A has written", {"r": "new"}),
         Outcome("old", "B still sees the old data", {"r": "old"}),
     ),
-    classify=by("r", _OLD_OR_NEW),
     guarantees=guaranteed(
         uncached=("new", "write"),
         nfs=("new", "close"),
@@ -110,19 +106,18 @@ ALREADY_OPEN = Litmus(
     mounts=2,
     files=(File("x"),),
     program=(
-        Step(B, Open("x")),
-        Step(B, Read("x"), "before"),
-        Step(A, Open("x", to_write=True)),
-        Step(A, Write("x", "new")),
-        Step(A, Close("x")),
-        Step(B, Read("x"), "r"),
-        Until(B, Read("x"), "new"),
+        Step(B, opens("x")),
+        Step(B, reads("x"), "before"),
+        Step(A, opens("x", to_write=True)),
+        Step(A, writes("x", "new")),
+        Step(A, closes("x")),
+        Step(B, reads("x"), "r"),
+        Until(B, reads("x"), "new"),
     ),
     outcomes=(
         Outcome("new", "B sees the change in the file it has open", {"r": "new"}),
         Outcome("old", "B keeps seeing the file as it was", {"r": "old"}),
     ),
-    classify=by("r", _OLD_OR_NEW),
     guarantees=guaranteed(
         uncached=("new", "read"),
         nfs=("new | old", "read"),
@@ -138,19 +133,18 @@ EMPTY_WHEN_OPENED = Litmus(
     mounts=2,
     files=(File("x", blocks=0),),
     program=(
-        Step(B, Open("x")),
-        Step(B, Read("x"), "before"),
-        Step(A, Open("x", to_write=True)),
-        Step(A, Write("x", "new")),
-        Step(A, Close("x")),
-        Step(B, Read("x"), "r"),
-        Until(B, Read("x"), "new"),
+        Step(B, opens("x")),
+        Step(B, reads("x"), "before"),
+        Step(A, opens("x", to_write=True)),
+        Step(A, writes("x", "new")),
+        Step(A, closes("x")),
+        Step(B, reads("x"), "r"),
+        Until(B, reads("x"), "new"),
     ),
     outcomes=(
         Outcome("new", "B reads what A has filled the file with", {"r": "new"}),
         Outcome("nothing", "B reads nothing: the file was empty", {"r": "nothing"}),
     ),
-    classify=by("r", {"new": "new", "nothing": "nothing"}),
     guarantees=guaranteed(
         uncached=("new", "read"),
         nfs=("new | nothing", "read"),
@@ -166,25 +160,16 @@ SIZE_WHILE_WRITING = Litmus(
     mounts=2,
     files=(File("x", blocks=1),),
     program=(
-        Step(B, Size("x"), "before"),
-        Step(A, Open("x", to_write=True)),
-        Step(A, Write("x", "new", blocks=4)),
-        Step(B, Size("x"), "r"),
-        Until(B, Size("x"), "4 blocks"),
+        Step(B, gets_size("x"), "before"),
+        Step(A, opens("x", to_write=True)),
+        Step(A, writes("x", "new", blocks=4)),
+        Step(B, gets_size("x"), "r"),
+        Until(B, gets_size("x"), "4 blocks"),
     ),
     outcomes=(
         Outcome("all of it", "B sees the new size", {"r": "4 blocks"}),
-        Outcome("some of it", "B sees a size in between", {"r": "2 blocks"}),
+        Outcome("some of it", "B sees a size in between", {"r": "2 blocks"}, ({"r": "3 blocks"},)),
         Outcome("none of it", "B sees the old size", {"r": "1 block"}),
-    ),
-    classify=by(
-        "r",
-        {
-            "4 blocks": "all of it",
-            "3 blocks": "some of it",
-            "2 blocks": "some of it",
-            "1 block": "none of it",
-        },
     ),
     guarantees=guaranteed(
         uncached=("all of it", "names"),
@@ -201,20 +186,19 @@ LAST_CLOSE = Litmus(
     mounts=3,
     files=(File("x"),),
     program=(
-        Step(A, Open("x", to_write=True)),
-        Step(B, Open("x", to_write=True)),
-        Step(A, Write("x", "A")),
-        Step(B, Write("x", "B")),
-        Step(B, Close("x")),
-        Step(A, Close("x")),
-        Step(C, Peek("x"), "r"),
+        Step(A, opens("x", to_write=True)),
+        Step(B, opens("x", to_write=True)),
+        Step(A, writes("x", "A")),
+        Step(B, writes("x", "B")),
+        Step(B, closes("x")),
+        Step(A, closes("x")),
+        Step(C, peeks("x"), "r"),
     ),
     outcomes=(
         Outcome("B's", "the last write wins (B)", {"r": "B"}),
         Outcome("A's", "the last close wins (A)", {"r": "A"}),
         Outcome("lost", "neither: both writes are lost", {"r": "old"}),
     ),
-    classify=by("r", {"B": "B's", "A": "A's", "old": "lost"}),
     guarantees=guaranteed(
         uncached=("B's", "writers"),
         nfs=("B's | A's", "writers"),
@@ -230,20 +214,19 @@ TWO_HALVES = Litmus(
     mounts=3,
     files=(File("x", blocks=2),),
     program=(
-        Step(A, Open("x", to_write=True)),
-        Step(B, Open("x", to_write=True)),
-        Step(A, Write("x", "A")),
-        Step(B, Write("x", "B", first=1)),
-        Step(B, Close("x")),
-        Step(A, Close("x")),
-        Step(C, Peek("x"), "r"),
+        Step(A, opens("x", to_write=True)),
+        Step(B, opens("x", to_write=True)),
+        Step(A, writes("x", "A")),
+        Step(B, writes("x", "B", first=1)),
+        Step(B, closes("x")),
+        Step(A, closes("x")),
+        Step(C, peeks("x"), "r"),
     ),
     outcomes=(
         Outcome("both", "both halves survive", {"r": "A B"}),
         Outcome("only A's", "B's half is lost: A closed last", {"r": "A old"}),
         Outcome("only B's", "A's half is lost, though A closed last", {"r": "old B"}),
     ),
-    classify=by("r", {"A B": "both", "A old": "only A's", "old B": "only B's"}),
     guarantees=guaranteed(
         uncached=("both", "writers"),
         nfs=("both", "writers"),
@@ -251,6 +234,16 @@ TWO_HALVES = Litmus(
         afs=("only A's", "writers"),
     ),
 )
+
+
+def _whole_or_mixed(seen: Seen) -> str:
+    """Classify a read as ``old``, ``new``, ``mixed`` (blocks of both versions), or ``split`` (both
+    versions within one block, which a single call wrote)."""
+    words = words_of(seen.get("r", ""))
+    if words == {"old", "new"}:
+        return "split" if "/" in seen["r"] else "mixed"
+    return words.pop() if len(words) == 1 else UNFORESEEN
+
 
 _PUBLISHED = (
     Outcome("new", "B sees all of the new file", {"r": "new"}),
@@ -268,15 +261,15 @@ REWRITE_IN_PLACE = Litmus(
     program=(
         Race(
             (
-                Step(A, Open("x", to_write=True)),
-                Step(A, Write("x", "new", blocks=_LARGE.blocks)),
-                Step(A, Close("x")),
-                Step(B, Peek("x"), "r"),
+                Step(A, opens("x", to_write=True)),
+                Step(A, writes("x", "new", blocks=_LARGE.blocks)),
+                Step(A, closes("x")),
+                Step(B, peeks("x"), "r"),
             )
         ),
     ),
     outcomes=_PUBLISHED,
-    classify=whole_or_mixed("r"),
+    classify=_whole_or_mixed,
     guarantees=guaranteed(
         uncached=("new | old | mixed | split", "read"),
         nfs=("new | old | mixed | split", "write"),
@@ -293,10 +286,10 @@ REWRITE_READ_WHOLE = REWRITE_IN_PLACE._replace(
     program=(
         Race(
             (
-                Step(A, Open("x", to_write=True)),
-                Step(A, Write("x", "new", blocks=_LARGE.blocks)),
-                Step(A, Close("x")),
-                Step(B, Peek("x", direct=True), "r"),
+                Step(A, opens("x", to_write=True)),
+                Step(A, writes("x", "new", blocks=_LARGE.blocks)),
+                Step(A, closes("x")),
+                Step(B, peeks("x", direct=True), "r"),
             )
         ),
     ),
@@ -314,9 +307,9 @@ PUBLISH_BY_RENAME = Litmus(
     source="POSIX rename(2): how editors and package managers publish a file",
     mounts=2,
     files=(_LARGE,),
-    program=(Race((Step(A, Publish("x", "new", _LARGE.blocks)), Step(B, Peek("x"), "r"))),),
+    program=(Race((Step(A, publishes("x", "new", _LARGE.blocks)), Step(B, peeks("x"), "r"))),),
     outcomes=_PUBLISHED,
-    classify=whole_or_mixed("r"),
+    classify=_whole_or_mixed,
     guarantees=guaranteed(**dict.fromkeys(MODES, ("new | old", "rename"))),
     repeats=8,
 )
@@ -328,15 +321,15 @@ MAPPED = Litmus(
     mounts=2,
     files=(File("x"),),
     program=(
-        Step(A, Open("x", to_write=True)),
-        Step(A, Map("x")),
-        Step(A, Store("x", "new")),
-        Step(B, Peek("x"), "r1"),
-        Step(A, MapSync("x")),
-        Step(B, Peek("x"), "r2"),
-        Step(A, Unmap("x")),
-        Step(A, Close("x")),
-        Step(B, Peek("x"), "r3"),
+        Step(A, opens("x", to_write=True)),
+        Step(A, maps("x")),
+        Step(A, stores("x", "new")),
+        Step(B, peeks("x"), "r1"),
+        Step(A, syncs_mapping("x")),
+        Step(B, peeks("x"), "r2"),
+        Step(A, unmaps("x")),
+        Step(A, closes("x")),
+        Step(B, peeks("x"), "r3"),
     ),
     outcomes=(
         Outcome("at once", "B sees it at once", {"r1": "new", "r2": "new", "r3": "new"}),
@@ -346,7 +339,6 @@ MAPPED = Litmus(
         ),
         Outcome("never", "B does not see it at all", {"r1": "old", "r2": "old", "r3": "old"}),
     ),
-    classify=first_new(("r1", "r2", "r3"), ("at once", "after msync", "after close"), "never"),
     guarantees=guaranteed(
         uncached=("at once | after msync", "mmap"),
         nfs=("at once | after msync", "mmap"),

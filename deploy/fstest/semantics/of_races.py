@@ -3,28 +3,27 @@
 The files x and y stand for variables, the mounts for processors.
 """
 
-from .classify import by, disagreement, table
 from .guarantees import MODES, guaranteed
-from .model import Litmus, Outcome
+from .model import UNFORESEEN, Litmus, Outcome, Seen
 from .steps import (
     A,
-    AddOne,
-    Append,
     B,
     C,
-    Close,
-    CountRecords,
     D,
     File,
-    Lock,
-    Number,
-    Open,
-    Peek,
     Race,
-    Read,
     Step,
-    Unlock,
-    Write,
+    adds_one,
+    appends,
+    closes,
+    counts_records,
+    locks,
+    opens,
+    peeks,
+    reads,
+    reads_number,
+    unlocks,
+    writes,
 )
 
 RECORDS = 20
@@ -39,7 +38,7 @@ def _opened(*mounts: int) -> tuple[Step, ...]:
         step
         for who in mounts
         for name in ("x", "y")
-        for step in (Step(who, Open(name, to_write=True)), Step(who, Read(name)))
+        for step in (Step(who, opens(name, to_write=True)), Step(who, reads(name)))
     )
 
 
@@ -54,26 +53,22 @@ STORE_BUFFERING = Litmus(
     program=(
         Race(
             (
-                Step(A, Write("x", "new")),
-                Step(A, Read("y"), "r1"),
-                Step(B, Write("y", "new")),
-                Step(B, Read("x"), "r2"),
+                Step(A, writes("x", "new")),
+                Step(A, reads("y"), "r1"),
+                Step(B, writes("y", "new")),
+                Step(B, reads("x"), "r2"),
             )
         ),
     ),
     outcomes=(
         Outcome("both see", "each sees the other's write", {"r1": "new", "r2": "new"}),
-        Outcome("one sees", "one of them sees the other's write", {"r1": "new", "r2": "old"}),
+        Outcome(
+            "one sees",
+            "one of them sees the other's write",
+            {"r1": "new", "r2": "old"},
+            ({"r1": "old", "r2": "new"},),
+        ),
         Outcome("none sees", "both miss the other's write", {"r1": "old", "r2": "old"}),
-    ),
-    classify=table(
-        ("r1", "r2"),
-        {
-            ("new", "new"): "both see",
-            ("new", "old"): "one sees",
-            ("old", "new"): "one sees",
-            ("old", "old"): "none sees",
-        },
     ),
     guarantees=guaranteed(
         uncached=("both see | one sees", "write"),
@@ -86,17 +81,13 @@ STORE_BUFFERING = Litmus(
 
 _PASSED = (
     Outcome("both", "B sees the flag and the data", {"flag": "new", "data": "new"}),
-    Outcome("too early", "B does not see the flag yet", {"flag": "old", "data": "old"}),
+    Outcome(
+        "too early",
+        "B does not see the flag yet",
+        {"flag": "old", "data": "old"},
+        ({"flag": "old", "data": "new"},),
+    ),
     Outcome("flag only", "B sees the flag, but not the data", {"flag": "new", "data": "old"}),
-)
-_PASSING = table(
-    ("flag", "data"),
-    {
-        ("new", "new"): "both",
-        ("old", "old"): "too early",
-        ("old", "new"): "too early",
-        ("new", "old"): "flag only",
-    },
 )
 
 MESSAGE_PASSING = Litmus(
@@ -111,15 +102,14 @@ MESSAGE_PASSING = Litmus(
     program=(
         Race(
             (
-                Step(A, Write("x", "new")),
-                Step(A, Write("y", "new")),
-                Step(B, Read("y"), "flag"),
-                Step(B, Read("x"), "data"),
+                Step(A, writes("x", "new")),
+                Step(A, writes("y", "new")),
+                Step(B, reads("y"), "flag"),
+                Step(B, reads("x"), "data"),
             )
         ),
     ),
     outcomes=_PASSED,
-    classify=_PASSING,
     guarantees=guaranteed(
         uncached=("both | too early", "write"),
         nfs=("both | too early | flag only", "read"),
@@ -137,24 +127,23 @@ MESSAGE_PASSING_CLOSED = Litmus(
     mounts=2,
     files=_XY,
     before=(
-        *(Step(B, Peek(name)) for name in ("x", "y")),
-        *(Step(A, Open(name, to_write=True)) for name in ("x", "y")),
+        *(Step(B, peeks(name)) for name in ("x", "y")),
+        *(Step(A, opens(name, to_write=True)) for name in ("x", "y")),
     ),
     setup_description="B has read both files once; A has both open.",
     program=(
         Race(
             (
-                Step(A, Write("x", "new")),
-                Step(A, Close("x")),
-                Step(A, Write("y", "new")),
-                Step(A, Close("y")),
-                Step(B, Peek("y"), "flag"),
-                Step(B, Peek("x"), "data"),
+                Step(A, writes("x", "new")),
+                Step(A, closes("x")),
+                Step(A, writes("y", "new")),
+                Step(A, closes("y")),
+                Step(B, peeks("y"), "flag"),
+                Step(B, peeks("x"), "data"),
             )
         ),
     ),
     outcomes=_PASSED,
-    classify=_PASSING,
     guarantees=guaranteed(
         uncached=("both | too early", "write"),
         nfs=("both | too early", "close"),
@@ -163,6 +152,17 @@ MESSAGE_PASSING_CLOSED = Litmus(
     ),
     repeats=12,
 )
+
+
+def _disagreement(seen: Seen) -> str:
+    """IRIW: C reads x (r1), then y (r2); D reads y (r3), then x (r4)."""
+    r1, r2, r3, r4 = (seen.get(name, "") for name in ("r1", "r2", "r3", "r4"))
+    if not {r1, r2, r3, r4} <= {"old", "new"}:
+        return UNFORESEEN
+    if (r1, r2, r3, r4) == ("new", "old", "new", "old"):
+        return "disagree"
+    return "nothing seen" if {r1, r2, r3, r4} == {"old"} else "agree"
+
 
 IRIW = Litmus(
     name="iriw",
@@ -175,12 +175,12 @@ IRIW = Litmus(
     program=(
         Race(
             (
-                Step(A, Write("x", "new")),
-                Step(B, Write("y", "new")),
-                Step(C, Read("x"), "r1"),
-                Step(C, Read("y"), "r2"),
-                Step(D, Read("y"), "r3"),
-                Step(D, Read("x"), "r4"),
+                Step(A, writes("x", "new")),
+                Step(B, writes("y", "new")),
+                Step(C, reads("x"), "r1"),
+                Step(C, reads("y"), "r2"),
+                Step(D, reads("y"), "r3"),
+                Step(D, reads("x"), "r4"),
             )
         ),
     ),
@@ -201,7 +201,7 @@ IRIW = Litmus(
             {"r1": "new", "r2": "old", "r3": "new", "r4": "old"},
         ),
     ),
-    classify=disagreement,
+    classify=_disagreement,
     guarantees=guaranteed(
         uncached=("agree | nothing seen | disagree", "read"),
         nfs=("agree | nothing seen | disagree", "read"),
@@ -217,27 +217,23 @@ APPENDING = Litmus(
     source="POSIX write(2) with O_APPEND; open(2), under O_APPEND (NFS does not)",
     mounts=2,
     files=(File("x", blocks=0),),
-    before=tuple(Step(who, Open("x", to_append=True)) for who in (A, B)),
+    before=tuple(Step(who, opens("x", to_append=True)) for who in (A, B)),
     setup_description=_X_OPEN,
     program=(
         Race(
             (
-                Step(A, Append("x", RECORDS)),
-                Step(A, Close("x")),
-                Step(B, Append("x", RECORDS)),
-                Step(B, Close("x")),
+                Step(A, appends("x", RECORDS)),
+                Step(A, closes("x")),
+                Step(B, appends("x", RECORDS)),
+                Step(B, closes("x")),
             )
         ),
-        Step(A, CountRecords("x"), "r"),
+        Step(A, counts_records("x"), "r"),
     ),
     outcomes=(
         Outcome("all there", "every record is intact", {"r": f"{2 * RECORDS} records"}),
         Outcome("one's lost", "only the records of one mount survive", {"r": f"{RECORDS} records"}),
         Outcome("torn", "records have overwritten each other", {"r": "torn"}),
-    ),
-    classify=by(
-        "r",
-        {f"{2 * RECORDS} records": "all there", f"{RECORDS} records": "one's lost", "torn": "torn"},
     ),
     guarantees=guaranteed(
         uncached=("all there", "append"),
@@ -252,7 +248,6 @@ _COUNTED = (
     Outcome("both count", "the number is 2", {"r": "2"}),
     Outcome("one is lost", "the number is 1: an update is lost", {"r": "1"}),
 )
-_COUNTING = by("r", {"2": "both count", "1": "one is lost"})
 
 LOST_UPDATE = Litmus(
     name="lost-update",
@@ -260,20 +255,19 @@ LOST_UPDATE = Litmus(
     source="Lamport 1979; POSIX has no atomic read-modify-write of a file",
     mounts=2,
     files=(File("x", blocks=0),),
-    before=tuple(Step(who, Open("x", to_write=True)) for who in (A, B)),
+    before=tuple(Step(who, opens("x", to_write=True)) for who in (A, B)),
     setup_description=_X_OPEN,
     program=(
         Race(
             tuple(
                 step
                 for who in (A, B)
-                for step in (Step(who, AddOne("x"), f"by {'AB'[who]}"), Step(who, Close("x")))
+                for step in (Step(who, adds_one("x"), f"by {'AB'[who]}"), Step(who, closes("x")))
             )
         ),
-        Step(A, Number("x"), "r"),
+        Step(A, reads_number("x"), "r"),
     ),
     outcomes=_COUNTED,
-    classify=_COUNTING,
     guarantees=guaranteed(**dict.fromkeys(MODES, ("both count | one is lost", "no lock"))),
     repeats=6,
 )
@@ -284,7 +278,7 @@ LOCKED_UPDATE = Litmus(
     source="POSIX locks; Gray & Cheriton 1989",
     mounts=2,
     files=(File("x", blocks=0),),
-    before=tuple(Step(who, Open("x", to_write=True)) for who in (A, B)),
+    before=tuple(Step(who, opens("x", to_write=True)) for who in (A, B)),
     setup_description=_X_OPEN,
     program=(
         Race(
@@ -292,17 +286,16 @@ LOCKED_UPDATE = Litmus(
                 step
                 for who in (A, B)
                 for step in (
-                    Step(who, Lock("x")),
-                    Step(who, AddOne("x"), f"by {'AB'[who]}"),
-                    Step(who, Unlock("x")),
-                    Step(who, Close("x")),
+                    Step(who, locks("x")),
+                    Step(who, adds_one("x"), f"by {'AB'[who]}"),
+                    Step(who, unlocks("x")),
+                    Step(who, closes("x")),
                 )
             )
         ),
-        Step(A, Number("x"), "r"),
+        Step(A, reads_number("x"), "r"),
     ),
     outcomes=_COUNTED,
-    classify=_COUNTING,
     guarantees=guaranteed(**dict.fromkeys(MODES, ("both count", "lock"))),
     repeats=6,
 )

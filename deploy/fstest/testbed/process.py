@@ -2,6 +2,7 @@
 
 import os
 import re
+import select
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -14,7 +15,6 @@ from ....fs import linux
 from ....fs.process.proc_stat import stat_fields
 from ...local_cluster.processes import last_log_line
 from .layout import LOG
-from .marked import has_ended
 from .recordings import remove_ended
 
 TRACEBACK = re.compile(rb"Traceback \(most recent call last\).*(?:\n .*)*(?:\n[^\d\n].*)?")
@@ -63,6 +63,11 @@ class Process:
         """Whether the process exists, even if it is paused."""
         return self._descriptor is not None and not has_ended(self._descriptor)
 
+    @property
+    def exit_code(self) -> int | None:
+        """None while the process runs, and if another process has started it."""
+        return None if self._child is None else self._child.poll()
+
     def signal(self, number: signal.Signals) -> None:
         """Send a signal, unless the process has exited."""
         if self._descriptor is not None:
@@ -97,8 +102,7 @@ class Process:
     def crash(self) -> str:
         """Describe the first exit that no fault has caused; empty if there was none."""
         if not self._crash and self._descriptor is not None and not self.is_running:
-            code = None if self._child is None else self._child.poll()
-            status = "" if code is None else f" with status {code}"
+            status = "" if self.exit_code is None else f" with status {self.exit_code}"
             self._crash = f"{self.name} has exited{status}: {last_log_line(self.log, 0)}"
         return self._crash
 
@@ -135,3 +139,10 @@ def tracebacks_in(log: bytes) -> Iterator[str]:
         if len(lines) > 2 * TRACEBACK_END_LINES:
             lines[TRACEBACK_END_LINES:-TRACEBACK_END_LINES] = ["    ..."]
         yield "\n".join(lines)
+
+
+def has_ended(descriptor: int, timeout_s: float = 0) -> bool:
+    """Whether the process of a pidfd_open(2) descriptor exits within the timeout."""
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN)
+    return bool(poll.poll(max(0, timeout_s) * 1000))

@@ -6,9 +6,8 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 from tidefs.client.coda.disconnected.records import HoardCheck
-from tidefs.client.coda.hoard import used_inodes
-from tidefs.client.coda.hoard.cached_versions import CachedVersions
 from tidefs.client.coda.hoard import refresh
+from tidefs.client.coda.hoard.cached_versions import CachedVersions
 from tidefs.client.coda.hoard.hoard import open_hoard
 from tidefs.client.wholefile import store
 from tidefs.client.wholefile.transfer import Transfers

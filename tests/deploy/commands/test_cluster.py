@@ -9,8 +9,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 from msgspec.structs import replace
-from tidefs.deploy.admin.leader import group_view, leader_client, rpc_client, target
-from tidefs.deploy.admin.leader import group_view, target
+from tidefs.deploy.admin.leader import group_view, leader_client, target
 from tidefs.deploy.admin.leader.group_view import GroupObserver
 from tidefs.deploy.admin.leader.rpc_client import ConnectionSettings, run_with_client
 from tidefs.deploy.admin.servers import membership

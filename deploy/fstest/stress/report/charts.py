@@ -15,8 +15,7 @@ from ..latencies import SHORTEST_S, Histogram, combined
 from ..model import Fault
 from ..outcome import Outcome
 from . import summary
-from .markup import as_text, labelled
-from .style import colour_of
+from .markup import as_text, colour_of, labelled
 
 WIDTH, HEIGHT = 2000, 200
 BAND_WIDTH_MIN = 3
