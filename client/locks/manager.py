@@ -183,7 +183,7 @@ class LockManager:
         ):
             return False
         _record("lock acquired locally", wanted.holder, wanted.start)
-        self._on_change(wanted.holder.inode)
+        self._changed_locally(wanted.holder.inode)  # it may be a downgrade
         return True
 
     def unlock_locally(self, holder: Holder, start: int, end: int) -> bool:
@@ -197,11 +197,14 @@ class LockManager:
         if not self.cached.unlock(holder, start, end):
             return False
         _record("lock released locally", holder, start)
+        self._changed_locally(inode)
+        return True
+
+    def _changed_locally(self, inode: int) -> None:
         self._on_change(inode)
         if not self.released:
             self._nursery.start_soon(self._report_soon)
         self.released[inode] = trio.current_time()
-        return True
 
     async def report_released(self, inode: int, but: Holder | None = None) -> None:
         """Report the released locks of a file, except those of ``but``."""

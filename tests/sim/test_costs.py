@@ -50,6 +50,19 @@ def test_locks_stay_cached_beside_a_lock_that_is_never_released(sent, event, mos
     play(scene, members=3)
 
 
+def test_a_cached_downgrade_survives_a_failover():
+    async def scene(stage):
+        _, file = await synced_file(stage, "strict")
+        for is_exclusive in (True, False):
+            await file.lock(1, LockRange(is_exclusive, 0, 1, 1), wait=False, flock=False)
+        stage.restart(stage.leader())
+        await trio.sleep(3)
+        other = await (await stage.mount("c1")).open(PATH)
+        await other.lock(2, LockRange(False, 0, 1, 2), wait=False, flock=False)
+
+    play(scene, members=3)
+
+
 @pytest.mark.parametrize("replicas", [2, 3, 4])
 def test_all_replicas_serve_a_hot_chunk(sent, replicas):
     async def scene(stage):
