@@ -28,7 +28,8 @@ class _Layouts:
 class Staging:
     """Stages all files of a batch at the same time. ``inodes``: those being staged."""
 
-    def __init__(self, meta: MetaServers) -> None:
+    def __init__(self, meta: MetaServers, *, may_compound: bool) -> None:
+        self._may_compound = may_compound
         self.inodes: set[int] = set()
         self._meta = meta
         self._collecting: _Layouts | None = None
@@ -36,7 +37,8 @@ class Staging:
     async def layout(self, request: GetLayout) -> Layout | None:
         """Fetch the layout of a new file together with those of the other files of the batch.
         None: the caller must send the request itself."""
-        if len(self.inodes) < 2 or request.inode not in self.inodes or request.grows_to:
+        is_staged_with_others = request.inode in self.inodes and len(self.inodes) > 1
+        if request.grows_to or not (self._may_compound and is_staged_with_others):
             return None
         group = self._collecting
         if group is None or len(group.steps) == COMPOUND_STEPS_MAX:

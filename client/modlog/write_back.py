@@ -180,7 +180,8 @@ class WriteBack:
         self._is_exclusive = True
         """Whether no other client can have changed an inode in the log."""
         self._batches = SingleFlight(nursery)
-        self.staging = Staging(meta)
+        # Mode coda does not translate the inode numbers within a Compound.
+        self.staging = Staging(meta, may_compound=not only_whole_files)
         self._only_whole_files = only_whole_files
         self._sent = 0
         """How many changes may already have been applied as the next batch."""
