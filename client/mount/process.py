@@ -7,6 +7,7 @@ unreachable. A second SIGTERM or SIGINT limits the wait, and the log reports wha
 
 from __future__ import annotations
 
+import errno
 import logging
 import signal
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -334,7 +335,12 @@ class _Process:
         """Announce that the mount is ready, once stat(2) of its root succeeds."""
         point, options = self._request.point, self._request.options
         if self._inherited is None:
-            await trio.to_thread.run_sync(helper_process.look, point, abandon_on_cancel=True)
+            try:
+                await trio.to_thread.run_sync(helper_process.look, point, abandon_on_cancel=True)
+            except OSError as error:
+                if error.errno != errno.ENONET:
+                    raise
+                log.warning("the servers stopped answering: the mount is offline until they return")
             why = "; ".join(self._reasons) or ("as asked for" if options.driver else "the default")
             log.info("mounted on %s by the %s driver: %s", point, name, why)
         else:
