@@ -9,7 +9,7 @@ import select
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -55,7 +55,6 @@ def spawn(
     log: Path,
     *,
     keep: Iterable[int] = (),
-    environment: Mapping[str, str] | None = None,
     new_session: bool = True,
 ) -> subprocess.Popen[bytes]:
     """Start ``tidefs ARGUMENTS``, with its output appended to ``log``.
@@ -67,7 +66,6 @@ def spawn(
         process = subprocess.Popen(
             command_line(*arguments),
             cwd=directory,
-            env=environment,
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
