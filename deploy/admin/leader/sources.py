@@ -26,7 +26,7 @@ _MISTAKES = (
     ),
     (
         re.compile(rf"(.*,)?({_HOST})([,;].*)?|\d+(\.\d+){{3}}\D.*", re.IGNORECASE),
-        "looks like an address without a valid port; give host:port",
+        "looks like an address without a valid port; give host:port, and no path",
     ),
     (
         re.compile(r".*[:,].*"),

@@ -33,8 +33,8 @@ def remount(mount_point: str, options: Sequence[str], *, check_only: bool = Fals
     # mount(8) repeats the options of /etc/fstab, so another option is no error.
     if others := [option for option in options if option not in (REMOUNT, *_SWITCHES, *present)]:
         echo(
-            f"tidefs: a remount changes only ro and rw; to apply {','.join(others)}, unmount"
-            f" {point} and mount it again"
+            f"tidefs: a remount changes only ro and rw, and ignores {','.join(others)}; to change"
+            f" other options, unmount {point} and mount it again"
         )
     if not check_only:
         try:
