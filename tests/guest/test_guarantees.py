@@ -4,6 +4,7 @@ import pytest
 from tidefs.client.modes import MODES
 from tidefs.tests.guest.disks import HOST
 from tidefs.tests.guest.machine import python
+from tidefs.tests.guest.time_service import same_time
 from tidefs.tests.mount.mixed_reads import writer
 
 pytestmark = pytest.mark.timeout(1_200)
@@ -37,12 +38,14 @@ def test_litmus_tests(guest, servers):
         guest.ann(f"tidefs semantics {SOURCE} --rounds 1 --modes {mode} {only}")
 
 
+@pytest.mark.timeout(3_600)
 def test_random_programs(guest, servers):
     differences = {}
-    for mode in MODES:
-        said = guest.ann(f"mkdir -p m; tidefs mount {SOURCE} m --mode {mode}")
-        assert ("before Linux 6.6" in said) == (guest.kernel == "6.1")
-        differences[mode] = guest.ann(f"{python(COMPARE)}; fusermount3 -u m")
+    with same_time(guest):  # timestamps compare only then: docs/reference/local-disk.md
+        for mode in MODES:
+            said = guest.ann(f"mkdir -p m; tidefs mount {SOURCE} m --mode {mode}")
+            assert ("before Linux 6.6" in said) == (guest.kernel == "6.1")
+            differences[mode] = guest.ann(f"{python(COMPARE)}; fusermount3 -u m")
     assert differences == dict.fromkeys(MODES, "")
 
 

@@ -30,12 +30,18 @@ def set_up(guest, fstab, service):
 
 def copies(points, name, options=""):
     """Write a large and a small file in a new directory of each mount, at the same time."""
-    copy = "(mkdir $d; echo small | dd of=$d/small $o; dd if=/var/data of=$d/large bs=1M $o)"
+    copy = "(mkdir -p $d; echo small | dd of=$d/small $o; dd if=/var/data of=$d/large bs=1M $o)"
     directories = " ".join(f"{point}/{directory(point, name)}" for point in points)
     return as_ann(
         f"o='status=none {options}'; for d in {directories}; do {copy} & all+=($!); done;"
         " for one in ${all[@]}; do wait $one; done"
     )
+
+
+def overwrites(points):
+    """Writes that a mount buffers however slow the guest is. Those to a new file are buffered only
+    until its creation is sent."""
+    return copies(points, "closed", "conv=notrunc")
 
 
 def directory(point, name):
@@ -67,7 +73,8 @@ def test_remote_servers(guest, servers):
 
     set_up(guest, REMOTE_FSTAB, SERVICE)
     mount()
-    said = guest.reboot(f"{SLOW_UPLINK}; {copies(points, 'closed')}; tc -s qdisc show dev eth0")
+    guest.root(copies(points, "closed", "conv=fsync,swab"))
+    said = guest.reboot(f"{SLOW_UPLINK}; {overwrites(points)}; tc -s qdisc show dev eth0")
     check_on_host(servers, points, "closed")
     assert_no_timeouts(guest)
     mount()
