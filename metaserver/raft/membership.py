@@ -101,8 +101,7 @@ class Membership:
 
     def agreed(self, value_of: Callable[[int], int]) -> int:
         """The highest value that a majority (of each voter set) has reached."""
-        value, before = _majority_value(self.current.voters, value_of), self.current.voters_before
-        return min(value, _majority_value(before, value_of)) if before else value
+        return min([_majority_value(voters, value_of) for voters in self.voter_sets])
 
     def is_majority(self, servers: Iterable[int]) -> bool:
         """Whether ``servers`` hold a majority (of each voter set)."""
