@@ -294,6 +294,7 @@ async def test_status_reports_each_member(group):
 async def test_metrics_have_names(group):
     client = await group.client()
     await client.create("file")
+    await group.agree()
     for member in group.up():
         values = dict((await member.tell(raft.GetMetrics())).values)
         assert values["raft_term"] >= 1

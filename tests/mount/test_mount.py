@@ -340,7 +340,7 @@ async def test_a_machine_without_fuse(monkeypatch: pytest.MonkeyPatch, point: Pa
 class TooOld:
     """A stub of the kernel driver on a kernel that does not support its protocol version."""
 
-    def __init__(self, file_system: object, device: int, point: str, **options: object) -> None:
+    def __init__(self, device: int, file_system: object, target: object, **options: object) -> None:
         self.caches = None
         self._device = device
 

@@ -23,6 +23,8 @@ async def test_members_stagger_their_checkpoints(tmp_path, nursery):
     client = await group.client()
     for number in range(3 * EVERY):
         await client.create(f"f{number}")
+        if number % (EVERY // 12) == 0:
+            await group.agree()  # a follower's batch can be longer than EVERY
 
     def indexes(member):
         """The log indexes of the checkpoints and their increments."""
