@@ -35,6 +35,7 @@ nav:
       - guides/nfs-ganesha.md
       - guides/work-offline.md
   - "Set up a cluster":
+      - guides/sizing.md
       - guides/start-cluster.md
       - guides/several-machines.md
       - guides/secure-cluster.md
