@@ -337,6 +337,17 @@ async def test_a_machine_without_fuse(monkeypatch: pytest.MonkeyPatch, point: Pa
     assert "modprobe" in str(failed.value)
 
 
+async def test_a_mount_that_goes_offline_during_its_start_stays(meta, point, monkeypatch, caplog):
+    def look(path):
+        os.stat(path)
+        raise OSError(errno.ENONET, "the root is not cached")
+
+    monkeypatch.setattr("tidefs.client.fuse.helper_process.look", look)
+    async with mounted(meta, point):
+        await in_thread(lambda: unmount.detach(str(point), lazy=False))
+    assert "the mount is offline" in caplog.text
+
+
 class TooOld:
     """A stub of the kernel driver on a kernel that does not support its protocol version."""
 
