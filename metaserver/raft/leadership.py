@@ -107,12 +107,14 @@ class Leadership:
             or self._membership.index > follower.match_index
         ):
             return False
-        rank = follower.match_index, server
-        ahead = [one for one, other in self._followers.items() if (other.match_index, one) > rank]
-        voters = self._membership.voters
-        return server in voters and len(voters.intersection([self._server, *ahead])) * 2 > len(
-            voters
-        )
+        rank, voters = self._rank(server), self._membership.voters
+        ahead = [self._server, *(one for one in self._followers if self._rank(one) > rank)]
+        return server in voters and len(voters.intersection(ahead)) * 2 > len(voters)
+
+    def _rank(self, server: int) -> tuple[int, int, int]:
+        """Of two followers with the same records, the one that had them first is ahead."""
+        follower = self._followers[server]
+        return follower.match_index, -follower.matched_ns, server
 
     def append_answered(self, sender: int, reply: AppendReply, now_ns: int) -> None:
         """Handle a follower's reply to an Append."""
@@ -125,6 +127,7 @@ class Leadership:
             self._send_commit_index(sender, follower)  # its removal is committed
             self._reconfiguration.forget(sender)
         if advanced:
+            follower.matched_ns = now_ns
             if sender == self._transfer.successor:
                 self._transfer.proceed()
             self.advance_commit_index(now_ns)

@@ -37,6 +37,7 @@ class Follower:
         "_trial_index",
         "heard_ns",
         "match_index",
+        "matched_ns",
         "next_index",
         "reads_index",
         "round",
@@ -51,6 +52,8 @@ class Follower:
         self.match_index = 0
         """The follower has the leader's log on disk up to this index. It never decreases, and is at
         most the last index of the log."""
+        self.matched_ns = now_ns
+        """When ``match_index`` last increased."""
         self.next_index = log.last_index + 1
         """The next record to send. Above ``match_index``; a guess while probing."""
         self._flow = Flow.PROBE

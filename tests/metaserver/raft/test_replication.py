@@ -237,3 +237,26 @@ def test_pending_acknowledgements_of_an_old_term_are_dropped():
     world[3].held = False
     world[3].work()
     assert world.network.flying(3, 1) == []
+
+
+@pytest.mark.parametrize(("fast", "slow"), [(2, 3), (3, 2)])
+def test_the_slower_follower_stays_the_spare_after_it_has_caught_up(fast, slow):
+    world = World(timing=TIMING._replace(spare_records=64)).start()
+    leader = world.elect(1)
+    world.run(210 * MS)
+
+    def answer(server):
+        leader.work()
+        world.deliver_all(1, server)
+        world[server].work()
+        world.wait(MS)
+        world.deliver_all(server, 1)
+        leader.work()
+
+    leader.propose(b"to both")
+    answer(fast)
+    answer(slow)
+    (record,) = leader.propose(b"to one")
+    answer(fast)
+    assert leader.applied_index == record.index
+    assert not world.network.flying()
