@@ -177,12 +177,15 @@ class Reporter:
 
     async def run(self, location: ServerAddress, handler: Handler) -> None:
         """Run until cancelled. ``handler`` answers the requests of the metaserver."""
-        members = Members(self._metaservers, location.host)
+        memory = MembersFile(self._ports.disk, location.server, self._metaservers)
+        members = Members(self._metaservers, location.host, memory.learned)
         members.leader_term = self._fence.term
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._pending.complete, self._store)
-            search = LeaderSearch(self._ports, self._identity, members, handler, tasks)
-            await search.use(MembersFile(self._ports.disk, location.server, self._metaservers))
+            search = LeaderSearch(
+                self._ports, self._identity, members, handler, tasks, on_error=lambda: None
+            )
+            await search.use(memory)
 
             async def register(leader: Leader) -> _Registration:
                 return await self._register(leader.peer, location)

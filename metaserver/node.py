@@ -229,7 +229,7 @@ class _Node:
         self._transport.send(envelopes)
 
     async def _end_when_fenced(self) -> None:
-        cause = await self._router.fencing.wait_fenced()
+        cause = await self._transport.wait_fenced()
         raise await mark_fenced(self._ports.disk, self._config.data, cause)
 
     async def _keep_leading(self) -> None:

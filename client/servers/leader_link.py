@@ -217,7 +217,7 @@ class LinkKeeper:
         self.lease_end_ns = 0
         """The end of the session lease, on a clock that includes suspensions of this machine."""
         self._ports = ports
-        self._members = Members(addresses, owner.host)
+        self._members = Members(addresses, owner.host, None if memory is None else memory.learned)
         self._owner = owner
         self._opens = opens
         self._events = events

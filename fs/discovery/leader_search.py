@@ -321,7 +321,7 @@ class LeaderSearch:
         members: Members,
         handler: Handler,
         nursery: trio.Nursery,
-        on_error: Callable[[], object] = lambda: None,
+        on_error: Callable[[], object],
         readdress: Readdress | None = None,
     ) -> None:
         self._clock = ports.clock
@@ -344,7 +344,6 @@ class LeaderSearch:
     async def use(self, memory: MembersFile) -> None:
         """Also query the members stored in ``memory``, and keep it up to date."""
         self._members.remembered = (await memory.load()).addresses()
-        self._members.on_configuration = memory.learned
         self._nursery.start_soon(memory.run)
 
     async def find(self, take: Callable[[Leader], Awaitable[T]]) -> T:

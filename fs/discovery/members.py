@@ -34,7 +34,10 @@ class Contact(NamedTuple):
 class Members:
     """The known members. ``configured`` addresses are always tried. ``host`` names this machine."""
 
-    def __init__(self, configured: Sequence[str], host: str) -> None:
+    def __init__(
+        self, configured: Sequence[str], host: str, remember: Callable[[Configuration], None] | None
+    ) -> None:
+        """``remember`` stores each configuration that is not older than the known one."""
         assert configured, "at least one address"
         self.configure(configured)
         self.leader_term = 0
@@ -43,8 +46,7 @@ class Members:
         self.leader_id = 0
         self.remembered: Sequence[str] = ()
         """Addresses from an earlier run. They are tried until a leader has named the members."""
-        self.on_configuration: Callable[[Configuration], None] = lambda configuration: None
-        """Called with each configuration that is not older than the known one."""
+        self._remember = remember
         self._host = host
         self._addresses: dict[int, ServerAddress] = {}
         self._known_at = (-1, False)
@@ -78,7 +80,8 @@ class Members:
         if status.configuration.places and known_at >= self._known_at:
             self._known_at = known_at
             self._addresses = {member.server: member for member in status.configuration.places}
-            self.on_configuration(status.configuration)
+            if self._remember is not None:
+                self._remember(status.configuration)
         if self.leads(status):
             self.remembered = ()
 

@@ -38,8 +38,8 @@ class Checkpointer:
         driver: Driver,
         clock: Clock,
         every_entries: int,
-        server: int = 0,
-        held_from: Callable[[], int | None] = lambda: None,
+        server: int,
+        held_from: Callable[[], int | None],
     ) -> None:
         """``server``: this member. Its position among the voters staggers its checkpoints.
 

@@ -38,23 +38,10 @@ class Fencing:
         self._server = server
         self._stale: set[int] = set()
         """Members of an earlier group that the recovery did not know."""
-        self._cause = ""
-        self._fenced = trio.Event()
-        transport.on_fenced = self._fence_self
 
     @property
     def _recovery(self) -> RecoveryRecord | None:
         return self._driver.state.tables.recoveries.last
-
-    async def wait_fenced(self) -> str:
-        """Wait until this member turns out to belong to a replaced group. Return the cause as
-        text."""
-        await self._fenced.wait()
-        return self._cause
-
-    def _fence_self(self, cause: str) -> None:
-        self._cause = self._cause or cause
-        self._fenced.set()
 
     # --- in the new group --------------------------------------------------------------------
 
@@ -117,7 +104,7 @@ class Fencing:
             if founded.is_fenced:
                 self._note(server, is_stopped=True)
             elif founded.term > term:
-                self._fence_self(_cause(server, founded.term))
+                self._transport.fence(_cause(server, founded.term))
         finally:
             peer.close("the fence was announced")
 
@@ -141,7 +128,7 @@ class Fencing:
         is_fenced = request.term >= FIRST_TERM and 0 < own < request.term
         incoming.reply(Founded(recovery.term if recovery is not None else 0, is_fenced))
         if is_fenced:
-            self._fence_self(_cause(remote.server, request.term))
+            self._transport.fence(_cause(remote.server, request.term))
 
 
 def _cause(server: int, term: int) -> str:

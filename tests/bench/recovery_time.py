@@ -64,7 +64,9 @@ async def start(directory: str, nursery: trio.Nursery) -> tuple[Driver, Checkpoi
     replayed = recovered.oplog.last_index - recovered.state.totals.applied_index
     founders = configuration_of([config.own_address])
     driver = await start_driver(config, ports, recovered, founders)
-    upkeep = Checkpointer(recovered, driver, ports.clock, config.checkpoint_entries)
+    upkeep = Checkpointer(
+        recovered, driver, ports.clock, config.checkpoint_entries, 0, lambda: None
+    )
     nursery.start_soon(driver.run)
     await driver.wait_leading()
     return driver, upkeep, took_s, replayed

@@ -1,5 +1,5 @@
-"""No silent wiring: a component of the client gets its callbacks as required arguments, so that a
-forgotten connection is a type error or an exception."""
+"""No silent wiring: a component of a client or server gets its callbacks as required arguments, so
+that a forgotten connection is a type error or an exception."""
 
 import ast
 import re
@@ -16,6 +16,18 @@ ALLOWED = {
     "Dispatcher.divert": "exists while inotify events are replayed",
     "Dispatcher.nursery": "exists while the driver serves; an earlier use raises",
     "Dispatcher.outliving": "exists while the driver serves; an earlier use raises",
+    "DiskSet._tasks": "exists while it runs; an earlier use raises",
+    "Mover._tasks": "exists while it runs; an earlier use raises",
+    "OpenDisk._tasks": "exists while it runs; an earlier use raises",
+    "Rereplicator._copies": "exists while it runs; an earlier use raises",
+    "Service._others": "the constructor assigns it",
+    "History.put": "the constructor assigns it",
+    "History.delete": "the constructor assigns it",
+    "ReadyLoop.follow": "exists while this member leads",
+    "Ancestry.may_search": "a condition of one query",
+    "Peer.on_open": "only accepted connections have it",
+    "TlsNetwork.admits": "an anonymous connection has none",
+    "IdentityNetwork.admits": "needs the state, which a metaserver loads after it listens",
 }
 
 
@@ -67,7 +79,8 @@ def of_constructor(method):
 def test_no_callback_has_a_placeholder():
     found = [
         f"{module}: {name}"
-        for module in modules("client")
+        for package in ("client", "metaserver", "chunkserver", "fs")
+        for module in modules(package)
         for node in nodes(module)
         if isinstance(node, ast.ClassDef)
         for name in placeholders(node)

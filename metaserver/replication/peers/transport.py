@@ -82,9 +82,19 @@ class Transport:
         self._links: dict[int, _Link] = {}
         self._once = WarningLimiter(log)
         self._deliver = deliver
-        self.on_fenced: Callable[[str], None] = lambda cause: None
-        """Called when a peer reports that a recovery has replaced this member's group."""
+        self._fenced = trio.Event()
+        self._fence_cause = ""
         self._follow_addresses()
+
+    def fence(self, cause: str) -> None:
+        """Record a peer's report that a recovery has replaced this member's group."""
+        self._fence_cause = self._fence_cause or cause
+        self._fenced.set()
+
+    async def wait_fenced(self) -> str:
+        """Wait for the first such report, and return its text."""
+        await self._fenced.wait()
+        return self._fence_cause
 
     def learn(self, configuration: Configuration) -> None:
         """Adopt the configuration in force. The call is cheap if it is unchanged."""
@@ -198,7 +208,7 @@ class Transport:
                     if error.code is not Code.TIMED_OUT:
                         self._disconnected(link.server)
                     if error.code is Code.FENCED:
-                        self.on_fenced(error.detail)
+                        self.fence(error.detail)
                     elif error.code is not Code.BUSY:
                         self._once.warn(name, "no connection to metaserver %s: %s", name, error)
                 await trio.sleep(backoff.next_ms() / 1000)

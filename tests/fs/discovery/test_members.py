@@ -27,12 +27,12 @@ def status(
 
 
 def test_the_initial_contacts_are_the_configured_addresses() -> None:
-    members = Members([*TOLD, TOLD[0]], "here")
+    members = Members([*TOLD, TOLD[0]], "here", None)
     assert members.contacts() == [Contact(0, (TOLD[0],)), Contact(0, (TOLD[1],))]
 
 
 def test_a_configured_address_is_merged_into_the_member_that_answers_there() -> None:
-    members = Members(TOLD, "here")
+    members = Members(TOLD, "here", None)
     members.record_address("tcp:one:1", 7)
     members.record_status(status(7, place(7), place(8)))
     assert members.contacts() == [
@@ -45,7 +45,7 @@ def test_a_configured_address_is_merged_into_the_member_that_answers_there() -> 
 
 
 def test_the_configured_addresses_can_be_replaced() -> None:
-    members = Members(TOLD, "here")
+    members = Members(TOLD, "here", None)
     members.record_address("tcp:one:1", 7)
     members.record_status(status(7, place(7)))
     members.configure(["unix:/x", "tcp:7:1", "unix:/x"])
@@ -54,7 +54,7 @@ def test_the_configured_addresses_can_be_replaced() -> None:
 
 
 def test_removed_members_are_dropped_and_configured_addresses_are_kept() -> None:
-    members = Members(TOLD, "here")
+    members = Members(TOLD, "here", None)
     members.record_address("tcp:one:1", 7)
     members.record_status(status(7, place(7), place(8)))
     members.record_status(status(8, place(8), commit_index=2))
@@ -66,7 +66,7 @@ def test_removed_members_are_dropped_and_configured_addresses_are_kept() -> None
 
 
 def test_the_configuration_of_a_lagging_member_is_ignored() -> None:
-    members = Members(TOLD, "here")
+    members = Members(TOLD, "here", None)
     members.record_status(status(8, place(8), commit_index=5))
     members.record_status(status(7, place(7), term=9, commit_index=4))
     assert members.contact(7) is None
@@ -77,26 +77,26 @@ def test_the_configuration_of_a_lagging_member_is_ignored() -> None:
 
 
 def test_the_status_of_a_joining_member_is_ignored() -> None:
-    members = Members(TOLD, "here")
+    members = Members(TOLD, "here", None)
     members.record_status(status(8, place(8)))
     members.record_status(status(9, role="joining", commit_index=7))
     assert members.contact(8) is not None
 
 
 def test_unix_sockets_come_first_on_the_same_machine_and_nowhere_else() -> None:
-    members = Members(TOLD, "here")
+    members = Members(TOLD, "here", None)
     both = ("tcp:x:1", "unix:/x")
     members.record_status(status(1, place(1, "here", *both), place(2, "there", *both)))
     members.record_address("tcp:x:1", 1)
     assert members.contact(1) == Contact(1, ("unix:/x", "tcp:x:1"))
     assert members.contact(2) == Contact(2, ("tcp:x:1",))
-    told = Members(["unix:/x"], "here")
+    told = Members(["unix:/x"], "here", None)
     told.record_status(status(2, place(2, "there", *both)))
     assert told.contact(2) == Contact(2, ("unix:/x", "tcp:x:1"))
 
 
 def test_only_the_leader_of_the_latest_term_with_a_leader_counts() -> None:
-    members = Members(TOLD, "here")
+    members = Members(TOLD, "here", None)
     old = status(1, role="leader", term=3)
     members.record_status(old)
     assert members.leads(old)

@@ -55,7 +55,7 @@ def test_a_file_that_cannot_be_written_is_only_logged(tmp_path, caplog):
 
 
 def test_remembered_addresses_are_contacts_but_are_not_configured():
-    members = Members(["tcp:1:1"], "here")
+    members = Members(["tcp:1:1"], "here", None)
     members.remembered = ["tcp:2:1", "tcp:1:1"]
     assert members.contacts() == [Contact(0, ("tcp:1:1",)), Contact(0, ("tcp:2:1",))]
     assert members.configured == ("tcp:1:1",)

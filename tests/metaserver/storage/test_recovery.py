@@ -62,7 +62,7 @@ class Server:
         founders = configuration_of([config.own_address])
         self.driver = await start_driver(config, ports, found, founders)
         self.driver.space = None
-        self.upkeep = Checkpointer(found, self.driver, FakeClock(), self.every)
+        self.upkeep = Checkpointer(found, self.driver, FakeClock(), self.every, 0, lambda: None)
         self._scope = trio.CancelScope()
         nursery.start_soon(self._run)
         await self.driver.wait_leading()
