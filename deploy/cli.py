@@ -7,7 +7,7 @@ import click
 
 from .. import __version__
 from ..client.mount.sd_notify import extend_while_starting
-from ..fs.errors import TideError, first_error
+from ..fs.errors import CHECK_CLUSTER, Code, TideError, first_error
 from .exits import Exit, Failure, failure_of, table
 
 PACKAGE = __name__.rpartition(".")[0]
@@ -114,11 +114,11 @@ class Commands(click.Group):
         try:
             return super().invoke(ctx)
         except TideError as error:
-            raise failure_of(error) from error
+            raise _with_remedy(error) from error
         except BaseExceptionGroup as group:
             first, (_, unexpected) = first_error(group), group.split((TideError, Failure))
             if unexpected is None and isinstance(first, TideError | Failure):
-                raise failure_of(first) from group
+                raise _with_remedy(first) from group
             raise
         except KeyboardInterrupt:
             raise Failure(Exit.INTERRUPTED, "interrupted") from None
@@ -129,6 +129,13 @@ class Commands(click.Group):
         for title, section in SECTIONS.items():
             with formatter.section(title):
                 formatter.write_dl([(name.ljust(width), line) for name, line in section.items()])
+
+
+def _with_remedy(error: TideError | Failure) -> Failure:
+    """The errors of the network name only their cause."""
+    if isinstance(error, TideError) and error.code is Code.DISCONNECTED:
+        return Failure(Exit.UNREACHABLE, f"{error.detail or error}; {CHECK_CLUSTER}")
+    return failure_of(error)
 
 
 def _command(name: str, module_name: str) -> click.Command:

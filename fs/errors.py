@@ -9,6 +9,9 @@ import errno
 from enum import IntEnum
 from typing import NamedTuple
 
+CHECK_CLUSTER = "check the address, and the cluster with `tidefs status`"
+"""The remedy if no server answers."""
+
 
 class Code(IntEnum):
     """The numbers are on the wire and in the log: never reuse one."""

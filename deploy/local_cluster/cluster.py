@@ -480,6 +480,8 @@ class Cluster:
 def open_cluster(directory: Path) -> Cluster:
     """The cluster in a directory; Failure(FOREIGN) when there is none."""
     directory = resolved(directory)
+    if os.path.isfile(directory):
+        raise Failure(Exit.FOREIGN, f"{directory} is not a directory; name the cluster directory")
     if not find_cluster(directory):
         raise Failure(
             Exit.FOREIGN,

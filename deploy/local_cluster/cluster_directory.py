@@ -55,7 +55,10 @@ def os_failures(directory: Path) -> Iterator[None]:
         yield
     except OSError as error:
         name = error.filename if error.filename is not None else directory
-        raise Failure(Exit.MISSING_PREREQUISITE, f"{name}: {error.strerror or error}") from None
+        message = f"{name}: {error.strerror or error}"
+        if isinstance(error, PermissionError):
+            message += "; check its permissions, or run as the owner of the directory"
+        raise Failure(Exit.MISSING_PREREQUISITE, message) from None
 
 
 def is_cluster(directory: Path) -> bool:

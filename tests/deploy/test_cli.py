@@ -139,6 +139,11 @@ def test_a_file_is_refused_as_a_cluster_directory(tmp_path):
     path = tmp_path / "file"
     path.write_text("")
     assert "is not a directory" in refused(Exit.FOREIGN, "up", path)
+    assert "name the cluster directory" in refused(Exit.FOREIGN, "locks", path)
+
+
+def test_a_wrong_address_has_a_remedy(tmp_path):
+    assert "check the address" in refused(Exit.UNREACHABLE, "locks", f"unix:{tmp_path}/none")
 
 
 def test_the_parent_directory_must_exist(tmp_path):

@@ -6,12 +6,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from ....fs.errors import Code, TideError
+from ....fs.errors import CHECK_CLUSTER, Code, TideError
 
 _PLAIN = frozenset({Code.NO_ENTRY, Code.EXISTS, Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY})
 """The details of these errors name only inodes, which say less than the path."""
 _UNREACHABLE = frozenset({Code.DISCONNECTED, Code.NOT_LEADER, Code.UNAVAILABLE})
-_CHECK_CLUSTER = "check the address, and the cluster with `tidefs status`"
 _UPGRADE = "the metaservers run an earlier release, which cannot do this: upgrade them first"
 
 
@@ -29,9 +28,9 @@ def os_error(error: TideError, filename: Any = None, filename2: Any = None) -> O
     kind, number = OSError, error.errno
     if code in _UNREACHABLE:
         kind, number = ConnectionError, errno.ENOTCONN
-        text = f"the cluster is unreachable ({detail or error}); {_CHECK_CLUSTER}"
+        text = f"the cluster is unreachable ({detail or error}); {CHECK_CLUSTER}"
     elif code is Code.TIMED_OUT:
-        text = f"{detail or error}; {_CHECK_CLUSTER}"
+        text = f"{detail or error}; {CHECK_CLUSTER}"
     elif error.data.crosses_volumes:
         text = f"{os.strerror(number)} (the paths are in different volumes: copy the files instead)"
     elif code is Code.CURSOR_EXPIRED:
