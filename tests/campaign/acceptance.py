@@ -22,7 +22,6 @@ import database
 import group
 import lock_oracle
 import locking
-import partition
 import programs
 import sharing
 import stage as s
@@ -170,6 +169,16 @@ def everything(options: argparse.Namespace) -> None:
     )
 
 
+@campaign
+def cut_off(options: argparse.Namespace) -> None:
+    """Partitions, also of the leader with one client: no read is stale, and no change is lost."""
+    s.stress(
+        "uncached",
+        *("--workload", "sharing,namespace", "--fault", "partition"),
+        *("--duration", "5m", "--seed", str(options.seed)),
+    )
+
+
 def main() -> int:
     """Run one campaign, or all."""
     elsewhere = {
@@ -177,7 +186,6 @@ def main() -> int:
         database.database,
         lock_oracle.locks,
         group.failover,
-        partition.cut_off,
         programs.fsx,
         sharing.shared_git,
         locking.counter,
