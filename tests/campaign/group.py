@@ -86,7 +86,10 @@ async def _kill_leaders(cluster: Stage, load: Load) -> None:
                 )
             if number <= KILLS:
                 async with leader_killed(health, janitor):
-                    say(f"kill {number}, {trio.current_time() - due_s:.3f} s after it was due")
+                    late_s = trio.current_time() - due_s
+                say(report := f"kill {number}, {late_s:.3f} s after it was due")
+                if late_s > LATE_MAX_S:
+                    raise CampaignError(report)
 
 
 async def _is_whole(observer: GroupObserver) -> bool:

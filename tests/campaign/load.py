@@ -1,6 +1,7 @@
 """Applications at work on a mount: unpacking, fio with verify, and the workload `namespace`."""
 
 import contextlib
+import os
 import shutil
 import subprocess
 import threading
@@ -23,6 +24,8 @@ class Load:
         self.point = point
         self._tarball = tarball
         self._pristine = local_copy(tarball)
+        self._environment = dict(os.environ)
+        """A janitor kills the programs that inherit its later changes."""
         self._stop = threading.Event()
         self._complaints: list[str] = []
         self._running: set[str] = set()
@@ -82,7 +85,7 @@ class Load:
     def _run(self, name: str, directory: Path, *command: str | Path) -> None:
         self._running.add(name)
         try:
-            run(*command, cwd=directory)
+            run(*command, cwd=directory, env=self._environment)
         finally:
             self._running.discard(name)
 

@@ -38,12 +38,17 @@ def say(text: str) -> None:
 
 
 def run(
-    *command: str | Path, cwd: Path | None = None, quiet: bool = True, timeout_s: float = 900
+    *command: str | Path,
+    cwd: Path | None = None,
+    env: dict[str, str] | None = None,
+    quiet: bool = True,
+    timeout_s: float = 900,
 ) -> str:
     """Run a program and return its output. Raises CampaignError with the output on failure."""
     done = subprocess.run(
         [str(part) for part in command],
         cwd=cwd,
+        env=env,
         stdout=subprocess.PIPE if quiet else None,
         stderr=subprocess.STDOUT if quiet else None,
         text=True,
