@@ -174,7 +174,7 @@ def cut_off(options: argparse.Namespace) -> None:
     """Partitions, also of the leader with one client: no read is stale, and no change is lost."""
     s.stress(
         "uncached",
-        *("--workload", "sharing,namespace", "--fault", "partition"),
+        *("--workload", "registers,namespace,durability", "--fault", "partition"),
         *("--duration", "5m", "--seed", str(options.seed)),
     )
 
