@@ -13,7 +13,8 @@ STORE = """import pickle, sys, fsspec, tidefs
 from tidefs.deploy.files.fsspec_file_system import TideFileSystem
 assert tidefs.__version__.startswith("0.3")
 source, root = sys.argv[1:]
-with tidefs.connect(source, root=root) as fs, fs.watch("/") as watch:
+with tidefs.connect(source, root=root) as fs:
+    watch = fs.watch("/")
     fs.mkdir("directory")
     status, tide = fs.put("file", b"data"), TideFileSystem(source)
     results = status, next(watch), next(fs.scandir("/")), tidefs.ConflictError()
