@@ -270,6 +270,52 @@ def test_a_mount_below_a_replayed_directory_survives(standing, unshare):
         assert "inotify has missed changes" in call("stats", here).stdout
 
 
+class OpenBugError(AssertionError):
+    """The failure that an `xfail` expects, unlike a failure of its set-up."""
+
+
+MOUNT_AFTER_THE_CHECK = """import sys
+if "mount" in sys.orig_argv:
+    from tidefs.client.fuse import mountinfo
+    def points_in(device, read=mountinfo.points_in):
+        return [one for one in read(device) if not one.endswith("/point")]
+    mountinfo.points_in = points_in
+"""
+
+
+@pytest.mark.xfail(strict=True, raises=OpenBugError, reason="check and replay are separate steps")
+def test_a_mount_that_the_check_has_missed_survives(standing, tmp_path, monkeypatch):
+    """The mount tables seem to have been read just before the mount."""
+    _, there = standing.pair()
+    (tmp_path / "sitecustomize.py").write_text(MOUNT_AFTER_THE_CHECK)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    here = standing.cluster.mount("racing") / there.name
+    with watching(here, there) as watcher:
+        (replayer,) = replayers(here.parent)
+        os.kill(replayer, signal.SIGSTOP)
+        (there / "new/point").mkdir(parents=True)
+        subprocess.run(["mount", "-t", "tmpfs", "none", here / "new/point"], check=True)
+        os.kill(replayer, signal.SIGCONT)
+        watcher.take(there)
+    if subprocess.run(["umount", here / "new/point"], check=False).returncode:
+        raise OpenBugError
+
+
+@pytest.mark.xfail(strict=True, raises=OpenBugError, reason="the feed starts after the watch")
+def test_the_first_watch_in_a_volume_misses_no_change(make_cluster):
+    cluster = make_cluster()
+    here, there = (cluster.mount(name, "--mode", "nfs") for name in ("here", "there"))
+    with Watcher() as watcher:
+        os.listdir(here)  # with cached attributes, the kernel adds the watch by itself
+        here.stat()
+        with paused(here):
+            watcher.add(here, "")
+            (there / "first").mkdir()
+        if "CREATE|ISDIR first" not in watcher.take(there):
+            assert status(here)["late"] == 1
+            raise OpenBugError
+
+
 def test_volumes_and_directory_modes_have_events(standing):
     cluster = standing.cluster
     call("volume", "create", cluster.directory, "team")
