@@ -84,9 +84,7 @@ class SnapshotCreator:
                 while True:
                     await self._coherence.wait_free(pending)
                     await trio.sleep(self._unreachable_for_s())
-                    if volume is not None:
-                        await self._chunks.truncations.apply(volume)
-                    async with self._chunks.grants.paused() as floor:
+                    async with self._truncated(volume), self._chunks.grants.paused() as floor:
                         await self._capabilities.end_writes()
                         await self._set_floor(floor)
                         # A chunkserver may have gone down, or a session got a write lease.
@@ -94,6 +92,16 @@ class SnapshotCreator:
                             self._coherence.proposed(pending)
                             yield floor
                             return
+
+    @asynccontextmanager
+    async def _truncated(self, volume: int | None) -> AsyncIterator[None]:
+        """Within this context, no file of the volume extends past a pending truncation."""
+        if volume is None:
+            yield
+            return
+        async with self._coherence.block_resizing():
+            await self._chunks.truncations.apply(volume)
+            yield
 
     def _unreachable_for_s(self) -> float:
         """How long a chunkserver that is disconnected from the leader may still accept writes."""

@@ -42,6 +42,7 @@ from ...fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
+from ...fs.messages.modlog import Reintegrate
 from ...fs.messages.quotas import SetQuota
 from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
 from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume
@@ -76,6 +77,8 @@ _OF_SCOPES = (SetVolume, SetQuota, RemoveVolume)
 lease."""
 _OF_ALL = (*_OF_SCOPES, CreateSnapshot, PinChunks)
 _OF_VOLUMES = (*_OF_ALL, CreateVolume, MountVolume)
+_OF_SIZES = (SetAttributes, Commit, Publish, Punch, Reintegrate)
+"""The changes that can alter the size of a file."""
 
 
 class DelayedAnswer(Answer):
@@ -135,6 +138,9 @@ class Coherence:
         """Set when a change, a read or a write lease request ends. None while no task waits."""
         self._scope_changes = 0
         """The number of pending changes of scopes. Each is also a barrier."""
+        self._size_barriers = 0
+        self._resizing: set[PendingChange] = set()
+        """The logged changes of sizes that are not applied yet."""
         self._recalled_in = (NO_SESSION, 0)
         """The session and the directory of the last removal of an entry that had to wait."""
 
@@ -157,6 +163,19 @@ class Coherence:
         finally:
             self._arbiter.barriers -= 1
             recorder.record(NO_INODE, "write leases unblocked")
+            self._one_finished()
+
+    @asynccontextmanager
+    async def block_resizing(self) -> AsyncIterator[None]:
+        """Within this context, no file changes its size. The body must not wait for a client, which
+        may have to commit a file before it answers."""
+        self._size_barriers += 1
+        try:
+            while self._resizing:
+                await self._wait_next_finished()
+            yield
+        finally:
+            self._size_barriers -= 1
             self._one_finished()
 
     # --- changes -----------------------------------------------------------------------------
@@ -200,6 +219,8 @@ class Coherence:
 
     def _obstacle(self, pending: PendingChange) -> Obstacle | None:
         change = pending.change
+        if self._size_barriers and isinstance(change, _OF_SIZES):
+            return Obstacle.REQUESTS
         if self._changing_names and self._resolves_changing_names(change):
             return Obstacle.REQUESTS
         if self._appends.delays(pending, pending.session, change):
@@ -244,12 +265,15 @@ class Coherence:
         pending.names = changed_names(pending.change)
         self._changing_names.add(NO_SESSION, pending.names)
         self._appends.proposed(pending, pending.session, pending.change)
+        if isinstance(pending.change, _OF_SIZES):
+            self._resizing.add(pending)
 
     def end(self, pending: PendingChange) -> None:
         """Unmark a change whose outcome is known."""
         self._leases.changing.remove(pending.marked_for, pending.inodes)
         self._changing_names.remove(NO_SESSION, pending.names)
         self._appends.end(pending)
+        self._resizing.discard(pending)
         if isinstance(pending.change, _OF_SCOPES):
             self._scope_changes -= 1
             self._arbiter.barriers -= 1

@@ -7,6 +7,7 @@ from tidefs.fs.limits import MIB
 from tidefs.fs.messages import chunk, meta
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.snapshots import CreateSnapshot
+from tidefs.fs.snapshot_inodes import inode_in
 from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver, until
 from tidefs.tests.metaserver.placing import again, refused, written_file
 
@@ -56,6 +57,31 @@ async def test_snapshot_that_would_expose_truncated_data_is_refused(server, serv
         one.failing.add(chunk.SetVersion)
     error = await refused(Code.UNAVAILABLE, client.call(CreateSnapshot(1, b"one")))
     assert f"inode {inode}" in error.detail
+
+
+async def test_a_file_does_not_grow_over_truncated_data_during_a_snapshot(server, servers):
+    client, inode, _ = await written_file(server, servers)
+    await client.change(meta.SetAttributes(inode, size=1_000))
+    held, answer = [], servers[0]._answer
+
+    def hold(incoming):
+        is_floor = isinstance(incoming.request, chunk.SetWriteFloor)
+        held.append(incoming) if is_floor else answer(incoming)
+
+    async def grow():
+        await until(lambda: held)
+        async with trio.open_nursery() as growing:
+            growing.start_soon(client.change, meta.SetAttributes(inode, size=MIB))
+            await trio.testing.wait_all_tasks_blocked()
+            await (await server.client()).create("later")
+            held[0].reply(Done())
+
+    servers[0]._answer = hold
+    async with trio.open_nursery() as both:
+        both.start_soon(grow)
+        snapshot = await client.call(CreateSnapshot(1, b"one"))
+    for number, size in (inode_in(snapshot.number, inode), 1_000), (inode, MIB):
+        assert (await client.call(meta.GetAttributes(number))).attributes.size == size
 
 
 async def test_no_chunk_is_granted_until_both_snapshots_are_created(server, servers, nursery):
