@@ -148,3 +148,23 @@ async def test_write_leases_are_not_recalled_in_advance(cluster, coherence, leas
         cluster.do(change.change)
         coherence.end(change)
     assert set(out.inodes) == {inodes[1], inodes[2]}
+
+
+async def test_sizes_are_fixed_once_the_logged_changes_are_applied(coherence, files, nursery):
+    logged, later = (
+        coherence.begin(ANN, meta.SetAttributes(one, size=9)) for one in files.values()
+    )
+    coherence.proposed(logged)
+    is_ended = False
+
+    async def end():
+        nonlocal is_ended
+        await trio.testing.wait_all_tasks_blocked()
+        is_ended = True
+        coherence.end(logged)
+
+    nursery.start_soon(end)
+    async with coherence.block_resizing():
+        assert is_ended
+        assert not coherence.is_free(later)
+    assert coherence.is_free(later)
