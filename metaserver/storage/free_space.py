@@ -14,6 +14,7 @@ from ...fs.messages.locks import Unlock, Withdraw
 from ...fs.messages.meta import RemoveDirectory, RemoveXattr, SetAttributes, Unlink
 from ...fs.messages.modlog import Reintegrate
 from ...fs.messages.snapshots import RemoveSnapshot
+from ...fs.messages.volumes import MountVolume, RemoveVolume
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk, DiskSpace
 from ..state.entries import (
@@ -44,7 +45,7 @@ BUFFERED_BYTES = MIB
 
 _ESSENTIAL = (
     *(Unlink, RemoveDirectory, RemoveXattr, Unlock, Withdraw, RemoveSnapshot, RemoveAccess),
-    *(Reap, ReleaseBudgets, EmptyBin, EndPins, PurgeHour, TrimFeed),
+    *(RemoveVolume, Reap, ReleaseBudgets, EmptyBin, EndPins, PurgeHour, TrimFeed),
     # A leader begins its term, and clients come and go.
     *(NameTerm, Noop, ReserveHandles, AdmitServer, StartSession, EndSession),
     # Readers wait until the chunks of failed writers and of truncations are settled.
@@ -113,6 +114,8 @@ class SpaceGuard:
 def _is_essential(request: Message) -> bool:
     if isinstance(request, SetAttributes):
         return request.size is not None
+    if isinstance(request, MountVolume):
+        return not request.parent  # the removal of a volume detaches the volumes within it
     if isinstance(request, Reintegrate):
         return all(_is_essential(one.request) for one in request.changes)
     return isinstance(request, _ESSENTIAL)

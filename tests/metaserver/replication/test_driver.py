@@ -6,6 +6,7 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import FRAME_PAYLOAD_MAX_BYTES, MIB
 from tidefs.fs.messages.meta import Create, Entry, MakeDirectory, RemoveDirectory, Unlink
+from tidefs.fs.messages.volumes import MountVolume, RemoveVolume
 from tidefs.metaserver.replication.driver import Driver
 from tidefs.metaserver.state.entries import DoubtChunks, EndSession, FormatCluster, StartSession
 from tidefs.metaserver.state.machine import State
@@ -245,6 +246,16 @@ async def test_a_session_ends_on_a_full_disk(nursery, autojump_clock):
     await driver.perform(DoubtChunks([5]))
     await driver.perform(EndSession(session, expired=True))
     assert not state.sessions()
+
+
+async def test_a_volume_can_be_removed_on_a_full_disk():
+    disk = FakeDisk(1000 * MIB)
+    disk.reserved_bytes = 995 * MIB
+    guard = SpaceGuard(disk, FakeClock(), "f")
+    guard.check(RemoveVolume(2, force=True))
+    guard.check(MountVolume(3, 0, b""))
+    with pytest.raises(TideError, match="is full"):
+        guard.check(MountVolume(3, 1, b"elsewhere"))
 
 
 def test_small_disk_reserves_a_fraction_of_its_size(autojump_clock):
