@@ -11,7 +11,6 @@ from ..messages.refusals import NEEDS_FULL_ACCESS, NEEDS_OWNER
 _FULL_DISK = "no space left"
 _SERVERS = re.compile(r"[0-9a-f]{1,16}(,[0-9a-f]{1,16})*")
 _TOKEN = re.compile(r"[0-9]{1,19}")
-_REFUSAL_OF_0_2 = "this machine may not send "
 
 
 def text_with_data(error: TideError, length_max: int) -> str:
@@ -34,9 +33,6 @@ def data_from_text(code: Code, text: str) -> tuple[str, ErrorData]:
         servers = tuple(int(name, 16) for name in end.split(","))
         return start, ErrorData(failed_servers=servers, is_disk_full=_FULL_DISK in start)
     if code is Code.WRONG_ROLE:
-        if text.startswith(_REFUSAL_OF_0_2):
-            # The name of the request follows. ListAccess, AddAccess and RemoveAccess need an owner.
-            text = NEEDS_OWNER if text.endswith("Access") else NEEDS_FULL_ACCESS
         return text, ErrorData(lacks_access=text.startswith((NEEDS_FULL_ACCESS, NEEDS_OWNER)))
     if code is Code.SESSION_EXPIRED:
         return text, ErrorData(is_evicted=text.endswith("evicted by an administrator"))

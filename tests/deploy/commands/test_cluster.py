@@ -582,7 +582,7 @@ class TestTheWholeCluster:
 class TestAccess:
     """A refusal is not reported as a fault of the cluster."""
 
-    @pytest.mark.parametrize("release", ["0.2", "0.4"])
+    @pytest.mark.parametrize("release", ["0.3", "0.4"])
     @pytest.mark.parametrize(
         ("kind", "words"),
         [(GetMetrics, ["status", "--metrics"]), (GetDigest, ["cluster", "status", "--verify"])],
@@ -590,9 +590,8 @@ class TestAccess:
     def test_limited_access(self, group_of, release, kind, words, monkeypatch):
         name = kind.__name__
         error = refusal_error(name)
-        if release == "0.2":
+        if release == "0.3":
             monkeypatch.setattr("tidefs.fs.rpc.handshake.PROTOCOL_VERSION_MAX", 1)
-            error = TideError(Code.WRONG_ROLE, f"this machine may not send {name}")
         group = group_of(3)
         for one in group.members:
             one.rules[kind] = lambda member, request: error
