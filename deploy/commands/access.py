@@ -19,7 +19,13 @@ from ...fs.messages.meta import GetAttributes
 from ...fs.messages.names import GetNames
 from ...fs.messages.volumes import ListVolumes
 from ...fs.snapshot_inodes import is_in_snapshot
-from ..admin.access.authority_replacement import describe, explained, finish, survey
+from ..admin.access.authority_replacement import (
+    ListChangedError,
+    describe,
+    explained,
+    finish,
+    survey,
+)
 from ..admin.access.enrolment import authorise, check_secured, public_source, with_leader
 from ..admin.access.identities import issue_identities
 from ..admin.leader.paths import NO_SUCH_PATH, directory_path, inode_at
@@ -54,24 +60,31 @@ def replace_authority(source: str, force: bool, yes: bool) -> None:
     """
     target = Target(source)
     check_secured(target)
-    found = survey(target, force=force)
-    approved = b""
-    if not found.phase:
-        _show(found)
-        confirm([], yes=yes, question="Replace the authority?")
-        approved = found.digest
-    done = finish(target, found, approved, force=force)
+    done = _replace(target, yes=yes, force=force)
     behind = [one for one in done.holders if not one.is_current]
     renewed = count(len(done.holders) - len(behind), "identity is", "identities are")
     click.echo(f"the authority is replaced, and its old key is refused; {renewed} renewed")
     for one in behind:
         remedy = (
-            "renews itself when it connects with release 0.3"
+            "renews itself when it connects"
             if one.key
             else "is refused, and then shows a `tidefs access readmit` command"
         )
         click.echo(f"{describe(one)} missed the replacement: it {remedy}")
     click.echo("create a new backup: older ones contain the old authority")
+
+
+def _replace(target: Target, *, yes: bool, force: bool) -> Replacement:
+    while True:
+        found, approved = survey(target, force=force), b""
+        if not found.phase:
+            _show(found)
+            confirm([], yes=yes, question="Replace the authority?")
+            approved = found.digest
+        try:
+            return finish(target, found, approved, force=force)
+        except ListChangedError:  # a new member reports its identities one after the other
+            click.echo("the machines or their keys have changed meanwhile; the list is now:")
 
 
 def _show(found: Replacement) -> None:

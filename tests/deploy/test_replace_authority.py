@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 import trio
+from click.testing import CliRunner
+from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.access import write_secrets
 from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster
@@ -254,6 +256,17 @@ def test_an_identity_that_missed_the_last_steps_catches_up(embedded, monkeypatch
     assert files.read().stage() == after.stage()
     refused = call("access", "replace-authority", source, "--yes", check=False)
     assert "on a machine that has a metaserver" in refused.stderr
+
+
+def test_a_list_that_changes_during_the_question_is_shown_again(embedded, monkeypatch):
+    embedded.up("--address", "127.0.0.1")
+    answers = iter([lambda: call("access", "add", embedded.directory, "late"), lambda: None])
+    monkeypatch.setattr("tidefs.deploy.commands.access.confirm", lambda *_, **__: next(answers)())
+    done = CliRunner().invoke(tidefs, ["access", "replace-authority", str(embedded.directory)])
+    assert done.exit_code == 0, done.output
+    first, second = done.output.split("have changed meanwhile")
+    assert "revoked: late" not in first
+    assert "revoked: late" in second
 
 
 def test_removing_a_machine_with_a_metaserver_recommends_a_replacement(embedded):

@@ -31,6 +31,10 @@ _STEPS = {
 }
 
 
+class ListChangedError(Exception):
+    """The approved list of identities is outdated, so the replacement has not begun."""
+
+
 def describe(holder: Holder) -> str:
     """Format an identity for a message."""
     return f"{on_one_line(holder.machine)} ({holder.role} {holder.number:016x})"
@@ -51,7 +55,7 @@ def survey(target: Target, *, force: bool) -> Replacement:
 
     async def work(session: Session, owner: bytes) -> Replacement:
         waiting = _Waiting(
-            "has not reported its key: start its servers or a mount there, with release 0.3;"
+            "has not reported its key: start its servers or a mount there;"
             " remove it if it is gone; or use --force"
         )
         while True:
@@ -68,7 +72,14 @@ def finish(target: Target, before: Replacement, approved: bytes, *, force: bool)
     """Start the approved replacement or continue the running one, and return its final state."""
 
     async def work(session: Session, owner: bytes) -> Replacement:
-        await session.call(ReplaceAuthority(approved, owner, force))
+        try:
+            await session.call(ReplaceAuthority(approved, owner, force))
+        except TideError as error:
+            if error.code is Code.IN_USE:
+                current = await session.call(GetReplacement(owner))
+                if current.generation == before.generation and current.digest != approved:
+                    raise ListChangedError from None
+            raise
         phase, running = None, set()
         while True:
             found = await session.call(GetReplacement(owner))
@@ -91,8 +102,7 @@ def _remedy(*, force: bool) -> str:
     if force:
         return "does not respond"
     return (
-        "does not respond: start its servers or a mount there, with release 0.3, or repeat this"
-        " command with --force"
+        "does not respond: start its servers or a mount there, or repeat this command with --force"
     )
 
 
