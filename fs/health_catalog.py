@@ -320,8 +320,7 @@ GROUPS = (
                 NOTICE,
                 "The authority was replaced, but the machines that the finding names may still"
                 " trust the old authority",
-                "Start a server or a mount of release 0.3 on each of these machines, or remove"
-                " their access",
+                "Start a server or a mount on each of these machines, or remove their access",
             ),
             Check(
                 "KEY_REFUSED",

@@ -19,7 +19,7 @@ HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN"
 
 @click.group(help=f"List the clients of a cluster, or evict one.\n\nSOURCE is {HELP}.")
 def clients() -> None:
-    """Each mount has one session, as does each running command that changes the file system."""
+    """Mounts have sessions, as do programs, and running commands that change the file system."""
 
 
 @clients.command("list")
