@@ -60,8 +60,8 @@ milliseconds of CPU."""
 # --- Snapshots ---
 
 INDEXED_SNAPSHOTS_MAX = 16_000
-"""The maximum number of snapshots in a cluster that release 0.3 created, or that has completed the
-migration to cluster version 3."""
+"""The maximum number of snapshots in a cluster that was created at cluster version 3 or later, or
+that has completed the migration to it."""
 SNAPSHOTS_MAX = 1_000  # without the snapshot index, a read visits each later snapshot
 """The maximum number of snapshots in a cluster from an earlier release, until its migration to
 cluster version 3 is complete."""
