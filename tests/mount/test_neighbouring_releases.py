@@ -36,6 +36,7 @@ def releases(request, last_release, tmp_path_factory, _clean_machine):
     stage.close()
 
 
+@pytest.mark.parametrize("last_release", [LAST_RELEASE], indirect=True)
 @pytest.mark.parametrize("mode", MODES)
 def test_mounts_of_both_releases_share_files(releases, mode):
     mounts = [
