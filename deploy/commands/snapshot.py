@@ -62,7 +62,7 @@ def list_(source: str, as_json: bool) -> None:
     (host:port, comma-separated).
 
     The column SPACE is the amount of data that a snapshot shares with neither the live files nor a
-    newer snapshot.
+    newer snapshot. A chunk counts as shared while a live file uses any part of it.
     """
     subject = mounted.directory_of_source(source)
     if subject.mount is None:

@@ -93,7 +93,7 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
     if work.copies:
         click.echo(
             f"{count(len(work.copies), 'file was', 'files were')} copied: the target is in another"
-            " volume or mode, or the mount is weakly connected"
+            " file system, volume or mode, or the mount is weakly connected"
         )
     if others := work.earlier:
         click.echo(

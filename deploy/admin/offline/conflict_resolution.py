@@ -462,5 +462,7 @@ def _run(program: str, paths: list[Path]) -> None:
         raise Failure(Exit.MISSING_PREREQUISITE, f"{arguments[0]}: {error.strerror}") from None
     if code:
         raise Failure(
-            Exit.FAILURE, f"{arguments[0]} exited with code {code}, so nothing is changed"
+            Exit.FAILURE,
+            f"{arguments[0]} exited with code {code}, so nothing is changed: use another tool, or"
+            " choose a version with `tidefs conflicts resolve`",
         )
