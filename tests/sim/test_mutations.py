@@ -27,7 +27,7 @@ NOWHERE = r"update \d+ of c\d is nowhere"
 WRONG_TREE = "the tree is not what it must be"
 
 CAUGHT_BY = {
-    "metaserver-replies-early": (13, DAMAGED_LOG),
+    "metaserver-replies-early": (79, DAMAGED_LOG),
     "metaserver-never-syncs": (2, DAMAGED_LOG),
     "chunkserver-replies-early": (1, r"nothing new of: w\d fsync|byte \d+ is"),
     "client-closes-early": (85, r"the size is \d+, allowed is"),
@@ -35,7 +35,7 @@ CAUGHT_BY = {
     "commits-old-terms": (84, "could lead without it"),
     "votes-before-sync": (2, "could vote twice"),
     "reads-without-lease": (5, NO_ORDER),
-    "forgets-replies": (122, NO_ORDER),
+    "forgets-replies": (276, NO_ORDER),
     "locks-outlive-sessions": (2, "the lock table: the state has also"),
     "forgets-waiters": (1, "nothing is in its way"),
     "serves-anybody": (3, "is served before"),
@@ -50,7 +50,7 @@ CAUGHT_BY = {
     "appends-without-turn": (2, f"{COMPLETE}|{INTACT}"),
     "reads-its-cache": (5, NO_ORDER),
     "writes-later": (10, NO_ORDER),
-    "shows-its-own": (41, NO_ORDER),
+    "shows-its-own": (48, NO_ORDER),
     "believes-attributes": (6, NO_ORDER),
     "opens-what-it-knows": (5, NO_ORDER),
     "closes-without-flush": (4, NO_ORDER),
@@ -63,10 +63,10 @@ CAUGHT_BY = {
     "keeps-promises": (4, NO_ORDER),
     "writes-without-claim": (8, NO_ORDER),
     "recalls-nothing": (3, NO_ORDER),
-    "recalls-late": (13, NO_ORDER),
+    "recalls-late": (35, NO_ORDER),
     "forgets-who-goes": (9, f"was changed by another client meanwhile|{NO_ORDER}"),
-    "awaits-nobody": (10, NO_ORDER),
-    "syncs-nothing": (74, NO_ORDER),
+    "awaits-nobody": (41, NO_ORDER),
+    "syncs-nothing": (76, NO_ORDER),
     "tells-bytes-first": (72, NO_ORDER),
     "publishes-in-two-steps": (6, NO_ORDER),
     "forgets-to-publish": (2, NO_ORDER),
@@ -77,7 +77,7 @@ CAUGHT_BY = {
     "closes-under-locks-without-a-word": (8, COMPLETE),
     "syncs-folders-without-a-word": (56, r"is taken by \d+ and by"),
     "counts-turns-as-openings": (1, "nobody has these files open"),
-    "truncates-without-turn": (22, "at offset 0 of /journal are no record"),
+    "truncates-without-turn": (46, "at offset 0 of /journal are no record"),
     "answers-before-it-logs": (1, NOWHERE),
     "syncs-no-log": (6, f"{NOWHERE}: .* synced=True"),
     "believes-torn-files": (105, NOWHERE),
@@ -149,9 +149,11 @@ def test_the_patch_of_a_mutation_applies(mutation):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("mutation", sorted(CAUGHT_BY))
 def test_a_mutation_is_caught(mutation):
+    """`pytest -rP` shows the seed at which the next search should start."""
     first, expected = CAUGHT_BY[mutation]
     with (
         simulator("--mutation", mutation) as mutated,
         simulator("--mutation", mutation, "--control") as control,
     ):
-        detecting_seed(range(first, first + SEEDS), expected, mutated, control)
+        seed = detecting_seed(range(first, first + SEEDS), expected, mutated, control)
+    sys.stdout.write(f"{mutation}: seed {seed}\n")
