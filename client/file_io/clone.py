@@ -168,7 +168,7 @@ class Cloner:
         base = target.version
         request = Commit(target.inode, end, None, [], chunks, plan.inline_base, False)
         target.check_not_lost()
-        reply = await self._backend.meta.call(request, session=target.locks.session)
+        reply = await self._backend.write_back.bypass(request, session=target.locks.session)
         for index in reserved:
             self._writer.pusher.unreserve(target, index)
             slot = target.layout.writable(index)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 import msgspec
+import trio
 from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
@@ -17,7 +18,7 @@ from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
 from ..modlog.log import Staged
 from .backend import Backend
 from .file import File
-from .push import Pusher, release_reservation, send_quietly
+from .push import Pusher, release_reservation
 from .write_state import Written
 
 
@@ -36,6 +37,7 @@ class Committer:
     def __init__(self, backend: Backend, pusher: Pusher) -> None:
         self._backend = backend
         self._pusher = pusher
+        self._send = backend.write_back.bypass
 
     def fits_inline(self, file: File) -> bool:
         """Whether the whole file fits in its inode, as far as is known."""
@@ -53,8 +55,7 @@ class Committer:
             is_unlocked = file.locks.session is None
             reply = self._backend.write_back.do(request, payload) if is_unlocked else None
             if reply is None:
-                meta = self._backend.meta
-                reply = await meta.call(request, payload, session=self._backend.session_for(file))
+                reply = await self._send(request, payload, session=self._backend.session_for(file))
         except BaseException:
             self._not_patched(file)
             raise
@@ -93,7 +94,7 @@ class Committer:
         )
         attempt, request = self._chunks(file)
         try:
-            reply = await self._backend.meta.call(request, session=self._backend.session_for(file))
+            reply = await self._send(request, session=self._backend.session_for(file))
         except BaseException as error:
             file.writes.commit_failed(attempt.written)
             if getattr(error, "code", None) is Code.OVER_QUOTA and self._backend.buffers:
@@ -168,7 +169,7 @@ class Committer:
                 return
             chunks = [chunk for chunk in request.chunks if chunk.index * CHUNK_BYTES < size]
             front = replace(request, size=size, chunks=chunks)
-            reply = await self._backend.meta.call(front, session=self._backend.session_for(file))
+            reply = await self._send(front, session=self._backend.session_for(file))
             self._backend.absorb(reply.attributes)
 
     def _unfinished(self, file: File, attempt: _Attempt) -> list[NewChunk]:
@@ -240,17 +241,15 @@ class Committer:
 
     async def invalidate_others(self, file: File) -> None:
         """Raise the data version, so that other clients drop their cached data."""
-        reply = await send_quietly(
-            self._backend, Commit(file.inode, 0, None, [], [], 0, data_changed=True)
-        )
-        if reply is not None:
-            self._backend.absorb(reply.attributes)
+        request = Commit(file.inode, 0, None, [], [], 0, data_changed=True)
+        with trio.move_on_after(CALL_TIMEOUT_MS / 1000, shield=True), suppress(TideError):
+            self._backend.absorb((await self._send(request, session=None)).attributes)
 
     async def report_overwrite(self, file: File) -> None:
         """Like ``invalidate_others``, for a write that succeeds only if this does."""
         request = Commit(file.inode, 0, None, [], [], 0, data_changed=True)
         try:
-            reply = await self._backend.meta.call(request, session=file.locks.session)
+            reply = await self._send(request, session=file.locks.session)
         except TideError as error:
             if error.code is not Code.LAYOUT_CHANGED:  # otherwise the data was truncated
                 raise

@@ -66,7 +66,7 @@ class Holes:
             file.check_not_lost()
             base = file.version
             request = Punch(file.inode, start, end, size)
-            reply = await self._backend.meta.call(request, session=file.locks.session)
+            reply = await self._backend.write_back.bypass(request, session=file.locks.session)
             attributes = reply.attributes
             file.forget_layout()
             file.punch(start, end)

@@ -67,6 +67,7 @@ from ...fs.messages.meta import (
     Lookup,
     Node,
     Publish,
+    Punch,
     RemoveDirectory,
     Rename,
     ReportFailure,
@@ -185,6 +186,8 @@ class WriteBack:
         self._only_whole_files = only_whole_files
         self._sent = 0
         """How many changes may already have been applied as the next batch."""
+        self._bypassing: list[int] = []
+        """The inodes of the calls of ``bypass`` in progress."""
         self._may_send = trio.Event()
         self._may_send.set()
         self._more = trio.Event()
@@ -214,6 +217,8 @@ class WriteBack:
         predicted = predictor(self._view, request, now_ns, self._sender.next_inode)
         if predicted is None:
             return None
+        if self._bypassing and any(one.inode in self._bypassing for one in predicted.after):
+            return None
         record = _record_of(request, payload, now_ns, predicted)
         if directory := record.deletes_in:
             record.ancestors, unleased = self._view.ancestors(directory)
@@ -239,6 +244,17 @@ class WriteBack:
         if scope.volume in self._watched:
             self._send_soon()
         return predicted.reply  # type: ignore[return-value]  # to cast is a call
+
+    async def bypass(
+        self, request: Commit | Punch, payload: Sequence[Buffer] = (), *, session: int | None
+    ) -> Node:
+        """Send a change of file data, and return the reply. The cached attributes stay readable
+        meanwhile, but the versions that another change would get cannot be predicted from them."""
+        self._bypassing.append(request.inode)
+        try:
+            return await self._meta.call(request, payload, session=session)
+        finally:
+            self._bypassing.remove(request.inode)
 
     def unleased_above(self, directory: int) -> int:
         """The next directory on which a deletion in a directory under a write lease needs a lease;
