@@ -39,7 +39,6 @@ from .records import (
     LoggedChange,
     Sending,
     Settings,
-    entry_freed_by,
     entry_given_by,
     inodes_of,
     request_of,
@@ -156,8 +155,8 @@ class OfflineLog:
         trail = self.trails.of(inode)
         if trail.count > len(trail.own):
             return True  # another inode has replaced it somewhere
-        requests = map(request_of, map(self.change, trail.own))
-        return any(entry_freed_by(request) == (directory, name) for request in requests)
+        changes = map(self.change, self.trails.at((directory, name)))
+        return any(inode in (change.target, change.displaced) for change in changes)
 
     def inode_before(self, dentry: tuple[int, bytes], done: Container[int] = ()) -> int:
         """The inode that had a name before all changes except those ``done``; 0: none."""

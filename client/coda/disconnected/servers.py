@@ -28,6 +28,7 @@ from ....fs.messages.meta import (
     Commit,
     Create,
     CreateUnnamed,
+    DirectoryEntry,
     Entry,
     GetAttributes,
     GetContent,
@@ -431,20 +432,23 @@ class DisconnectableServers:
     async def _merged_listing(self, request: Any) -> Any:
         """List an incompletely cached directory that has local changes, by merging the remote
         entries with the local ones."""
-        directory, cookie, found = request.inode, 0, []
+        directory, cookie, found = request.inode, 0, list[DirectoryEntry]()
+        log, tree = self._emulator.log, self._emulator.tree
+
+        def remains(entry: DirectoryEntry) -> bool:
+            return not log.may_have_taken(entry.attributes.inode, directory, entry.name)
+
         while True:
             page = ReadDirectory(self.numbers.to_remote(directory), cookie, READDIR_ENTRIES_MAX)
             reply: Listing = self.numbers.from_servers(await self._remote.call(page))
-            found += reply.entries
+            found += filter(remains, reply.entries)  # a removal can be sent before the last page
             if reply.end:
                 break
             cookie = reply.entries[-1].cookie
         if not self.emulates:
             return await self.call(request)
-        log, tree = self._emulator.log, self._emulator.tree
-        for entry in found:
-            if not log.may_have_taken(entry.attributes.inode, directory, entry.name):
-                tree.add_remote_entry(directory, entry.name, entry.attributes)
+        for entry in filter(remains, found):
+            tree.add_remote_entry(directory, entry.name, entry.attributes)
         tree.begin_names(directory)
         return self._emulator.answer(request)
 

@@ -3,7 +3,7 @@
 import pytest
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import Create, Lookup, MakeDirectory
+from tidefs.fs.messages.meta import Create, Lookup, MakeDirectory, ReadDirectory, RenameFlags
 from tidefs.tests.client.conftest import FakeMeta
 from tidefs.tests.client.disconnected.cut_link import ROOT, Order, State, on_a_link
 
@@ -78,3 +78,21 @@ async def test_a_name_removed_from_a_partly_cached_directory_stays_absent(autoju
                 await mount.servers.call(Lookup(directory, name))
             assert caught.value.code is Code.NO_ENTRY
         assert (await mount.lookup(directory, b"other")).attributes.links == 1
+
+
+@pytest.mark.parametrize("removed", [b"a", b"b"])
+async def test_a_name_that_was_exchanged_and_removed_stays_absent(autojump_clock, cluster, removed):
+    async with on_a_link(cluster) as mount:
+        for name in b"a", b"b":
+            await FakeMeta(cluster).call(Create(ROOT, name, Kind.FILE, 0o666, 0, 0, 0, True, False))
+        assert await names_in(mount, ROOT) == [b"a", b"b"]
+        mount.servers.connectivity.order = Order.WEAK
+        await mount.reaches(State.WEAK)
+        await mount.rename(ROOT, b"a", ROOT, b"b", RenameFlags.EXCHANGE)
+        await mount.unlink(ROOT, removed)
+        with pytest.raises(TideError) as caught:
+            await mount.servers.call(Lookup(ROOT, removed))
+        assert caught.value.code is Code.NO_ENTRY
+        mount.local.tree.mark_incomplete(ROOT)
+        listing = await mount.servers.call(ReadDirectory(ROOT, 0, 9))
+        assert {one.name for one in listing.entries} == {b"a", b"b"} - {removed}
