@@ -215,9 +215,8 @@ class WriteBack:
             return None
         now_ns = self._clock.wall_ns()
         predicted = predictor(self._view, request, now_ns, self._sender.next_inode)
-        if predicted is None:
-            return None
-        if self._bypassing and any(one.inode in self._bypassing for one in predicted.after):
+        busy = self._bypassing
+        if predicted is None or (busy and any(one.inode in busy for one in predicted.after)):
             return None
         record = _record_of(request, payload, now_ns, predicted)
         if directory := record.deletes_in:
