@@ -293,7 +293,7 @@ def test_a_mount_of_release_0_2_is_reported_refused_and_readmitted(stage):
     laptop, source = let_in(cluster, "laptop", release=release)
     (laptop.point / "file").write_bytes(data := os.urandom(300_000))
     refused = call("access", "replace-authority", cluster.directory, "--yes", check=False)
-    assert "release 0.3" in refused.stderr
+    assert "an earlier release" in refused.stderr
     cluster.down("--force")
     cluster = LiveCluster(cluster.directory)
     cluster.up()
