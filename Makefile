@@ -54,7 +54,8 @@ PYTEST = $(BIN)/pytest --numprocesses $(WORKERS) --dist loadgroup --no-loadscope
 test: $(READY_TO_TEST)
 	$(PYTEST) -m 'not full'
 
-# Debian's rclone is too old, so the programs of conda-forge come first.
+# Debian's rclone is too old, so the programs of conda-forge come first. Each test that passes
+# deletes its directory at once, because the logs of all clusters would take about 30 GiB.
 test-full: export PATH := $(CURDIR)/build/conda/bin:$(PATH):/usr/sbin:$(CURDIR)/build/prometheus/usr/bin
 test-full: $(READY_TO_TEST_FULL)
 	@PYTHON=$(BIN)/python deploy/system-packages full
@@ -62,7 +63,7 @@ test-full: $(READY_TO_TEST_FULL)
 	@PYTHON=$(BIN)/python deploy/system-packages prometheus build/prometheus
 	@PYTHON=$(BIN)/python deploy/system-packages postgresql build/postgresql
 	@PYTHON=$(BIN)/python deploy/system-packages conda "$(CURDIR)/build/conda"
-	$(PYTEST)
+	$(PYTEST) -o tmp_path_retention_policy=failed
 
 test-guest: export PATH := $(PATH):/usr/sbin
 test-guest: $(READY_TO_TEST)
