@@ -60,11 +60,11 @@ async def test_leader_with_a_wrong_clock_gives_files_the_correct_time(tmp_path, 
     leader = await group.leader()
     leader.clock.ahead_ns = 12 * YEAR
 
-    async def told():
-        return await clock_problems(group)
+    async def has_heard_both():
+        return any("the clock of" in one for one in await clock_problems(group))
 
-    await eventually(told)
-    assert await told() == [
+    await eventually(has_heard_both)  # two different clocks give no majority
+    assert await clock_problems(group) == [
         f"the clock of metaserver {leader.server:016x} on here is 4,380 days ahead of the others':"
         " set it, for instance with timedatectl"
     ]
