@@ -13,7 +13,7 @@ from .common import json_option, print_json, print_lines, source_argument
 @click.command(
     help="List file locks, their holders and their waiters.\n\nWith PATH, only the locks on that"
     " file are listed. PATH begins at the root of the file system, not at the mount"
-    f" point: `tidefs locks ./tide /work/file`.\n\nSOURCE is {HELP}."
+    f" point: `tidefs locks ./tide /home/file`.\n\nSOURCE is {HELP}."
 )
 @source_argument
 @click.argument("path", metavar="[PATH]", required=False)
