@@ -42,7 +42,7 @@ class State(Queries):
         """Apply the next entry. Its index must follow the applied index.
 
         An error in a request is returned as the reply, never raised. It changes only the slot, so a
-        retransmission gets the same error.
+        retransmission gets the same error, unless that is a ``ReservedError``.
         """
         totals = self.tables.totals
         assert entry.index == totals.applied_index + 1, (entry.index, totals.applied_index)
