@@ -56,6 +56,8 @@ class Fencing:
 
     def _check(self, call: Call, header: Header, arguments: Arguments) -> Any:
         opcode, unique = header[OPCODE], header[UNIQUE]
+        if opcode in (Opcode.OPEN, Opcode.CREATE, Opcode.UNLINK):
+            self._check_use(header, None if opcode == Opcode.OPEN else arguments[-1])
         if opcode == Opcode.OPEN and not arguments[0] & os.O_TRUNC:
             return call(header, arguments)
         inode = self._served.second_inode(arguments[2]) if opcode in _COPIES else header[NODEID]
@@ -87,6 +89,13 @@ class Fencing:
             else:
                 end()
         return answer
+
+    def _check_use(self, header: Header, name: bytes | None) -> None:
+        if (check_use := self._processes.check_use) is not None:
+            check_use(partial(self._locked_by, header[PID]), header[NODEID], name)
+
+    def _locked_by(self, thread: int) -> set[int]:
+        return {lock.holder.inode for process, _ in self._of(thread) for lock in process.held}
 
     def _of(self, thread: int) -> list[tuple[Process, bool]]:
         """The processes whose locks a thread has, each with whether one of those locks is lost."""

@@ -13,6 +13,10 @@ from ...fs.messages.locks import LockKind
 from ..takeover_record import LocksRecord, ProcessRecord
 from .table import Holder, holder_of
 
+CheckUse = Callable[[Callable[[], set[int]], int, bytes | None], None]
+"""Raises TideError if a process must not use this file (None), or this name in this directory. The
+function finds the files that the process has locked, which can be slow."""
+
 
 class Acquired(NamedTuple):
     """Locks that a process has acquired through one open file."""
@@ -37,14 +41,20 @@ class Process:
 class LockingProcesses:
     """The table of one vfs. It is empty while no lock is held or lost."""
 
-    def __init__(self, is_open: Callable[[int], bool], discard: Callable[[int], None]) -> None:
+    def __init__(
+        self,
+        is_open: Callable[[int], bool],
+        discard: Callable[[int], None],
+        check_use: CheckUse | None,
+    ) -> None:
         """``is_open``: whether an inode is open as a file. ``discard`` drops the uncommitted data
-        of an inode, and reports the loss."""
+        of an inode, and reports the loss. ``check_use``: None except in mode ``coda``."""
         self.by_pid: dict[int, Process] = {}
         self.bound: Counter[int] = Counter()
         """The inodes whose changes are now bound to the session."""
         self._listeners: list[Callable[[], None]] = []
         self.discard = discard
+        self.check_use = check_use
         self._is_open = is_open
         self._held: dict[int, set[Acquired]] = {}
 

@@ -97,7 +97,9 @@ class Core:
         self.host = environment.host
         self.fsync_publishes = environment.fsync_publishes
         self.local = environment.local
-        processes = self.locking_processes = LockingProcesses(self._is_open, self._discard)
+        processes = self.locking_processes = LockingProcesses(
+            self._is_open, self._discard, None if self.local is None else self.local.check_use
+        )
         changes = WriteBackLog(processes.bound)
         handles = HandleTables()
         lease_table = LeaseTable(self._is_in_use)

@@ -10,7 +10,7 @@ import shutil
 import sqlite3
 import subprocess
 import sys
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 
 import pytest
 from tidefs.tests.mount.drivers import needs_fuse
@@ -114,6 +114,35 @@ def test_sqlite(sites):
         (copy,) = (sites.office / name).glob("app (conflict*).db")
         assert rows(sites.office / name / "app.db") == {"office": 200}, name
         assert rows(copy) == {"laptop": 200}, name
+
+
+@pytest.mark.parametrize("ending", ["", "begin; insert into t values ('uncommitted')"], ids=bool)
+def test_sqlite_does_not_use_the_journal_of_the_other_version(sites, ending):
+    with ExitStack() as stack:
+
+        def connect(path):
+            return stack.enter_context(closing(sqlite3.connect(path, 0, isolation_level=None)))
+
+        office = connect(sites.office / "app.db")
+        office.execute("create table t(who)")
+        sites.leave()
+        laptop = connect(sites.laptop / "app.db")
+        laptop.executescript(f"insert into t values ('laptop'); {ending}")
+        office.execute("insert into t values ('office')")
+        sites.come_back()
+        # Without syncs, the journal is valid from the first change, and not only during the commit.
+        office.executescript("pragma synchronous=off; begin; insert into t values ('office')")
+        with suppress(sqlite3.OperationalError):
+            laptop.execute("rollback" if ending else "select * from t").fetchall()
+        assert (sites.office / "app.db-journal").exists()
+        office.execute("commit")
+        laptop.close()
+        (copy,) = sites.laptop.glob("app (conflict*).db")
+        assert rows(copy) == {"laptop": 1}
+        both = connect(sites.laptop / "app.db")
+        both.execute("attach ? as copy", [str(copy)])
+        both.execute("insert into t select * from copy.t")
+    assert rows(sites.office / "app.db") == {"office": 2, "laptop": 1}
 
 
 def test_sqlite_changed_on_one_side(sites):

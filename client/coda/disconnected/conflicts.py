@@ -17,6 +17,7 @@ from ....fs.codec import pack, unpack
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
 from . import records
+from .file_sets import SUFFIXES
 from .tree import decoded
 
 
@@ -194,6 +195,10 @@ class Conflicts:
         """The conflicts with this path among their ``paths_affected``."""
         return [conflict for _, conflict in self._find("affects", path)]
 
+    def with_remote_companion(self, entry: RemoteEntry) -> list[Conflict]:
+        """The conflicts whose remote version can have a companion at this entry."""
+        return [conflict for _, conflict in self._find("companion", entry)]
+
     def put(self, number: int, conflict: Conflict) -> None:
         """Store a conflict under a number."""
         self.resolved(number)
@@ -289,6 +294,9 @@ def _index_keys(conflict: Conflict) -> Iterator[tuple[object, ...]]:
     yield from (("affects", path) for path in dict.fromkeys(conflict.paths_affected))
     if conflict.ours:
         yield "version", conflict.path
+    if (main := conflict.entry) is not None and conflict.our_entry not in (None, main):
+        for suffix in {*SUFFIXES, *conflict.companions}:  # a journal can appear at any time
+            yield "companion", RemoteEntry(main.directory, main.name + suffix)
     if conflict.is_moved:
         yield "moved", conflict.entry
     elif conflict.our_entry is not None:

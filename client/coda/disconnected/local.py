@@ -23,6 +23,7 @@ from . import records
 from .conflicts import Conflict, Conflicts, Kind, RemoteEntry
 from .connectivity import Connectivity, Order, State
 from .emulator import Emulator
+from .forked_sets import ForkedSets
 from .frames import Writes
 from .inode_numbers import InodeNumbers
 from .journal import Contents, Journal, Verifier, always
@@ -110,8 +111,9 @@ class Local(NamedTuple):
 
         edited = partial(self._note_edit, numbers)
         emulator = Emulator(self.journal, self.log, ports.clock, ports.disk, granted, edited)
+        forked = ForkedSets(self.conflicts, self.log, numbers)
         servers = DisconnectableServers(
-            remote, emulator, self.connectivity, numbers, ports.clock, self.journal, mount
+            remote, emulator, self.connectivity, numbers, forked, ports.clock, self.journal, mount
         )
         return servers
 

@@ -65,6 +65,7 @@ from ...takeover_record import OfflineRecord
 from .connectivity import NS_PER_MS, Connectivity, State
 from .doubts import Doubts
 from .emulator import Emulator, Storage
+from .forked_sets import ForkedSets
 from .inode_numbers import InodeNumbers
 from .lock_transfer import LockTransfer
 from .orphans import Orphans
@@ -150,6 +151,7 @@ class DisconnectableServers:
         emulator: Emulator,
         connectivity: Connectivity,
         numbers: InodeNumbers,
+        forked_sets: ForkedSets,
         clock: Clock,
         storage: Storage,
         mount: Callable[[], MountParts],
@@ -163,6 +165,7 @@ class DisconnectableServers:
         self.mount = mount
         self._remote = remote
         self._emulator = emulator
+        self._forked_sets = forked_sets
         self._tree_updater = Replies(emulator.tree)
         self.clock = clock
         self._storage = storage
@@ -745,6 +748,12 @@ class DisconnectableServers:
     def is_locked(self, inode: int) -> bool:
         """Whether a file is locked in the emulator."""
         return self._emulator.locks.is_locked(inode)
+
+    def check_use(self, locked: Callable[[], set[int]], inode: int, name: bytes | None) -> None:
+        """Implements ``CheckUse``."""
+        if self._forked_sets.may_exist:
+            self.catch_up()
+            self._forked_sets.check(locked, inode, name)
 
     def corrected(self, inodes: list[int]) -> None:
         """Invalidate the mount's and the kernel's caches of inodes that reintegration has
