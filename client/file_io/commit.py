@@ -29,6 +29,7 @@ class _Attempt(msgspec.Struct):
     fresh: list[int]
     ranges: IntervalSet
     base: int
+    is_resent: bool
 
 
 class Committer:
@@ -258,6 +259,8 @@ class Committer:
 
     def _done(self, file: File, attempt: _Attempt, reply: Node) -> None:
         file.writes.committed()
+        if attempt.is_resent and reply.attributes.data_version == attempt.base + 1:
+            self._backend.invalidated(file.inode, attempt.base, attempt.base + 1)
         file.see_own(reply.attributes, attempt.base)
         self._backend.absorb(reply.attributes, own=True)
         for start, end in attempt.ranges:
@@ -276,4 +279,4 @@ def _begin(file: File) -> _Attempt:
     fresh = [index for index in written if index in file.writes.reserved]
     ranges = IntervalSet(file.writes.changes.committing)
     recorder.record(file.inode, "commit began", base=file.version, size=file.size)
-    return _Attempt(written, fresh, ranges, file.version)
+    return _Attempt(written, fresh, ranges, file.version, file.is_resending)

@@ -66,8 +66,12 @@ class Unsynced:
             if piece[1]
         ]
 
+    def export(self) -> tuple[list[UnsyncedChunk], list[Range]]:
+        """The arguments of ``inherit``."""
+        return list(self.chunks.values()), list(self.ranges)
+
     def inherit(self, chunks: list[UnsyncedChunk], ranges: list[Range]) -> None:
-        """Adopt the unsynced writes of a predecessor."""
+        """Replace the unsynced writes, as by those of a predecessor."""
         self.chunks = {chunk.location.index: chunk for chunk in chunks}
         self.ranges = IntervalSet(ranges)
 

@@ -142,6 +142,11 @@ class File:
         return writes is not None and bool(writes.changes) and not writes.is_stored_elsewhere
 
     @property
+    def is_resending(self) -> bool:
+        """Whether all changes are committed data that a sync sends again."""
+        return self.modified and self.writes.written_ns is None
+
+    @property
     def has_uncommitted(self) -> bool:
         """Whether there are uncommitted changes or reserved chunks."""
         return self._writes is not None and (self.modified or bool(self._writes.reserved))
@@ -155,6 +160,12 @@ class File:
     def needs_flush(self) -> bool:
         """Whether a flush has something to write or to report."""
         return self._writes is not None and (self.modified or self._writes.failure is not None)
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether all data is committed and on stable storage."""
+        is_unsynced = self._writes is not None and bool(self._writes.unsynced)
+        return not (self.needs_flush or is_unsynced or self.sync_all)
 
     @property
     def lost(self) -> Loss | None:
@@ -387,6 +398,13 @@ class File:
         if writes.mtime_ns is None:
             writes.set_mtime(self.server_mtime_ns)
         return complete
+
+    def stop_resending(self) -> None:
+        """Make the data of ``write_again`` clean again, so that a later version replaces it."""
+        pinned = self.pinned_ranges()
+        self.writes.drop(0)
+        for start, end in pinned:
+            self.settle(start, end)
 
     def _change_again(self, start: int, end: int) -> list[Range]:
         """Mark a valid range as changed. Returns the parts that were clean."""

@@ -155,6 +155,7 @@ class Core:
             clock,
             nursery,
             self.metadata.absorb,
+            self.metadata.invalidated,
             environment.timeout_ms,
             self.write_back,
             buffers=not (mode.write_through or mode.sessions),

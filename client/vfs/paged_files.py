@@ -233,7 +233,7 @@ class PagedFiles:
         pushed = file.has_deferred and start_synced_push(self._backend, self._writer.pusher, file)
         if pushed:
             return pushed.add_step(partial(self._after_push, opened, data_only), None)
-        if _is_synced(file):
+        if file.is_synced:
             return self._write_back.flush() if self._write_back.is_any else None
         if data_only and self._write_back.is_prepared(file.inode):
             return self._sync_in_place(opened)
@@ -254,7 +254,7 @@ class PagedFiles:
         return committed.add_step(partial(self._after_batch, opened), partial(self._failed, opened))
 
     def _after_batch(self, opened: OpenFile, is_sent: bool) -> MaybeAwaitable[None]:
-        if is_sent and _is_synced(opened.file) and not (opened.lost or opened.file.lost):
+        if is_sent and opened.file.is_synced and not (opened.lost or opened.file.lost):
             return None
         return self._flush(opened, sync=True)
 
@@ -474,8 +474,3 @@ def _pages_show_zeros(file: File) -> bool:
     """Whether the page cache may have zeros beyond the end of a file. Each write on this mount
     makes the kernel discard the replies that would lower its size (`client/fuse/file_sizes.py`)."""
     return file.is_longer_in_kernel and file.writers > 0
-
-
-def _is_synced(file: File) -> bool:
-    """Whether all data of a file is committed and on stable storage."""
-    return not (file.needs_flush or file.writes.unsynced or file.sync_all)

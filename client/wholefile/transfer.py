@@ -133,7 +133,7 @@ class Transfers:
                 )
                 if container.data.end <= INLINE_MAX_BYTES:
                     return await self._publish_inline(request, container, locked_in)
-                return await self._publish_chunks(request, container, locked_in, sync)
+                return await self._publish_chunks(file, request, container, locked_in, sync)
             except TideError as error:
                 if in_doubt is not None and error.code is Code.LAYOUT_CHANGED:
                     raise in_doubt from None
@@ -175,12 +175,14 @@ class Transfers:
         return reply, checksum_of(0, [content]) if container.size else 0
 
     async def _publish_chunks(
-        self, request: Publish, container: Container, session: int | None, sync: bool
+        self, file: File, request: Publish, container: Container, session: int | None, sync: bool
     ) -> tuple[Node, int | None]:
         source, total = await self.stage(container, request.inode, sync=sync)
         try:
             request = msgspec.structs.replace(request, source=source.inode)
             reply = await self._replace(request, (), session)
+            # The chunks now belong to the file, whose fsync(2) must detect a loss of their data.
+            file.writes.unsynced.inherit(*source.writes.unsynced.export())
         finally:
             await self.drop(source)
         return reply, total

@@ -533,7 +533,15 @@ class WholeFiles:
     def _sync_remotely(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
         if has_copy(opened) and opened.container.changed:
             return self._sync_changed(opened)
-        return self._pages.sync(opened, data_only=data_only)
+        if opened.file.is_synced:
+            return self._pages.sync(opened, data_only=data_only)
+        return self._sync_published(opened, data_only=data_only)
+
+    async def _sync_published(self, opened: OpenFile, *, data_only: bool) -> None:
+        """The sync may send data again. The lock excludes publications, whose contents that
+        data would overwrite."""
+        async with opened.file.writes.appending:
+            await settled(self._pages.sync(opened, data_only=data_only))
 
     async def _sync_changed(self, opened: Session) -> None:
         """Another task may publish the changes first, without a sync."""
@@ -542,7 +550,7 @@ class WholeFiles:
         else:
             await self._make_safe(opened)
         if not opened.container.kept and not self._is_offline:
-            await settled(self._pages.sync(opened, data_only=False))
+            await self._sync_published(opened, data_only=False)
 
     async def _sync_where_possible(self, opened: OpenFile, syncing: Awaitable[None]) -> None:
         """Sync remotely, or locally if the mount goes offline meanwhile. A file that was removed

@@ -1,0 +1,156 @@
+"""In the session modes, fsync(2) of published data neither splits the open files of a mount between
+two containers, nor undoes a later change, nor hides a loss."""
+
+import os
+from contextlib import ExitStack, suppress
+
+import pytest
+import trio
+from tidefs.client.vfs.interface import NewAttributes
+from tidefs.fs.errors import TideError
+from tidefs.fs.limits import BUFFERED_FILE_MAX_BYTES, KIB
+from tidefs.tests.tiers import full
+
+from .stage import Stage, play
+
+PATH = (b"file",)
+OLD, TAIL = b"o" * 80 * KIB, b"t" * 20 * KIB
+APPEND = os.O_WRONLY | os.O_APPEND
+MODES = [full("afs"), "coda"]
+
+
+async def put(user, flags, offset, data):
+    file = await user.open(PATH, flags)
+    await file.write(offset, data)
+    await file.close()
+
+
+async def overwrite(user):
+    await put(user, os.O_RDWR, len(OLD), b"new")
+    return OLD + b"new" + TAIL[3:]
+
+
+async def append(user):
+    await put(user, APPEND, 0, b"new")
+    return OLD + TAIL + b"new"
+
+
+async def replace(user):
+    await put(user, os.O_WRONLY | os.O_TRUNC, 0, b"new")
+    return b"new"
+
+
+async def truncate(user):
+    await user.change(PATH, NewAttributes(size=len(OLD) + 1))
+    return OLD + TAIL[:1]
+
+
+async def appended(user):
+    """An open file whose end is committed, but not synced."""
+    file = await user.create(PATH, 0o644)
+    await file.write(0, OLD)
+    await file.close()
+    file = await user.open(PATH)
+    await file.fsync()
+    await put(user, APPEND, 0, TAIL)
+    return file
+
+
+def kill_a_replica(stage):
+    stage.cluster.chunkservers[0].stop(machine=False)
+
+
+def cut_the_power(stage):
+    for server in stage.cluster.chunkservers:
+        server.stop(machine=True)
+        server.start()
+
+
+async def assert_one_copy(stage, file, expected):
+    assert await file.read(0, len(expected) + 1) == expected
+    assert (await (await stage.mount("c9")).read_all(PATH))[1] == expected
+
+
+@pytest.mark.parametrize("fault", [kill_a_replica, cut_the_power])
+@pytest.mark.parametrize("mode", MODES)
+def test_a_change_after_an_fsync_that_met_a_fault(mode, fault):
+    async def scene(stage: Stage) -> None:
+        user = await stage.mount("c0", mode)
+        file = await appended(user)
+        fault(stage)
+        await file.fsync()
+        await assert_one_copy(stage, file, await overwrite(user))
+
+    play(scene, chunkservers=3, replicas=3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", [overwrite, append, replace, truncate])
+@pytest.mark.parametrize("mode", MODES)
+def test_a_change_at_each_step_of_an_fsync_that_sends_data_again(mode, change):
+    was_last = False
+
+    async def scene(stage: Stage) -> None:
+        nonlocal was_last
+        user = await stage.mount("c0", mode)
+        file = await appended(user)
+        cut_the_power(stage)
+        waiting = trio.CancelScope()
+
+        async def fsync() -> None:
+            await file.fsync()
+            waiting.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fsync)
+            with waiting:
+                for _ in range(step):
+                    await stage.seen("c0>")
+            was_last = waiting.cancelled_caught
+            expected = await change(user)
+        await assert_one_copy(stage, file, expected)
+
+    step = 0
+    while not was_last:
+        play(scene)
+        step += 1
+
+
+@pytest.mark.parametrize("writer", ["c0", "c1"])
+def test_data_of_an_interrupted_fsync_does_not_overwrite_a_later_version(writer):
+    async def scene(stage: Stage) -> None:
+        users = {"c0": await stage.mount("c0", "coda"), "c1": await stage.mount("c1", "afs")}
+        file = await appended(users["c0"])
+        cut_the_power(stage)
+
+        async def fsync() -> None:
+            with suppress(TideError):
+                await file.fsync()
+
+        stage.nursery.start_soon(fsync)
+        await stage.seen("c0>", "WriteChunk")
+        with ExitStack() as cut:
+            for server in stage.cluster.servers():
+                cut.enter_context(stage.kept_back("c0", server.host))
+            await trio.sleep(30)
+            expected = await replace(users[writer])
+        await trio.sleep(30)
+        assert (await (await stage.mount("c9")).read_all(PATH))[1] == expected
+
+    play(scene)
+
+
+@pytest.mark.parametrize("fault", [kill_a_replica, cut_the_power])
+@pytest.mark.parametrize("mode", MODES)
+def test_fsync_reports_exactly_a_loss_of_the_data_of_a_staging_file(mode, fault):
+    async def scene(stage: Stage) -> None:
+        user, data = await stage.mount("c0", mode), b"x" * (BUFFERED_FILE_MAX_BYTES + 1)
+        file = await user.create(PATH, 0o644)
+        await put(user, os.O_WRONLY, 0, data)
+        fault(stage)
+        if fault is cut_the_power:
+            with pytest.raises(TideError, match="lost power"):
+                await file.fsync()
+        await file.fsync()
+
+    play(scene, chunkservers=3, replicas=3)
