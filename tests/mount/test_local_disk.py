@@ -34,9 +34,7 @@ def sites(_clean_machine):
     "site",
     [
         "strict",
-        "strict+strict",
-        "nfs",
-        *map(full, ["uncached", "uncached+uncached", "afs", "coda"]),
+        *map(full, ["strict+strict", "nfs", "uncached", "uncached+uncached", "afs", "coda"]),
     ],
 )
 def test_random_programs(sites, site):

@@ -24,6 +24,7 @@ from tidefs.tests.mount.test_remote_mappings import (  # noqa: F401
     test_a_clean_page_behind_dirty_ones_follows_a_write,
     test_a_mapping_follows_a_write,
 )
+from tidefs.tests.tiers import full
 
 pytestmark = [pytest.mark.mount, pytest.mark.smoke]
 
@@ -36,7 +37,7 @@ if "mount" in sys.orig_argv:
 """
 
 
-@pytest.fixture(scope="module", params=MISSING, ids="{0[0]}.{0[1]}".format)
+@pytest.fixture(scope="module", params=[full((5, 15)), (6, 1)], ids="{0[0]}.{0[1]}".format)
 def linux(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("mask")
     (directory / "sitecustomize.py").write_text(MASK.format(MISSING[request.param]))
@@ -56,7 +57,7 @@ def standing(sites):
     return Standing(sites.cluster)
 
 
-@pytest.mark.parametrize("site", [*MODES, "strict+strict"])
+@pytest.mark.parametrize("site", [*map(full, MODES), "strict+strict"])
 def test_random_programs(sites, linux, site):
     sites.check(site, random_programs(deep(30)), linux=linux)
 

@@ -140,7 +140,7 @@ def test_data_of_an_interrupted_fsync_does_not_overwrite_a_later_version(writer)
     play(scene)
 
 
-@pytest.mark.parametrize("fault", [kill_a_replica, cut_the_power])
+@pytest.mark.parametrize("fault", [full(kill_a_replica), cut_the_power])
 @pytest.mark.parametrize("mode", MODES)
 def test_fsync_reports_exactly_a_loss_of_the_data_of_a_staging_file(mode, fault):
     async def scene(stage: Stage) -> None:

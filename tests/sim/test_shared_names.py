@@ -15,6 +15,7 @@ from tidefs.fs.limits import LOOKUP_PIN_MS, SESSION_LEASE_MS
 from tidefs.fs.messages.meta import Open
 from tidefs.tests.sim.fuse_threads import FIRST_PID, Notifications, processes
 from tidefs.tests.sim.stage import play
+from tidefs.tests.tiers import full
 
 MODES = ["strict", "afs", "nfs", "uncached"]
 DATABASE, JOURNAL = (b"db",), (b"db-journal",)
@@ -286,7 +287,7 @@ def test_a_former_holder_of_a_lock_cannot_remove_the_next_journal(mode, pid):
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("delay_s", [0, 8, 27])
+@pytest.mark.parametrize("delay_s", [full(0), 8, full(27)])
 @pytest.mark.parametrize("change", ["unlink", "rename", "truncate", "write", "write chunk"])
 def test_a_change_under_a_lock_is_not_applied_in_a_later_session(mode, delay_s, change):
     """The change is buffered, or is sent before the client has noticed the expiry."""

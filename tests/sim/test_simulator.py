@@ -32,8 +32,9 @@ def test_some_seeds_pass_twice_with_the_same_trace(count):
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("mode", MODES)
-def test_seeds_pass_in_every_mode(mode):
-    seeds = deep(2)
+@pytest.mark.parametrize("count", [1, tiers.full(2)])
+def test_seeds_pass_in_every_mode(mode, count):
+    seeds = deep(count)
     done = run("--mode", mode, "--seeds", str(seeds), "--jobs", "1", "--twice-every", "0")
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
     assert f"{seeds} seeds passed" in done.stdout
