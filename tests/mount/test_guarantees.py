@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 from contextlib import suppress
+from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -92,13 +93,13 @@ def test_a_flipped_bit_is_never_read(make_cluster, noise, wait_until):
         handle.write(content)
         handle.flush()
         os.fsync(handle.fileno())
-    # The replica that is read first is unspecified, so each replica is damaged in turn.
+    # Each session has its own order of replicas, so they are damaged in turn until one is read.
     damaged = []
 
     def reported():
         return [text for text in cluster.status()["problems"] if "bad block" in text]
 
-    for name in ("chunk-1", "chunk-2", "chunk-3"):
+    for name in cycle(("chunk-1", "chunk-2", "chunk-3")):
         cluster.umount(point)
         cluster.down()
         for one in (*damaged[-1:], name):  # also repair the previous replica, which was not read
