@@ -52,7 +52,7 @@ async def appended(user):
     await file.close()
     file = await user.open(PATH)
     await file.fsync()
-    await put(user, APPEND, 0, TAIL)
+    await put(user, APPEND, len(OLD), TAIL)
     return file
 
 
@@ -154,3 +154,39 @@ def test_fsync_reports_exactly_a_loss_of_the_data_of_a_staging_file(mode, fault)
         await file.fsync()
 
     play(scene, chunkservers=3, replicas=3)
+
+
+RESENDS = pytest.mark.xfail(
+    strict=True, raises=AssertionError, reason="data that fsync sends again counts as a new write"
+)
+
+
+@pytest.mark.parametrize(
+    "mode", ["strict", pytest.param("afs", marks=RESENDS), pytest.param("nfs", marks=RESENDS)]
+)
+def test_a_delayed_fsync_does_not_overwrite_the_version_of_another_mount(mode):
+    found = []
+
+    async def scene(stage: Stage) -> None:
+        user, other = await stage.mount("c0", mode), await stage.mount("c1", mode)
+        file = await appended(user)
+        await other.read_all(PATH)
+        kill_a_replica(stage)
+
+        async def fsync() -> None:
+            with suppress(TideError):
+                await file.fsync()
+
+        stage.nursery.start_soon(fsync)
+        await stage.seen("c0>", "WriteChunk")
+        with ExitStack() as cut:
+            for server in stage.cluster.servers():
+                cut.enter_context(stage.kept_back("c0", server.host))
+            await trio.sleep(3)
+            await replace(other)
+            await (await other.open(PATH)).fsync()
+        await trio.sleep(30)
+        found.append((await (await stage.mount("c9")).read_all(PATH))[1][:16])
+
+    play(scene, chunkservers=3, replicas=3)
+    assert found == [b"new"]
