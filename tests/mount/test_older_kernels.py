@@ -108,8 +108,8 @@ def test_the_command_names_the_limits(sites):
     point = sites.cluster.directory.with_name("limited")
     point.mkdir()
     said = sites.cluster.call("mount", sites.cluster.directory, point).stderr
-    assert said.count("\n") == 1
-    assert "open for appending have no shared mappings" in said
+    [warning] = said.removeprefix("waiting for the metaserver ...\n").splitlines()
+    assert "open for appending have no shared mappings" in warning
     (point / "log").write_text("line")
     with (point / "log").open("a+") as file, pytest.raises(OSError, match=f"{errno.ENODEV}"):
         mmap.mmap(file.fileno(), 0)
