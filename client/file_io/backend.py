@@ -1,6 +1,6 @@
 """The services of the mount that file I/O uses, and queries for layouts and extents."""
 
-from collections.abc import Callable, Container
+from collections.abc import Container
 from typing import NamedTuple, Protocol
 
 import trio
@@ -30,8 +30,6 @@ class Backend(NamedTuple):
     clock: Clock
     nursery: trio.Nursery
     absorb: Absorb
-    invalidated: Callable[[int, int, int], None]
-    """See ``Metadata.invalidated``."""
     timeout_ms: int | None
     """The timeout of a soft mount; None for a hard mount."""
     write_back: WriteBack

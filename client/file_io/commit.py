@@ -13,7 +13,15 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import recorder
 from ...fs.limits import CALL_TIMEOUT_MS, CHUNK_BYTES, INLINE_MAX_BYTES
-from ...fs.messages.meta import Commit, GetContent, GetSpace, NewChunk, Node, Patch
+from ...fs.messages.meta import (
+    RETURN_GRANTS_VERSION,
+    Commit,
+    GetContent,
+    GetSpace,
+    NewChunk,
+    Node,
+    Patch,
+)
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
 from ..modlog.log import Staged
 from .backend import Backend
@@ -29,7 +37,6 @@ class _Attempt(msgspec.Struct):
     fresh: list[int]
     ranges: IntervalSet
     base: int
-    is_resent: bool
 
 
 class Committer:
@@ -89,6 +96,8 @@ class Committer:
         file.check_not_lost()
         self._pusher.void_reservations(file)
         if not file.writes.changes.pushed and not file.writes.written:
+            if file.writes.unsynced.was_resent:
+                await self._report_resent(file)
             return
         assert not any(
             file.writes.changes.dirty.intersects(*promoted) for promoted in file.writes.promoted
@@ -102,6 +111,15 @@ class Committer:
                 await self._commit_prefix(file, request)
             raise
         self._stored(file, attempt, request, reply)
+
+    async def _report_resent(self, file: File) -> None:
+        """Invalidate the data that other clients may have read while resent data was missing."""
+        if self._backend.meta.cluster_version >= RETURN_GRANTS_VERSION:
+            self._pusher.grants.abandoned(file)
+            await self._pusher.grants.reported(file)
+        elif not file.is_cached_whole:  # a new content version would outdate open containers
+            await self.report_overwrite(file, file.server_mtime_ns)
+        file.writes.unsynced.was_resent = False
 
     def stage(self, file: File, inline_base: int) -> Staged:
         """Build the Commit for the pushed data of a file under a write lease, for the write-back
@@ -246,9 +264,9 @@ class Committer:
         with trio.move_on_after(CALL_TIMEOUT_MS / 1000, shield=True), suppress(TideError):
             self._backend.absorb((await self._send(request, session=None)).attributes)
 
-    async def report_overwrite(self, file: File) -> None:
+    async def report_overwrite(self, file: File, mtime_ns: int | None = None) -> None:
         """Like ``invalidate_others``, for a write that succeeds only if this does."""
-        request = Commit(file.inode, 0, None, [], [], 0, data_changed=True)
+        request = Commit(file.inode, 0, mtime_ns, [], [], 0, data_changed=True)
         try:
             reply = await self._send(request, session=file.locks.session)
         except TideError as error:
@@ -259,8 +277,6 @@ class Committer:
 
     def _done(self, file: File, attempt: _Attempt, reply: Node) -> None:
         file.writes.committed()
-        if attempt.is_resent and reply.attributes.data_version == attempt.base + 1:
-            self._backend.invalidated(file.inode, attempt.base, attempt.base + 1)
         file.see_own(reply.attributes, attempt.base)
         self._backend.absorb(reply.attributes, own=True)
         for start, end in attempt.ranges:
@@ -279,4 +295,4 @@ def _begin(file: File) -> _Attempt:
     fresh = [index for index in written if index in file.writes.reserved]
     ranges = IntervalSet(file.writes.changes.committing)
     recorder.record(file.inode, "commit began", base=file.version, size=file.size)
-    return _Attempt(written, fresh, ranges, file.version, file.is_resending)
+    return _Attempt(written, fresh, ranges, file.version)

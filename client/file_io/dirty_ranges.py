@@ -35,13 +35,17 @@ class Unsynced:
     """The chunks of a file that need a sync. ``ranges`` has the data that this client wrote, which
     must be rewritten if all replicas lose power before the sync."""
 
-    __slots__ = ("chunks", "ranges", "retained")
+    __slots__ = ("chunks", "lost", "ranges", "retained", "was_resent")
 
     def __init__(self) -> None:
         self.chunks: dict[int, UnsyncedChunk] = {}
         self.ranges = IntervalSet()
         self.retained: list[tuple[int, memoryview]] = []
         """The (offset, data) of unsynced writes that an invalidation has removed from the cache."""
+        self.lost: dict[int, str] = {}
+        """The chunks whose unsynced data no replica has, each with the cause."""
+        self.was_resent = False
+        """Whether data was written again since the last Commit."""
 
     def __bool__(self) -> bool:
         return bool(self.chunks)
@@ -74,6 +78,7 @@ class Unsynced:
         """Replace the unsynced writes, as by those of a predecessor."""
         self.chunks = {chunk.location.index: chunk for chunk in chunks}
         self.ranges = IntervalSet(ranges)
+        self.lost = {}
 
     def note_all(self, location: ChunkLocation) -> None:
         """Record that any client may have written to this chunk."""
@@ -104,6 +109,7 @@ class Unsynced:
     def forget(self, index: int) -> None:
         """Stop tracking a chunk that was removed from the file."""
         self.chunks.pop(index, None)
+        self.lost.pop(index, None)
         self.take_ranges(index)
 
     def drop(self, start: int, end: int) -> None:
@@ -111,7 +117,7 @@ class Unsynced:
         self.ranges.remove(start, end)
         first, stop = -(-start // CHUNK_BYTES), end // CHUNK_BYTES
         for index in [index for index in self.chunks if first <= index < stop]:
-            del self.chunks[index]
+            self.forget(index)
 
 
 WRITE_RANGES_MAX = 32

@@ -142,11 +142,6 @@ class File:
         return writes is not None and bool(writes.changes) and not writes.is_stored_elsewhere
 
     @property
-    def is_resending(self) -> bool:
-        """Whether all changes are committed data that a sync sends again."""
-        return self.modified and self.writes.written_ns is None
-
-    @property
     def has_uncommitted(self) -> bool:
         """Whether there are uncommitted changes or reserved chunks."""
         return self._writes is not None and (self.modified or bool(self._writes.reserved))
@@ -176,6 +171,11 @@ class File:
     def is_busy(self) -> bool:
         """Whether a flush, a Commit or a truncation is in progress."""
         return self._writes is not None and self._writes.lock.locked()
+
+    @property
+    def needs_write_lease(self) -> bool:
+        """Whether there are uncommitted changes, or a sync is writing lost data again."""
+        return self.modified or (self.is_busy and bool(self.writes.unsynced.lost))
 
     @property
     def is_inline(self) -> bool:
@@ -295,7 +295,8 @@ class File:
             unsynced.retained.append((start, memoryview(bytes(self.data.get(start, end)))))
 
     def restore_unsynced(self, index: int) -> None:
-        """Mark the retained data of a chunk dirty again, after all replicas have lost it."""
+        """Put the retained data of a chunk back in the cache, after all replicas have lost it.
+        The caller must ``settle`` the chunk."""
         unsynced = self.writes.unsynced
         lost = IntervalSet(unsynced.ranges_of(index))
         for at, data in unsynced.retained:
@@ -385,26 +386,10 @@ class File:
             self.inline = False
             self._change_again(0, min(self.size, INLINE_MAX_BYTES))
 
-    def write_again(self, index: int) -> bool:
-        """Mark the cached unsynced data of a chunk dirty again. Returns whether all of it was
-        cached."""
-        writes, valid, complete = self.writes, self.data.valid, True
-        for start, end in writes.unsynced.ranges_of(index):
-            complete = complete and valid.covers(start, end)
-            for begin, stop in valid.within(start, end):
-                self._change_again(begin, stop)
-                writes.unsynced.ranges.remove(begin, stop)
-                writes.changes.redone += 1
-        if writes.mtime_ns is None:
-            writes.set_mtime(self.server_mtime_ns)
-        return complete
-
-    def stop_resending(self) -> None:
-        """Make the data of ``write_again`` clean again, so that a later version replaces it."""
-        pinned = self.pinned_ranges()
-        self.writes.drop(0)
-        for start, end in pinned:
-            self.settle(start, end)
+    def committed_unsynced(self, index: int) -> list[Range]:
+        """The unsynced ranges of a chunk that no uncommitted change covers."""
+        ranges = self.writes.unsynced.ranges_of(index)
+        return [gap for one in ranges for gap in self.pinned_ranges(*one).gaps(*one)]
 
     def _change_again(self, start: int, end: int) -> list[Range]:
         """Mark a valid range as changed. Returns the parts that were clean."""

@@ -40,12 +40,14 @@ from ...fs.messages.meta import (
     ReturnGrants,
 )
 from ...fs.quick_lock import QuickLock
+from ..cache.blocks import Loan
 from ..cache.intervals import Range
 from ..servers.chunkserver import Rest
 from ..servers.future import Future
 from ..servers.interface import MetaServers
+from ..servers.retry import Retry
 from .backend import Backend, chunk_runs, fetch_layout
-from .dirty_ranges import only_batch, write_offsets
+from .dirty_ranges import only_batch, write_batches, write_offsets
 from .file import File
 from .layout import PLACEMENT_ERRORS, Slot
 from .write_state import Reservation
@@ -62,12 +64,16 @@ class HeldGrants:
 
     async def before_request(self, file: File) -> None:
         """Order a request for a grant after all reports about the file's earlier grants."""
+        await self.reported(file)
+        self._files[file.inode] = file
+
+    async def reported(self, file: File) -> None:
+        """Wait until the leader has all reports about the file's grants."""
         while file.inode in self._sending or file.inode in self._failed:
             if file.inode in self._sending:
                 await self._sending[file.inode].wait()
             else:
                 await self._send([file.inode], failed=True)
-        self._files[file.inode] = file
 
     def abandoned(self, file: File) -> None:
         """Have the chunks of a file settled, because some replicas may have discarded changes."""
@@ -162,18 +168,7 @@ class Pusher:
                 sync = _is_all_to_sync(file, ranges)
                 good = await self._send(file, slot, ranges, sync=sync)
             except TideError as error:
-                if error.code is Code.FENCED:
-                    await _raise_fence(self._backend.meta, file, error)
-                    continue
-                classified = retry.classify(error)
-                is_final = classified.code not in PLACEMENT_ERRORS and not await self._gets_space(
-                    classified
-                )
-                if slot is not None and (error.code in PLACEMENT_ERRORS or not is_final):
-                    self.lose(file, slot)
-                if is_final:
-                    raise classified from None
-                await retry.pause(classified)
+                await self._before_retry(file, slot, error, retry)
             else:
                 if good:
                     file.writes.note_written(slot.location)
@@ -182,6 +177,43 @@ class Pusher:
                             file.writes.unsynced.note(slot.location, start, end)
                         file.writes.changes.arrived(start, end)
                     return
+
+    async def resend(self, file: File, slot: Slot, retry: Retry) -> list[Range] | None:
+        """Write the committed, unsynced data of a chunk again, as far as it is cached. Returns the
+        ranges, or None if another attempt is needed.
+
+        The data never becomes dirty. ``slot`` must have been granted just now, because that reply
+        empties the cache if another client has changed the file.
+        """
+        sent: list[Range] = []
+        try:
+            self._check_held(file)
+            for ranges, loan in _lend_unsynced(file, slot.location.index):
+                file.writes.unsynced.was_resent = True
+                await self._send_now(file, slot.location, ranges, sync=False, loan=loan)
+                if slot.location.fresh:
+                    slot.mark_created()
+                sent += ranges
+        except TideError as error:
+            await self._before_retry(file, slot, error, retry)
+            return None
+        self.unreserve(file, slot.location.index)  # a chunk that was created again needs no Commit
+        return sent
+
+    async def _before_retry(
+        self, file: File, slot: Slot | None, error: TideError, retry: Retry
+    ) -> None:
+        """Return when a failed write may be repeated, or raise TideError."""
+        if error.code is Code.FENCED:
+            await _raise_fence(self._backend.meta, file, error)
+            return
+        classified = retry.classify(error)
+        is_final = not (classified.code in PLACEMENT_ERRORS or await self._gets_space(classified))
+        if slot is not None and (error.code in PLACEMENT_ERRORS or not is_final):
+            self.lose(file, slot)
+        if is_final:
+            raise classified from None
+        await retry.pause(classified)
 
     async def _gets_space(self, error: TideError) -> bool:
         """Whether a write was refused only because the trash has not yet released its space."""
@@ -355,6 +387,7 @@ class Pusher:
         *,
         sync: bool,
         identity: int = 0,
+        loan: Loan | None = None,
     ) -> None:
         offset, also = write_offsets(ranges)
         async with self._limit:
@@ -362,7 +395,7 @@ class Pusher:
             if is_bound and self._backend.clock.monotonic_ns() >= meta.lease_until_ns:
                 await meta.renew(meta.session)  # the writer may have lost its lock unnoticed
             file.check_not_lost()
-            loan = file.data.lend(ranges)
+            loan = loan or file.data.lend(ranges)
             await self._backend.chunks.write(
                 location,
                 offset,
@@ -404,6 +437,16 @@ class Pusher:
     def redo(self, file: File, index: int) -> None:
         """Mark the uncommitted data of a chunk for another push."""
         file.writes.redo(index, index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
+
+
+def _lend_unsynced(file: File, index: int) -> list[tuple[list[Range], Loan]]:
+    """The requests for the committed, unsynced data of a chunk that is cached."""
+    file.restore_unsynced(index)
+    valid = file.data.valid
+    cached = [piece for one in file.committed_unsynced(index) for piece in valid.within(*one)]
+    loans = [(ranges, file.data.lend(ranges)) for ranges in write_batches(cached)]
+    file.settle(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
+    return loans
 
 
 async def _raise_fence(meta: MetaServers, file: File, refusal: TideError) -> None:

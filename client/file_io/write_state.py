@@ -139,7 +139,7 @@ class WriteState:
     def committed(self) -> None:
         """Record that the Commit in flight was applied."""
         self.changes.commit_done()
-        self.is_tail_cut = False
+        self.is_tail_cut = self.unsynced.was_resent = False
         if not self.changes:
             self.mtime_ns = self.written_ns = None
 

@@ -18,7 +18,7 @@ concurrently, and a flush or truncation first blocks new pushes and waits for th
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 
 import trio
 
@@ -258,8 +258,7 @@ class Writer:
     async def _flush(self, file: File, *, sync: bool) -> None:
         async with self._without_deferred(file):
             try:
-                with _resending_ends(file) if sync and file.is_cached_whole else nullcontext():
-                    await self._flush_locked(file, sync=sync)
+                await self._flush_locked(file, sync=sync)
             except TideError as error:
                 if error.code is not Code.STALE_HANDLE or not _is_unused(file):
                     raise
@@ -468,22 +467,6 @@ class Writer:
                     async with Quiesced(file.writes):
                         yield
                     return
-
-
-@contextmanager
-def _resending_ends(file: File) -> Iterator[None]:
-    """After a failed sync, leave the resending to the next sync. A container can be published
-    without a flush, even offline, so a background flush could overwrite newer contents."""
-    unsynced = file.writes.unsynced
-    before = unsynced.export()
-    try:
-        yield
-    except BaseException as error:
-        if file.is_resending:
-            file.stop_resending()
-            if getattr(error, "code", None) is not Code.DEVICE_ERROR:  # a loss is reported once
-                unsynced.inherit(*before)
-        raise
 
 
 def _is_unused(file: File) -> bool:

@@ -155,7 +155,6 @@ class Core:
             clock,
             nursery,
             self.metadata.absorb,
-            self.metadata.invalidated,
             environment.timeout_ms,
             self.write_back,
             buffers=not (mode.write_through or mode.sessions),
@@ -291,6 +290,6 @@ class Core:
         file = self.files.peek(inode)
         return (
             self.write_back.touches(inode)
-            or (file is not None and file.modified)
+            or (file is not None and file.needs_write_lease)
             or inode in self.locks.manager.released
         )

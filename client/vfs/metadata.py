@@ -205,11 +205,6 @@ class Metadata:
             self._files.see(attributes)
         return cached
 
-    def invalidated(self, inode: int, before: int, version: int) -> None:
-        """Record that a file has the same contents at a new data version."""
-        if self._file_cache is not None:
-            self._file_cache.invalidated(inode, before, version)
-
     def _note_invalidation(self, now: Attributes) -> None:
         if self._file_cache is None:
             return

@@ -121,7 +121,7 @@ class Recalls:
         await self._send_changes()
         for inode in filter(self._table.is_returning, inodes):
             file = self._files.peek(inode)
-            if file is not None and file.modified:
+            if file is not None and file.needs_write_lease:
                 await self._open_files.announce([inode])
                 if file.parked is not None:
                     await file.parked.before_return()

@@ -89,7 +89,7 @@ class Fetcher:
         if newest is None or newest.changed:
             return newest
         is_right = newest.version == self._version(file) and (
-            file.has_deferred or file.is_resending or not file.modified
+            file.has_deferred or not file.modified
         )
         return newest if is_right and newest.verified else None
 

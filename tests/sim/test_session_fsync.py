@@ -1,5 +1,5 @@
-"""In the session modes, fsync(2) of published data neither splits the open files of a mount between
-two containers, nor undoes a later change, nor hides a loss."""
+"""After a chunkserver fault, fsync(2) of committed data neither splits the open files of a mount
+between two containers, nor undoes a later change, nor hides a loss."""
 
 import os
 from contextlib import ExitStack, suppress
@@ -156,22 +156,15 @@ def test_fsync_reports_exactly_a_loss_of_the_data_of_a_staging_file(mode, fault)
     play(scene, chunkservers=3, replicas=3)
 
 
-RESENDS = pytest.mark.xfail(
-    strict=True, raises=AssertionError, reason="data that fsync sends again counts as a new write"
-)
-
-
-@pytest.mark.parametrize(
-    "mode", ["strict", pytest.param("afs", marks=RESENDS), pytest.param("nfs", marks=RESENDS)]
-)
-def test_a_delayed_fsync_does_not_overwrite_the_version_of_another_mount(mode):
-    found = []
-
+@pytest.mark.parametrize("delay", [3, full(60)])
+@pytest.mark.parametrize("change", [replace, full(overwrite)])
+@pytest.mark.parametrize("mode", ["strict", "afs", "nfs", full("uncached")])
+def test_a_delayed_fsync_does_not_overwrite_the_version_of_another_mount(mode, change, delay):
     async def scene(stage: Stage) -> None:
         user, other = await stage.mount("c0", mode), await stage.mount("c1", mode)
         file = await appended(user)
         await other.read_all(PATH)
-        kill_a_replica(stage)
+        cut_the_power(stage)
 
         async def fsync() -> None:
             with suppress(TideError):
@@ -182,11 +175,87 @@ def test_a_delayed_fsync_does_not_overwrite_the_version_of_another_mount(mode):
         with ExitStack() as cut:
             for server in stage.cluster.servers():
                 cut.enter_context(stage.kept_back("c0", server.host))
-            await trio.sleep(3)
-            await replace(other)
+            await trio.sleep(delay)
+            expected = await change(other)
             await (await other.open(PATH)).fsync()
         await trio.sleep(30)
-        found.append((await (await stage.mount("c9")).read_all(PATH))[1][:16])
+        _, found = await (await stage.mount("c9")).read_all(PATH)
+        kept = len(OLD + b"new")  # the rest was not synced when the power failed
+        assert (len(found), found[:kept]) == (len(expected), expected[:kept])
+
+    play(scene, chunkservers=3, replicas=3)
+
+
+@pytest.mark.parametrize("mode", ["strict", full("afs"), "nfs", full("uncached")])
+def test_resent_data_reaches_a_mount_that_read_while_it_was_lost(mode):
+    async def scene(stage: Stage) -> None:
+        user, other = await stage.mount("c0", mode), await stage.mount("c1", mode)
+        file = await appended(user)
+        await other.read_all(PATH)
+        cut_the_power(stage)
+        await trio.sleep(10)
+        assert (await other.read_all(PATH))[1] != OLD + TAIL
+        mtime_ns = (await other.look(PATH)).mtime_ns
+        await file.fsync()
+        assert (await other.read_all(PATH))[1] == OLD + TAIL
+        assert (await other.look(PATH)).mtime_ns == mtime_ns
+
+    play(scene)
+
+
+UNORDERED = pytest.mark.xfail(
+    strict=True, raises=AssertionError, reason="no lease orders resent data and other writes"
+)
+
+
+@pytest.mark.parametrize(
+    ("mode", "fault"),
+    [
+        *((mode, kill_a_replica) for mode in ("strict", "afs", "nfs", "uncached")),
+        *((mode, cut_the_power) for mode in ("strict", "afs")),
+        *(pytest.param(mode, cut_the_power, marks=UNORDERED) for mode in ("nfs", "uncached")),
+    ],
+)
+def test_a_slow_fsync_does_not_overwrite_the_write_of_another_mount(mode, fault):
+    found = []
+
+    async def scene(stage: Stage) -> None:
+        user, other = await stage.mount("c0", mode), await stage.mount("c1", mode)
+        file = await appended(user)
+        await other.read_all(PATH)
+        fault(stage)
+
+        async def fsync() -> None:
+            with suppress(TideError):
+                await file.fsync()
+
+        stage.nursery.start_soon(fsync)
+        await stage.seen("c0>", "GetLayout")
+        with ExitStack() as cut:
+            for server in stage.cluster.chunkservers:
+                cut.enter_context(stage.kept_back("c0", server.host))
+            await stage.seen("c0>", "held")
+            stage.nursery.start_soon(overwrite, other)
+            await trio.sleep(1)
+        await trio.sleep(30)
+        found.append((await (await stage.mount("c9")).read_all(PATH))[1][len(OLD) :][:3])
 
     play(scene, chunkservers=3, replicas=3)
     assert found == [b"new"]
+
+
+@pytest.mark.parametrize("mode", ["strict", "nfs", full("uncached")])
+def test_fsync_restores_a_chunk_that_was_never_synced(mode):
+    async def scene(stage: Stage) -> None:
+        user = await stage.mount("c0", mode)
+        file = await user.create(PATH, 0o644)
+        await put(user, os.O_WRONLY, 0, OLD)
+        await (await stage.mount("c1")).look(PATH)
+        cut_the_power(stage)
+        await file.fsync()
+        await file.close()
+        cut_the_power(stage)
+        await trio.sleep(30)
+        await assert_one_copy(stage, await user.open(PATH), OLD)
+
+    play(scene)

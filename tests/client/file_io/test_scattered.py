@@ -5,6 +5,7 @@ import sys
 
 import pytest
 from tidefs.client.file_io.file_table import FileTable
+from tidefs.client.file_io.push import _lend_unsynced
 from tidefs.client.file_io.writeback_errors import WritebackErrors
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.limits import CACHE_BYTES, CHUNK_BYTES
@@ -43,8 +44,8 @@ def steps_to_write_again(pages):
     file.writes.changes.begin_commit()
     file.writes.changes.commit_done()
     with Steps() as steps:
-        assert file.write_again(0)
-    assert file.writes.changes.dirty.bytes == pages * PAGE
+        requests = _lend_unsynced(file, 0)
+    assert sum(end - start for ranges, _ in requests for start, end in ranges) == pages * PAGE
     return steps.count
 
 
