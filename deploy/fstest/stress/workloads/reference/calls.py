@@ -51,6 +51,7 @@ Name = NewType("Name", str)
 Slot = NewType("Slot", str)
 """The program's name for a descriptor or a mapping of one process."""
 
+_FALLOCATE_ATTEMPTS = 10
 _FLOCK = struct.Struct("hhqqi4x")
 _RENAMES: dict[int, Callable[[Path, Path], None]] = {
     0: os.rename,
@@ -190,7 +191,13 @@ class Calls:
         os.ftruncate(self._file(slot), size)
 
     def fallocate(self, slot: Slot, mode: int, offset: int, length: int) -> None:
-        linux.fallocate(self._file(slot), mode, offset, length)
+        """ext4 sets both times, and later the ctime again (ext4_alloc_file_blocks in
+        fs/ext4/extents.c of Linux 6.12). The call is repeated there if a tick came in between."""
+        file = self._file(slot)
+        for _ in range(_FALLOCATE_ATTEMPTS):
+            linux.fallocate(file, mode, offset, length)
+            if not self._is_foreign or (now := os.fstat(file)).st_mtime_ns == now.st_ctime_ns:
+                return
 
     def fsync(self, slot: Slot) -> None:
         os.fsync(self._file(slot))
