@@ -15,13 +15,14 @@ MANUAL = (TREE / "docs/guides/mount-at-boot.md").read_text()
 REMOTE_FSTAB, LOCAL_FSTAB = re.findall(r"```text\n(.*?)```", MANUAL, re.DOTALL)
 SERVICE, LOCAL_ORDER = re.findall(r"```ini\n(.*?)```", MANUAL, re.DOTALL)
 SOURCE, CLUSTER = f"{HOST}:7000", "/var/lib/tidefs/cluster"
-SLOW_UPLINK = "tc qdisc add dev eth0 root tbf rate 2mbit burst 32k latency 100ms"
-DATA = "".join(f"{number}\n" for number in range(1, 200_001)).encode()
+SLOW_UPLINK = "tc qdisc add dev eth0 root tbf rate 1500kbit burst 32k latency 100ms"
+DATA = "".join(f"{number}\n" for number in range(1, 160_001)).encode()
+"""It fits in one write. A second write could wait while the first is being sent."""
 
 
 def set_up(guest, fstab, service):
     guest.root(f"""tidefs install-helpers
-        seq 200000 >/var/data
+        seq 160000 >/var/data
         mkdir /srv/shared; install -d -o ann /home/ann/f /home/ann/hand /home/ann/own
         echo {shlex.quote(fstab)} >>/etc/fstab
         echo {shlex.quote(service)} >/etc/systemd/system/shared.service
@@ -151,7 +152,7 @@ def test_suspend_and_logout(guest, servers, wait_until):
             return list(map(int, fs.read_bytes("log").split()))
 
     guest.root("""tidefs install-helpers --sleep; systemctl enable tidefs-sleep.service
-        seq 200000 >/var/data""")
+        seq 160000 >/var/data""")
     guest.ann(f"mkdir hand; tidefs mount {SOURCE} hand; {python(WRITER)} &>count </dev/null &")
     guest.ann("until [ -s hand/log ]; do sleep 1; done")
     for _ in range(2):
