@@ -251,6 +251,9 @@ class Digest(Message):
 class GetDigest(Request[Digest]):
     """Compute the checksum of the whole state. This takes long; any member answers."""
 
+    at_landmark: Since2[bool] = False
+    """Wait for the first entry of the next second, so that busy members choose the same entry."""
+
 
 @method(0x0422)
 class ChangeMembers(Request[Done]):

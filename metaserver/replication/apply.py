@@ -26,6 +26,8 @@ COMMIT_ENTRIES = 2_000
 """The number of applied entries after which the working copy is committed, even within a slice."""
 COMMIT_IDLE_MS = 200
 """The longest time for which an applied entry stays uncommitted in the working copy."""
+LANDMARK_NS = 10**9
+"""A landmark is the first entry whose logged time lies in a new period of this length."""
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +58,7 @@ class Applier:
         self._half_applied = False
         self._uncommitted = 0
         self._some_uncommitted = trio.Event()
+        self._landmark = trio.lowlevel.ParkingLot()
         self.applied_count = 0
         """The number of entries applied since the process started."""
         self.applied_ns = 0
@@ -94,7 +97,8 @@ class Applier:
 
     def _apply(self, record: Record) -> None:
         # Decode the logged bytes, as a replay does, so that exactly what was logged is applied.
-        entry = entry_of(record, self.state.totals.time_ns)
+        before_ns = self.state.totals.time_ns
+        entry = entry_of(record, before_ns)
         assert entry.index == record.index, (entry.index, record.index)
         self._half_applied = True
         applied = self.state.apply(entry)
@@ -103,7 +107,10 @@ class Applier:
             self._follow(record.term, applied.effects)
         self._answer(record.index, applied.reply)
         self._uncommitted += 1
-        if self._uncommitted >= COMMIT_ENTRIES:
+        if self._landmark and self.state.totals.time_ns // LANDMARK_NS != before_ns // LANDMARK_NS:
+            self.commit()
+            self._landmark.unpark_all()
+        elif self._uncommitted >= COMMIT_ENTRIES:
             self.commit()
         elif self._uncommitted == 1:
             self._some_uncommitted.set()
@@ -126,6 +133,14 @@ class Applier:
         except TideError as error:
             log.warning("the working copy of the state cannot be written: %s", error)
         self._uncommitted = 0
+
+    async def commit_at_landmark(self) -> None:
+        """Commit the working copy after the next landmark, which is the same entry on all members
+        that are nearly current. An idle member commits after a timeout."""
+        with trio.move_on_after(2 * LANDMARK_NS / 10**9):
+            await self._landmark.park()
+            return
+        self.commit()
 
     async def keep_committing(self) -> None:
         """Commit the working copy shortly after each change, until cancelled."""

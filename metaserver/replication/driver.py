@@ -78,6 +78,7 @@ class Driver:
         self.member_errors = self._loop.member_errors
         self.until = self._loop.conditions.until
         """Wait for a condition that only the loop can make true."""
+        self.commit_at_landmark = self._applier.commit_at_landmark
 
     async def run(self, send: Send = drop) -> None:
         """Run until cancelled. Raises the TideError of a disk failure, other than a full disk.

@@ -259,7 +259,11 @@ class Router:
         incoming.reply(self._view.metrics())
 
     async def _get_digest(self, incoming: Incoming) -> None:
-        self._driver.commit()
+        assert isinstance(incoming.request, GetDigest)
+        if incoming.request.at_landmark:
+            await self._driver.commit_at_landmark()
+        else:
+            self._driver.commit()
         found = await self._driver.store.digest()
         incoming.reply(Digest(found.applied_index, found.digest))
 

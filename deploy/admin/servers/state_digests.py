@@ -59,8 +59,10 @@ async def compare(target: Target, observer: GroupObserver, view: GroupView) -> V
     compared = _Compared({})
     latest: dict[int, Digest] = {}
     errors: dict[int, TideError] = {}
-    for _ in range(VERIFY_ROUNDS):
-        answers, errors = await _digests(observer, members)
+    for attempt in range(VERIFY_ROUNDS):
+        # An idle group needs no landmark, and members of release 0.3 do not wait for one.
+        request = GetDigest(at_landmark=attempt % 2 == 1)
+        answers, errors = await _digests(observer, members, request)
         for error in errors.values():
             if error.code in ACCESS_REFUSALS:
                 raise error
@@ -78,7 +80,7 @@ async def compare(target: Target, observer: GroupObserver, view: GroupView) -> V
 
 
 async def _digests(
-    observer: GroupObserver, members: list[MemberView]
+    observer: GroupObserver, members: list[MemberView], request: GetDigest
 ) -> tuple[dict[int, Digest], dict[int, TideError]]:
     answers: dict[int, Digest] = {}
     errors: dict[int, TideError] = {}
@@ -86,7 +88,7 @@ async def _digests(
     async def of_one(one: MemberView) -> None:
         try:
             answers[one.server] = await observer.client.call(
-                one.addresses, GetDigest(), timeout_ms=DIGEST_TIMEOUT_MS
+                one.addresses, request, timeout_ms=DIGEST_TIMEOUT_MS
             )
         except TideError as error:
             errors[one.server] = error

@@ -1,13 +1,17 @@
 """Entries are applied in short time slices."""
 
+import pytest
 import trio
+import trio.testing
 from tidefs.fs.codec import pack
 from tidefs.metaserver.raft.contract import Record
-from tidefs.metaserver.replication.apply import SLICE_NS, Applier
+from tidefs.metaserver.replication.apply import LANDMARK_NS, SLICE_NS, Applier
 from tidefs.metaserver.replication.log_tail import LogTail
 from tidefs.metaserver.state.entries import Entry, FormatCluster, Reap
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
+from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
+from tidefs.metaserver.storage.store_lmdb import LmdbStore
 from tidefs.metaserver.storage.store_memory import MemoryStore
 
 from ..fake_disk import FakeDisk
@@ -26,7 +30,8 @@ class SlowMachine:
 
 def record(index, request):
     fields = [getattr(request, name) for name in request.__struct_fields__]
-    return Record(1, index, pack(Entry(index, 1, index, 0, 0, 0, request.METHOD, fields, b"")))
+    time_ns = index * LANDMARK_NS // 5
+    return Record(1, index, pack(Entry(index, 1, time_ns, 0, 0, 0, request.METHOD, fields, b"")))
 
 
 async def test_slow_entries_are_applied_in_several_slices():
@@ -52,3 +57,27 @@ async def test_slow_entries_are_applied_in_several_slices():
     assert slices == [2, 4, 6, 7]
     assert answered == list(range(1, 8))
     assert applier.applied_count == 7
+
+
+@pytest.mark.parametrize(("asked_at", "expected"), [(1, 5), (2, 5), (4, 5), (5, 7)])
+async def test_members_at_different_entries_commit_at_the_same_landmark(
+    autojump_clock, tmp_path, asked_at, expected
+):
+    store, tail = LmdbStore(str(tmp_path), LmdbKeyValue(str(tmp_path))), LogTail()
+    applier = Applier(store, State(store.kv), None, tail, SlowMachine(), *[lambda *_: None] * 2)
+    tail.put([record(1, FormatCluster("cluster", 1, 0o755, 0, 0))])
+    tail.put([record(index, Reap([])) for index in range(2, 8)])
+
+    async def apply_up_to(index):
+        applier.committed(index)
+        while applier.is_behind:
+            await applier.apply_slice()
+
+    await apply_up_to(asked_at)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(applier.commit_at_landmark)
+        await trio.testing.wait_all_tasks_blocked()
+        await apply_up_to(7)
+    found = await store.digest()
+    store.close()
+    assert found.applied_index == expected
