@@ -355,3 +355,26 @@ def test_a_save_by_rename_resumes(run: Run) -> None:
         assert laptop.bytes["sent"] < 5 * MIB // 2
 
     run(scene)
+
+
+TIMES_OUT = pytest.mark.xfail(
+    strict=True, raises=AssertionError, reason="a write times out although its data is being sent"
+)
+
+
+@pytest.mark.parametrize("kbit_per_s", [500, pytest.param(300, marks=TIMES_OUT)])
+def test_a_strict_mount_writes_on_a_slow_uplink(run: Run, kbit_per_s: int) -> None:
+    waiting = trio.CancelScope(relative_deadline=120)
+
+    async def scene(laptop: Laptop) -> None:
+        chunkservers = {server.host for server in laptop.stage.cluster.chunkservers}
+        laptop.shapes = lambda stream: stream.peer.host in chunkservers
+        laptop.bytes_per_s = kbit_per_s * 125
+        with waiting:
+            file = await laptop.user.create(BIG, 0o644)
+            await file.write(0, CONTENT[:MIB])
+            await file.fsync()
+        laptop.stage.kill("laptop")
+
+    run(scene, "strict")
+    assert not waiting.cancelled_caught
