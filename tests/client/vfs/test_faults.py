@@ -93,8 +93,11 @@ async def test_a_failed_sync_is_done_again_under_a_new_grant(autojump_clock, clu
         await mount.flush(handle)
         cluster.weather.sync_failures = [failed(), failed()]
         cluster.granted.clear()
+        cluster.writes.clear()
         await mount.fsync(handle, False)
-        assert len(cluster.weather.sync_failures) == 1
+        assert cluster.granted
+        assert not cluster.weather.sync_failures
+        assert not cluster.writes, "a rewrite could undo the write of another client"
         (chunk,) = cluster.chunks.values()
         assert chunk.synced == cluster.content(inode)
 
