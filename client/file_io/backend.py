@@ -62,10 +62,11 @@ async def fetch_layout(
     write: bool = False,
     session: int | None = None,
     grows_to: int = 0,
+    exclusive: bool = False,
 ) -> Layout:
     """Fetch the locations of chunks: see GetLayout."""
     volume = backend.write_back.volume_of_new(inode)
-    request = GetLayout(inode, first, count, write, volume, grows_to)
+    request = GetLayout(inode, first, count, write, volume, grows_to, exclusive)
     reply = None
     if write and session is None and backend.write_back.is_new(inode):
         reply = await backend.write_back.staging.layout(request)

@@ -41,7 +41,7 @@ from ...fs.messages.meta import (
 )
 from ...fs.quick_lock import QuickLock
 from ..cache.blocks import Loan
-from ..cache.intervals import Range
+from ..cache.intervals import IntervalSet, Range
 from ..servers.chunkserver import Rest
 from ..servers.future import Future
 from ..servers.interface import MetaServers
@@ -182,11 +182,17 @@ class Pusher:
         """Write the committed, unsynced data of a chunk again, as far as it is cached. Returns the
         ranges, or None if another attempt is needed.
 
-        The data never becomes dirty. ``slot`` must have been granted just now, because that reply
-        empties the cache if another client has changed the file.
+        The data never becomes dirty, and must not overwrite later writes of other clients. The
+        reply to a request for an exclusive grant empties the cache if such a write is committed.
+        The request fails if one may be uncommitted, and the grant ends before the next one begins.
         """
         sent: list[Range] = []
         try:
+            if _has_unsynced_data(file, slot.location.index):
+                exclusive = await self._exclusive_slot(file, slot)
+                if exclusive is None:
+                    return None
+                slot = exclusive
             self._check_held(file)
             for ranges, loan in _lend_unsynced(file, slot.location.index):
                 file.writes.unsynced.was_resent = True
@@ -195,10 +201,24 @@ class Pusher:
                     slot.mark_created()
                 sent += ranges
         except TideError as error:
-            await self._before_retry(file, slot, error, retry)
-            return None
+            if error.code is not Code.IN_USE:
+                await self._before_retry(file, slot, error, retry)
+                return None
         self.unreserve(file, slot.location.index)  # a chunk that was created again needs no Commit
         return sent
+
+    async def _exclusive_slot(self, file: File, shared: Slot) -> Slot | None:
+        """Exchange a grant for an exclusive one. None: the chunk or the session has changed."""
+        location, session = shared.location, self._backend.meta.session
+        if location.fresh:  # a newer version fences only a chunk that exists
+            await self._backend.chunks.write(location, 0, [], file.locks.fence)
+            shared.mark_created()
+        await self.granted(file, location.index, exclusive=True)
+        slot = file.layout.writable(location.index)
+        if slot is None or slot.location.handle != location.handle:
+            return None
+        was_lost_again = slot.location.fresh and slot.location.version != location.version
+        return None if was_lost_again or session != self._backend.meta.session else slot
 
     async def _before_retry(
         self, file: File, slot: Slot | None, error: TideError, retry: Retry
@@ -302,18 +322,23 @@ class Pusher:
                 raise TideError(Code.UNAVAILABLE, detail)
         return slot
 
-    async def granted(self, file: File, index: int) -> ChunkLocation | None:
-        """Request a write grant for a chunk, and return its location."""
+    async def granted(
+        self, file: File, index: int, *, exclusive: bool = False
+    ) -> ChunkLocation | None:
+        """Request a write grant for a chunk, and return its location. See GetLayout."""
         async with file.layout.lock:
             slot = file.layout.writable(index)
             grows_to = file.writes.changes.end if _exposes_tail(file) else 0
-            if slot is not None and not grows_to:
+            if slot is not None and not (grows_to or exclusive):
                 return slot.location
             await self.grants.before_request(file)
             once = file.writes.once
             session = self._backend.meta.session
             reply = await fetch_layout(
-                self._backend, file.inode, index, 1, write=True, grows_to=grows_to
+                *(self._backend, file.inode, index, 1),
+                write=True,
+                grows_to=grows_to,
+                exclusive=exclusive,
             )
             if grows_to:
                 file.writes.tail_was_cut()
@@ -437,6 +462,15 @@ class Pusher:
     def redo(self, file: File, index: int) -> None:
         """Mark the uncommitted data of a chunk for another push."""
         file.writes.redo(index, index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
+
+
+def _has_unsynced_data(file: File, index: int) -> bool:
+    """Whether ``_lend_unsynced`` would find data."""
+    retained = IntervalSet((at, at + len(data)) for at, data in file.writes.unsynced.retained)
+    return any(
+        file.data.valid.intersects(*one) or retained.intersects(*one)
+        for one in file.committed_unsynced(index)
+    )
 
 
 def _lend_unsynced(file: File, index: int) -> list[tuple[list[Range], Loan]]:

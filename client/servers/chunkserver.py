@@ -295,7 +295,7 @@ class ChunkClient:
                 Code.UNAVAILABLE, f"chunk {location.handle:x} has no replica at present"
             )
         pace = self._pace(self._uplinks, location.replicas)
-        if pace is None or identity:
+        if pace is None or identity or not buffers:
             await self._write_once(location, offset, buffers, fence, sync, also, identity)
             return
         length = sum(map(len, buffers))

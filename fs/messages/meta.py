@@ -356,6 +356,9 @@ class GetLayout(Request[Layout]):
     grows_to: Since2[int] = 0
     """With ``write``: if the file is shorter than this size, the grant discards the data that other
     sessions have written past the end of the file. The Commit could expose that data."""
+    exclusive: Since2[bool] = False
+    """With ``write``: the grant of an existing chunk is new, and ends before another session can
+    write the chunk. IN_USE: another session may have uncommitted writes."""
 
 
 @method(0x010C)

@@ -70,6 +70,7 @@ class Layouts:
                 raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
             if request.grows_to:
                 self._end_shared_grant(request, session)
+            self._exclude_others(request, session)
             draft = self._draft_to_write(request, session)
             right = Right.WRITE_ONLY if write_only else Right.READ_WRITE
         else:
@@ -95,6 +96,7 @@ class Layouts:
             draft = self._draft_to_write(request, session)
             assert draft is not None, "settled"
             if not draft.unready:
+                self._exclude_others(request, session)
                 return Answer(self._layout(request, draft, right))
             for handle in draft.unready:
                 await self._chunks.grants.obtain(handle, session)
@@ -181,6 +183,19 @@ class Layouts:
             handle = self._state.tables.chunks.handle_at(file.number, file.size // CHUNK_BYTES)
             if any(writer != session for writer in self._state.writers.of(handle)):
                 self._chunks.grants.forget(handle)
+
+    def _exclude_others(self, request: GetLayout, session: int) -> None:
+        """Before and after an exclusive grant is issued: have the next request get a new version,
+        which fences the writes at this one. Write leases order the sessions that use them."""
+        if not request.exclusive or self._state.is_preallocated(request.inode):
+            return
+        own = self._state.session(session)
+        for chunk in self._state.chunks(request.inode, request.first, request.count):
+            others = (one for one in self._state.writers.of(chunk.handle) if one != session)
+            for other in filter(None, map(self._state.session, others)):
+                if not (own and own.leases and other.leases):
+                    raise TideError(Code.IN_USE, f"inode {request.inode} has another writer")
+            self._chunks.grants.forget(chunk.handle)
 
     def _draft_to_write(self, request: GetLayout, session: int) -> _Draft | None:
         """Return None if a grant must wait for the chunkservers' reports."""

@@ -203,19 +203,8 @@ def test_resent_data_reaches_a_mount_that_read_while_it_was_lost(mode):
     play(scene)
 
 
-UNORDERED = pytest.mark.xfail(
-    strict=True, raises=AssertionError, reason="no lease orders resent data and other writes"
-)
-
-
-@pytest.mark.parametrize(
-    ("mode", "fault"),
-    [
-        *((mode, kill_a_replica) for mode in ("strict", "afs", "nfs", "uncached")),
-        *((mode, cut_the_power) for mode in ("strict", "afs")),
-        *(pytest.param(mode, cut_the_power, marks=UNORDERED) for mode in ("nfs", "uncached")),
-    ],
-)
+@pytest.mark.parametrize("fault", [kill_a_replica, cut_the_power])
+@pytest.mark.parametrize("mode", ["strict", "afs", "nfs", "uncached"])
 def test_a_slow_fsync_does_not_overwrite_the_write_of_another_mount(mode, fault):
     found = []
 
@@ -259,3 +248,68 @@ def test_fsync_restores_a_chunk_that_was_never_synced(mode):
         await assert_one_copy(stage, await user.open(PATH), OLD)
 
     play(scene)
+
+
+async def never_synced(user):
+    """An open file whose chunk would not survive a power loss."""
+    file = await user.create(PATH, 0o644)
+    await put(user, os.O_WRONLY, 0, OLD + TAIL)
+    return file
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commits_late", [False, True])
+@pytest.mark.parametrize("prepare", [appended, full(never_synced)])
+@pytest.mark.parametrize(
+    "modes", ["nfs nfs", *map(full, ["uncached uncached", "strict nfs", "nfs strict", "afs nfs"])]
+)
+def test_another_mount_writes_at_each_step_of_resending(modes, prepare, commits_late):
+    """Its write survives. The other data is restored, or fsync(2) reports the loss."""
+    was_last = False
+
+    async def scene(stage: Stage) -> None:
+        nonlocal was_last
+        user = await stage.mount("c0", modes.split()[0])
+        other = await stage.mount("c1", modes.split()[1])
+        file = await prepare(user)
+        await other.look(PATH)
+        cut_the_power(stage)
+        await trio.sleep(5)
+        waiting, errors = trio.CancelScope(), []
+
+        async def fsync() -> None:
+            try:
+                await file.fsync()
+            except TideError as error:
+                errors.append(error)
+            waiting.cancel()
+
+        async def delay_the_commit() -> None:
+            await stage.seen("c1>", "WriteChunk")
+            with stage.kept_back("c1", "m1"):
+                await trio.sleep(4)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fsync)
+            with waiting:
+                for _ in range(step):
+                    await stage.seen("c0>")
+            was_last = waiting.cancelled_caught
+            with ExitStack() as cut:
+                for server in stage.cluster.servers():
+                    cut.enter_context(stage.kept_back("c0", server.host))
+                if commits_late:
+                    nursery.start_soon(delay_the_commit)
+                nursery.start_soon(overwrite, other)
+                await trio.sleep(2)
+        _, found = await (await stage.mount("c9")).read_all(PATH)
+        assert found[len(OLD) :][:3] == b"new"
+        assert all("lost power" in error.detail for error in errors)
+        assert errors or found == OLD + b"new" + TAIL[3:]
+        if was_last:  # afs retains no data of a staging file
+            assert bool(errors) == (modes.startswith("afs") and prepare is never_synced)
+
+    step = 0
+    while not was_last:
+        play(scene)
+        step += 1
