@@ -12,6 +12,7 @@ Both sides send requests and replies, pipelined and in any order. Headers are ms
     [REPLY, number, fields]
     [ERROR, number, code, detail, delay_ms, data]        protocol version 1: without data
     [NOTICE, method, fields]
+    [RECEIVING, number]                                  not in protocol version 1
 
 Requests are numbered from 1 in each direction. A number is served only once, so a duplicate frame
 is harmless. A reply is ignored if its call was cancelled, has timed out, or was already
@@ -19,7 +20,8 @@ answered. Each side may have ``credits`` requests in flight. The caller queues f
 requests; the callee answers them with BUSY. Both do the same while too many bytes are unsent.
 
 A client's timeouts follow progress: a call that waits behind a transfer gets its whole timeout
-again whenever that transfer advances (``progressed``).
+again whenever that transfer advances (``progressed``). Buffers and proxies hide the progress of a
+request from its sender, so the server reports it: RECEIVING names the last complete request.
 
 Notices have no number and no reply, and need no credit. A sender must not depend on whether a
 notice arrives once, twice or never. So notices are dropped while too many bytes are unsent.
@@ -61,7 +63,7 @@ from .handshake import Identity, check_welcome, describe, shown, welcome
 MS = 1_000_000
 SEEN_WINDOW = (1 << 4 * CREDITS_PER_CONNECTION) - 1
 
-HELLO, WELCOME, REFUSAL, REQUEST, REPLY, ERROR, NOTICE = range(7)
+HELLO, WELCOME, REFUSAL, REQUEST, REPLY, ERROR, NOTICE, RECEIVING = range(8)
 
 NO_NUMBER = 0
 """Stands for the number of a notice, which has no reply."""
@@ -151,9 +153,10 @@ class Connection:
         self._to_wire = to_wire
         self.name = address
         self.unsent_bytes = 0  # of ``out``
-        self.transferred = 0
-        """The last call with a large request or reply that was answered since ``progressed``."""
+        self.transferred: int | None = None
+        """The calls above this number wait for a transfer that advanced since ``progressed``."""
         self.follows_progress = hello is not None and hello.role == CLIENT
+        """Whether one side is a client."""
         self.address = address
         self._hello = hello
         self._expected_role = expected_role
@@ -330,10 +333,17 @@ class Connection:
     def progressed(self, now_ns: int, after: int) -> None:
         """Restart the timeouts of the calls numbered above ``after``. Later calls never extend an
         earlier one, so a call that the peer does not answer still times out."""
-        self.transferred = 0
+        self.transferred = None
         for call in (*self._in_flight.values(), *self._held.values()):
             if call.number > after:
                 call.deadline_ns = now_ns + call.timeout_ms * MS
+
+    def arrives_slowly(self, now_ns: int) -> None:
+        """Restart the client's timeouts, because more of a large frame has arrived."""
+        if not self.is_accepted:
+            self.progressed(now_ns, 0)
+        elif self.version > 1 and not self.out:
+            self._put(encode((RECEIVING, self._seen_highest)))
 
     def expire(self, now_ns: int) -> None:
         """Fail the calls whose deadline has passed."""
@@ -385,11 +395,13 @@ class Connection:
                 return None  # the preceding Welcome was lost, and a notice may be dropped
             if what == ERROR and self.state is _OPEN:
                 self._failed(header[1], self._error(*header[2:]))
-                return None
-            if what == REFUSAL:
+            elif what == RECEIVING and self.state is _OPEN and not self.is_accepted:
+                self.transferred = convert(int, header[1])
+            elif what == REFUSAL:
                 _, code, detail = header
                 raise RefusedError(_code(code), _detail_text(detail))
-            self._greeted(what, header[1])
+            else:
+                self._greeted(what, header[1])
         except (TypeError, ValueError, LookupError):
             raise TideError(
                 Code.MALFORMED, f"the header of a frame is invalid: {shown(header)}"
@@ -403,6 +415,7 @@ class Connection:
             hello = from_wire(Hello, fields)
             answer = welcome(self._identity, hello)
             self._put(encode((WELCOME, to_wire(answer))))
+            self.follows_progress = hello.role == CLIENT
             self._open(hello, answer.version)
         elif what == WELCOME and self._hello is not None:
             answer = from_wire(Welcome, fields)
@@ -426,7 +439,7 @@ class Connection:
         call = self._in_flight.pop(number, None)
         if call is None:
             return
-        if self.follows_progress and (call.is_bulk or len(payload) >= BULK_BYTES):
+        if (call.is_bulk or len(payload) >= BULK_BYTES) and not self.is_accepted:
             self.transferred = number
         if self._held:
             self.release_held()

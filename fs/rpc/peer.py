@@ -92,7 +92,8 @@ class Peer:
         self._send_wakeup = WakeupEvent()
         self._timer_wakeup = WakeupEvent()
         self._timer_ns: int | None = None
-        self._arriving_since_ns: int | None = None  # of the incomplete large frame
+        self._arriving_since_ns: int | None = None
+        """When the incomplete large frame began, or last counted as progress."""
         self._once = once or WarningLimiter(log)
 
     @property
@@ -389,6 +390,7 @@ class Peer:
             return False
         connection = self._connection
         for frame in self._reader.received(count):
+            self._arriving_since_ns = None
             try:
                 received = connection.received(frame)
             except BadNoticeError as error:
@@ -411,17 +413,17 @@ class Peer:
         return count == len(buffer)
 
     def _note_progress(self) -> None:
-        """Extend timeouts after a receive: a slowly arriving reply delays all other replies."""
+        """Extend timeouts after a receive: a slowly arriving frame delays all later frames."""
         connection = self._connection
-        if connection.transferred:
-            self._arriving_since_ns = None
+        if connection.transferred is not None:
             connection.progressed(self._clock.monotonic_ns(), connection.transferred)
         if not self._reader.is_in_large_frame:
-            self._arriving_since_ns = None
-        elif self._arriving_since_ns is None:
+            return
+        if self._arriving_since_ns is None:
             self._arriving_since_ns = self._clock.monotonic_ns()
         elif (now_ns := self._clock.monotonic_ns()) - self._arriving_since_ns > SLOW_FRAME_MS * MS:
-            connection.progressed(now_ns, 0)
+            self._arriving_since_ns = now_ns
+            connection.arrives_slowly(now_ns)
 
     def _open(self) -> None:
         self._greeting = False

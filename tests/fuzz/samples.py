@@ -15,7 +15,16 @@ from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.fs import messages
 from tidefs.fs.messages.base import METHODS, Message, Notice, reply_type
-from tidefs.fs.rpc.connection import ERROR, HELLO, NOTICE, REFUSAL, REPLY, REQUEST, WELCOME
+from tidefs.fs.rpc.connection import (
+    ERROR,
+    HELLO,
+    NOTICE,
+    RECEIVING,
+    REFUSAL,
+    REPLY,
+    REQUEST,
+    WELCOME,
+)
 from tidefs.fs.rpc.frames import encode
 from tidefs.fs.rpc.handshake import Identity, welcome
 
@@ -128,6 +137,7 @@ def frames() -> list[bytes]:
     heads: list[tuple[object, ...]] = [
         (HELLO, CLIENT.hello()),
         (WELCOME, welcome(SERVER, CLIENT.hello())),
+        (RECEIVING, 1),
         (REFUSAL, 7, "words"),
         (ERROR, 1, 7, "words", 0),
     ]

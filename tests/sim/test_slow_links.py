@@ -12,12 +12,14 @@ from tidefs.client.wholefile import frozen
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import KIB, MIB
 from tidefs.metaserver.sessions import orphan_reaper
+from tidefs.tests.tiers import full
 
 from . import stage as stages
 from .client_host import RESTART_AFTER_S
 from .disconnection import met_servers
 from .inside import orphans
 from .network import SimulatedStream
+from .slow_link import SlowLink
 from .stage import Stage, play
 from .user import User
 
@@ -357,24 +359,17 @@ def test_a_save_by_rename_resumes(run: Run) -> None:
     run(scene)
 
 
-TIMES_OUT = pytest.mark.xfail(
-    strict=True, raises=AssertionError, reason="a write times out although its data is being sent"
-)
+@pytest.mark.parametrize("kbit_per_s", [300, full(64)])
+@pytest.mark.parametrize("mode", ["strict", full("nfs"), full("uncached")])
+def test_a_write_that_outlasts_its_timeout_is_sent_once(mode, kbit_per_s, monkeypatch):
+    monkeypatch.setattr(stages, "QUIET_MAX_S", 400)
 
+    async def scene(stage: Stage) -> None:
+        network, data = stage.cluster.network, CONTENT[: 2 * MIB]
+        link = network.slow_links["laptop"] = SlowLink(network, "laptop", kbit_per_s * 125)
+        user = await stage.mount("laptop", mode)
+        with trio.fail_after(1.2 * len(data) / link.up.bytes_per_s):
+            await put(user, data)
+            assert (await (await stage.mount("office")).read_all(BIG))[1] == data
 
-@pytest.mark.parametrize("kbit_per_s", [500, pytest.param(300, marks=TIMES_OUT)])
-def test_a_strict_mount_writes_on_a_slow_uplink(run: Run, kbit_per_s: int) -> None:
-    waiting = trio.CancelScope(relative_deadline=120)
-
-    async def scene(laptop: Laptop) -> None:
-        chunkservers = {server.host for server in laptop.stage.cluster.chunkservers}
-        laptop.shapes = lambda stream: stream.peer.host in chunkservers
-        laptop.bytes_per_s = kbit_per_s * 125
-        with waiting:
-            file = await laptop.user.create(BIG, 0o644)
-            await file.write(0, CONTENT[:MIB])
-            await file.fsync()
-        laptop.stage.kill("laptop")
-
-    run(scene, "strict")
-    assert not waiting.cancelled_caught
+    play(scene)

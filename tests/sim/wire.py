@@ -3,7 +3,16 @@
 from tidefs.fs.codec import unpack
 from tidefs.fs.errors import Code
 from tidefs.fs.messages.base import METHODS
-from tidefs.fs.rpc.connection import ERROR, HELLO, NOTICE, REFUSAL, REPLY, REQUEST, WELCOME
+from tidefs.fs.rpc.connection import (
+    ERROR,
+    HELLO,
+    NOTICE,
+    RECEIVING,
+    REFUSAL,
+    REPLY,
+    REQUEST,
+    WELCOME,
+)
 from tidefs.fs.rpc.frames import MAGIC, PREFIX
 
 FIELDS_SHOWN = 70
@@ -53,6 +62,8 @@ def _describe(header: list[object]) -> str:
         return f"{_name(header[1])}{ascii(header[2])[:FIELDS_SHOWN]}"
     if what == REPLY:
         return f"reply#{header[1]}"
+    if what == RECEIVING:
+        return f"receiving after {header[1]}"
     if what == ERROR:
         code = Code(header[2])  # type: ignore[arg-type]
         return f"error#{header[1]}={code.name} ({header[3]})"

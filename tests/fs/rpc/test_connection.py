@@ -1,6 +1,7 @@
 """The protocol without a socket: two directly connected ends, with explicit time."""
 
 import pytest
+from msgspec.structs import replace
 from tidefs.fs.attributes import Attributes
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
@@ -480,3 +481,29 @@ def test_a_timeout_restarts_when_an_earlier_transfer_ends_and_not_for_a_later_on
     assert ends.client.oldest_call == behind.number
     ends.client.expire(1_900 * MS)
     assert not ends.client.calling
+
+
+def test_a_slowly_arriving_request_restarts_no_timeout_of_an_earlier_request():
+    ends = Ends().flow()
+    ends.ask()
+    ends.flow()
+    arriving = ends.ask()
+    ends.server.arrives_slowly(0)
+    ends.carry(ends.server, ends.client)
+    ends.client.progressed(900 * MS, ends.client.transferred)
+    ends.client.expire(1_899 * MS)
+    assert ends.client.oldest_call == arriving.number
+    ends.client.expire(1_900 * MS)
+    assert not ends.client.calling
+
+
+def test_a_client_of_version_1_gets_no_progress_report():
+    ends = Ends(replace(CLIENT.hello(), version_max=1)).flow()
+    ends.server.arrives_slowly(0)
+    assert not ends.server.out
+
+
+def test_a_client_cannot_extend_the_timeouts_of_a_server():
+    with pytest.raises(TideError) as caught:
+        Ends().flow().server.received(frame_of(connection_module.RECEIVING, 0))
+    assert caught.value.code is Code.MALFORMED
