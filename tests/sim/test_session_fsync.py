@@ -313,3 +313,25 @@ def test_another_mount_writes_at_each_step_of_resending(modes, prepare, commits_
     while not was_last:
         play(scene)
         step += 1
+
+
+@pytest.mark.parametrize(("mode", "is_reported"), [("nfs", True), ("strict", False)])
+def test_resending_beside_another_writer_needs_leases(mode, is_reported):
+    async def scene(stage: Stage) -> None:
+        user, other = await stage.mount("c0", mode), await stage.mount("c1", mode)
+        file = await appended(user)
+        await file.fsync()
+        still_open = await other.open(PATH)
+        await still_open.write(0, b"o")
+        await still_open.fsync()
+        expected = await overwrite(user)
+        await other.look(PATH)
+        cut_the_power(stage)
+        if is_reported:
+            with pytest.raises(TideError, match="lost power"):
+                await file.fsync()
+        await file.fsync()
+        if not is_reported:
+            await assert_one_copy(stage, file, expected)
+
+    play(scene)
