@@ -5,6 +5,7 @@ import errno
 import gc
 import inspect
 import io
+import itertools
 import os
 import pickle
 import random
@@ -357,6 +358,35 @@ def test_a_cancelled_trio_program_flushes_and_its_run_is_unchanged(fs, live, roo
 
     trio.run(main)
     assert (fs.read_bytes("left"), fs.read_bytes("copy")) == (DATA, b"ab")
+
+
+class CancelAfter(trio.abc.Instrument):
+    """Cancels ``scope`` after a number of task steps."""
+
+    def __init__(self, steps):
+        self.steps = steps
+        self.scope = trio.CancelScope()
+
+    def after_task_step(self, task):
+        self.steps -= 1
+        if self.steps == 0:
+            self.scope.cancel()
+
+
+def test_a_cancellation_at_any_step_ends_a_connection(fs, live, root):
+    async def read(scope):
+        with scope:
+            async with tidefs.connect_async(live.directory, root=root) as other:
+                return await other.read_bytes("file")
+        return None
+
+    fs.put("file", b"data")
+    for steps in itertools.count(1):
+        canceller = CancelAfter(steps)
+        if data := trio.run(read, canceller.scope, instruments=[canceller]):
+            break
+        assert canceller.scope.cancelled_caught
+    assert data == b"data"
 
 
 def test_errors_name_their_paths(fs):

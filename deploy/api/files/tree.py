@@ -123,7 +123,10 @@ async def open_tree(
     files. An error is raised outside the nursery, to avoid an exception group."""
     failure: BaseException | None = None
     async with trio.open_nursery() as nursery:
-        tasks: trio.Nursery = await nursery.start(_hold_shielded_tasks)
+        # A cancelled ``start`` waits for the end of its task (_TaskStatus.started in
+        # trio/_core/_run.py), and no cancellation ends this task.
+        with trio.CancelScope(shield=True):
+            tasks: trio.Nursery = await nursery.start(_hold_shielded_tasks)
         try:
             tree = Tree(await _clients(partial(open_client, tasks)), view, tasks, randomness)
             try:
