@@ -383,9 +383,10 @@ def test_a_cancellation_at_any_step_ends_a_connection(fs, live, root):
     fs.put("file", b"data")
     for steps in itertools.count(1):
         canceller = CancelAfter(steps)
-        if data := trio.run(read, canceller.scope, instruments=[canceller]):
+        data = trio.run(read, canceller.scope, instruments=[canceller])
+        if not canceller.scope.cancel_called:
             break
-        assert canceller.scope.cancelled_caught
+        assert data == (None if canceller.scope.cancelled_caught else b"data")
     assert data == b"data"
 
 
