@@ -38,6 +38,7 @@ from ...fs.messages.meta import GetSpace, Space
 from ..file_io.file import File
 from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
+from ..servers.retry import Retry
 from ..vfs.core import Core
 from ..vfs.interface import Known, NewAttributes, Opened, PagedRead
 from ..vfs.open_files import InProgress, OpenFile
@@ -63,6 +64,7 @@ class WholeFiles:
         self.containers = self._containers = containers
         self._pages = PagedFiles(core)
         self._meta = core.meta
+        self._timeout_ms = core.backend.timeout_ms
         self._opening, self._bypassing = InProgress(), InProgress()
         transfers = Transfers(core, MountBases(core.metadata, containers))
         self._fetcher = Fetcher(core, containers, transfers)
@@ -539,9 +541,18 @@ class WholeFiles:
 
     async def _sync_published(self, opened: OpenFile, *, data_only: bool) -> None:
         """The sync may send data again. The lock excludes publications, whose contents that
-        data would overwrite."""
-        async with opened.file.writes.appending:
-            await settled(self._pages.sync(opened, data_only=data_only))
+        data would overwrite. In mode ``coda``, an attempt times out even on a hard mount, so that
+        publications can move to the offline log."""
+        retry = Retry(self._clock, self._timeout_ms)
+        while True:
+            try:
+                async with opened.file.writes.appending:
+                    return await settled(self._pages.sync(opened, data_only=data_only))
+            except TideError as error:
+                if self._local is None or error.code is not Code.TIMED_OUT:
+                    raise
+                opened.file.writes.set_reported(is_reported=False)
+                await retry.pause(error)
 
     async def _sync_changed(self, opened: Session) -> None:
         """Another task may publish the changes first, without a sync."""
