@@ -335,3 +335,42 @@ def test_resending_beside_another_writer_needs_leases(mode, is_reported):
             await assert_one_copy(stage, file, expected)
 
     play(scene)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("mode", "prepare"),
+    [("strict", never_synced), ("nfs", never_synced), ("afs", appended), ("coda", appended)],
+)
+def test_a_second_power_loss_at_each_step_of_resending(mode, prepare):
+    was_last = False
+
+    async def scene(stage: Stage) -> None:
+        nonlocal was_last
+        file = await prepare(await stage.mount("c0", mode))
+        await (await stage.mount("c1")).look(PATH)
+        cut_the_power(stage)
+        await trio.sleep(5)
+        waiting = trio.CancelScope()
+
+        async def fsync() -> None:
+            await file.fsync()
+            waiting.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fsync)
+            with waiting:
+                for _ in range(step):
+                    await stage.seen("c0")
+            was_last = waiting.cancelled_caught
+            with stage.kept_back("c0", "m1"):
+                cut_the_power(stage)
+                await trio.sleep(3)
+        cut_the_power(stage)
+        await trio.sleep(5)
+        assert (await (await stage.mount("c9")).read_all(PATH))[1] == OLD + TAIL
+
+    step = 0
+    while not was_last:
+        play(scene)
+        step += 1
