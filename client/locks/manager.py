@@ -245,7 +245,8 @@ class LockManager:
         """Acquire a lock and run ``prepare``. Return whether it had to wait.
 
         Raises WOULD_BLOCK or DEADLOCK, but never INTERRUPTED: a cancelled caller does not hold the
-        lock.
+        lock. Once the attempt has succeeded, only the caller can release the lock. The call then
+        returns, and the next checkpoint is cancelled: trio's cancellation is level-triggered.
         """
         _record("lock requested", wanted.holder, wanted.start, exclusive=wanted.exclusive)
         attempt = _Attempt(wanted, prepare)
@@ -256,13 +257,13 @@ class LockManager:
         try:
             await self._wait_in_time(attempt.requested)
             await attempt.done.wait()
-        except TideError:
+        except (TideError, trio.Cancelled) as error:
+            if isinstance(attempt.outcome, LockAnswer):
+                return attempt.waited
             attempt.give_up()
-            raise
-        except trio.Cancelled:
-            attempt.give_up()
-            with trio.move_on_after(WITHDRAW_TIMEOUT_S, shield=True):
-                await attempt.done.wait()
+            if isinstance(error, trio.Cancelled):
+                with trio.move_on_after(WITHDRAW_TIMEOUT_S, shield=True):
+                    await attempt.done.wait()
             raise
         if isinstance(attempt.outcome, LockAnswer):
             return attempt.waited

@@ -18,6 +18,7 @@ import pytest
 import tidefs
 import trio
 from tidefs.fs.limits import CHUNK_BYTES, MIB, READDIR_ENTRIES_MAX
+from tidefs.tests.cancellation import CancelAfter
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.waiting import wait_until
@@ -358,19 +359,6 @@ def test_a_cancelled_trio_program_flushes_and_its_run_is_unchanged(fs, live, roo
 
     trio.run(main)
     assert (fs.read_bytes("left"), fs.read_bytes("copy")) == (DATA, b"ab")
-
-
-class CancelAfter(trio.abc.Instrument):
-    """Cancels ``scope`` after a number of task steps."""
-
-    def __init__(self, steps):
-        self.steps = steps
-        self.scope = trio.CancelScope()
-
-    def after_task_step(self, task):
-        self.steps -= 1
-        if self.steps == 0:
-            self.scope.cancel()
 
 
 def test_a_cancellation_at_any_step_ends_a_connection(fs, live, root):

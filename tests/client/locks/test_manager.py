@@ -5,10 +5,11 @@ from functools import partial
 
 import pytest
 import trio
-from tidefs.client.vfs.interface import Caller, LockRange
+from tidefs.client.vfs.interface import Caller, LockRange, NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import LOCK_END, LOCK_POLL_MS
 from tidefs.fs.messages import locks, meta
+from tidefs.tests.cancellation import cancelled_at_each_step
 
 ME = Caller(1000, 1000, 1, 0o022)
 RW = os.O_RDWR
@@ -254,6 +255,37 @@ async def test_an_interrupted_waiter_does_not_hold_the_lock(autojump_clock, clus
         assert not held(cluster, inode)
         assert not cluster.state.tables.locks.waiting(inode, locks.LockKind.WHOLE)
         assert not second.vfs.locks.held
+
+
+@pytest.mark.parametrize("lock", [fcntl, flock])
+@pytest.mark.parametrize("mode", ["nfs", "strict", "afs"])
+async def test_a_lock_is_held_only_if_its_call_returned(autojump_clock, cluster, on, mode, lock):
+    async with on(mode, mode) as (first, second):
+        _, one, two = await open_both(first, second)
+        for scope in cancelled_at_each_step():
+            with scope:
+                await lock(first, one, A, wait=True)
+            if not scope.cancelled_caught:
+                assert await refused(lock, second, two, A) is Code.WOULD_BLOCK
+                await lock(first, one, A, "u")
+            await lock(second, two, A)
+            await lock(second, two, A, "u")
+
+
+@pytest.mark.parametrize("call", ["append", "truncate"])
+@pytest.mark.parametrize("mode", ["nfs", "strict"])
+async def test_a_cancelled_call_releases_the_append_lock(autojump_clock, cluster, on, mode, call):
+    async with on(mode, mode) as (first, second):
+        inode, _, _ = await open_both(first, second)
+        handle = (await first.open(inode, os.O_WRONLY | os.O_APPEND)).handle
+        for scope in cancelled_at_each_step():
+            with scope:
+                if call == "append":
+                    await first.write(handle, 0, b"x")
+                else:
+                    await first.setattr(inode, NewAttributes(size=0), handle)
+            await trio.sleep(2)
+            assert not list(cluster.state.tables.locks.held(inode, locks.LockKind.APPEND))
 
 
 @pytest.mark.parametrize("timeout_s", [0.001 * n for n in range(1, 40, 3)])
