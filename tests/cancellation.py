@@ -1,6 +1,7 @@
 """Cancels a call between any two task steps, also where no time passes."""
 
 import itertools
+from contextlib import contextmanager
 
 import trio
 
@@ -17,13 +18,21 @@ class CancelAfter(trio.abc.Instrument):
         if self.steps == 0:
             self.scope.cancel()
 
+    @contextmanager
+    def counting(self):
+        """Enter ``scope``, and count the steps within it."""
+        trio.lowlevel.add_instrument(self)
+        try:
+            with self.scope:
+                yield self.scope
+        finally:
+            trio.lowlevel.remove_instrument(self)
+
 
 def cancelled_at_each_step():
-    """Scopes that are cancelled one step later each time, until one outlasts its iteration."""
+    """Contexts that are cancelled one step later each time, until a body ends first."""
     for steps in itertools.count(1):
         canceller = CancelAfter(steps)
-        trio.lowlevel.add_instrument(canceller)
-        yield canceller.scope
-        trio.lowlevel.remove_instrument(canceller)
+        yield canceller.counting()
         if not canceller.scope.cancel_called:
             return

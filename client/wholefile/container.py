@@ -29,6 +29,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import CONTAINER_PIECE_BYTES, MIB
 from ...fs.ports.disk import File
+from ...fs.quick_lock import QuickLock
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
 from ..servers.future import settled
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -111,7 +112,7 @@ class Container:
         self.verified = True
         self.has_own_node = False
         self.on_deleted: Callable[[BackingFile], None] | None = None
-        self.write_lock = trio.Lock()
+        self.write_lock = QuickLock()
         """Held by a task that needs the data to stay unchanged."""
         self._watchers: tuple[Callable[[int, int], None], ...] = ()
 

@@ -12,7 +12,14 @@ goes through the offline log, which preserves both versions.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
+from contextlib import (
+    AbstractContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    nullcontext,
+    suppress,
+)
+from functools import partial
 
 import trio
 
@@ -22,6 +29,7 @@ from ...fs.limits import BUFFERED_FILE_MAX_BYTES, INLINE_MAX_BYTES, MERGED_MAX_B
 from ...fs.messages.meta import Node, Publish
 from ..coda.disconnected.records import LOCAL_VERSIONS, Doubt, Origin
 from ..file_io.file import File
+from ..servers.future import Future
 from ..servers.session import fenced
 from ..vfs.core import Core
 from .container import Container, checksum_of_all, checksum_read, copy_into, exactly
@@ -105,6 +113,20 @@ _NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})
 """Errors that mean that no metaserver or no chunkserver is reachable."""
 
 
+async def _complete(
+    publish: Callable[[], Awaitable[None]], locked: AsyncExitStack, done: Future[None]
+) -> None:
+    failure: TideError | None = TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
+    try:
+        async with locked:
+            await publish()
+        failure = None
+    except TideError as error:
+        failure = error
+    finally:
+        done.resolve(failure)
+
+
 class Publisher:
     """Publishes all files of a mount."""
 
@@ -128,6 +150,7 @@ class Publisher:
         self._writer = core.writer
         self._clock = core.clock
         self._files = core.files
+        self._nursery = core.backend.nursery
         self._uploads: dict[Container, Doubt] = {}
         self.bases = BaseVersions(core)
         self._tails = containers.tails
@@ -195,7 +218,19 @@ class Publisher:
     ) -> None:
         """Publish a container: every later open(2) sees its content. ``base`` and ``sync``: see
         ``Transfers.publish``."""
-        async with container.write_lock, self._uploading(container):
+        async with AsyncExitStack() as locked:
+            await locked.enter_async_context(container.write_lock)
+            publish = partial(self._publish, file, container, base=base, sync=sync)
+            if self._local is not None or self._tails.of(container) is None:
+                return await publish()
+            # Without an offline log, only the reply tells whether a tail must be sent again.
+            # So the task and the lock outlive a cancelled caller.
+            done: Future[None] = Future()
+            self._nursery.start_soon(_complete, publish, locked.pop_all(), done)
+        return await done
+
+    async def _publish(self, file: File, container: Container, *, base: int, sync: bool) -> None:
+        async with self._uploading(container):
             if not container.changed:
                 return
             if await self._store_locally(file, container, always=container in self._uploads):

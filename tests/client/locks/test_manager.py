@@ -262,8 +262,8 @@ async def test_an_interrupted_waiter_does_not_hold_the_lock(autojump_clock, clus
 async def test_a_lock_is_held_only_if_its_call_returned(autojump_clock, cluster, on, mode, lock):
     async with on(mode, mode) as (first, second):
         _, one, two = await open_both(first, second)
-        for scope in cancelled_at_each_step():
-            with scope:
+        for cancelled in cancelled_at_each_step():
+            with cancelled as scope:
                 await lock(first, one, A, wait=True)
             if not scope.cancelled_caught:
                 assert await refused(lock, second, two, A) is Code.WOULD_BLOCK
@@ -278,8 +278,8 @@ async def test_a_cancelled_call_releases_the_append_lock(autojump_clock, cluster
     async with on(mode, mode) as (first, second):
         inode, _, _ = await open_both(first, second)
         handle = (await first.open(inode, os.O_WRONLY | os.O_APPEND)).handle
-        for scope in cancelled_at_each_step():
-            with scope:
+        for cancelled in cancelled_at_each_step():
+            with cancelled:
                 if call == "append":
                     await first.write(handle, 0, b"x")
                 else:
