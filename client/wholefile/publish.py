@@ -221,10 +221,11 @@ class Publisher:
         async with AsyncExitStack() as locked:
             await locked.enter_async_context(container.write_lock)
             publish = partial(self._publish, file, container, base=base, sync=sync)
-            if self._local is not None or self._tails.of(container) is None:
+            is_offline = self._local is not None and self._local.emulates
+            if is_offline or self._tails.of(container) is None:
                 return await publish()
-            # Without an offline log, only the reply tells whether a tail must be sent again.
-            # So the task and the lock outlive a cancelled caller.
+            # Only the reply tells whether a tail must be sent again, so the task and the lock
+            # outlive a cancelled caller.
             done: Future[None] = Future()
             self._nursery.start_soon(_complete, publish, locked.pop_all(), done)
         return await done

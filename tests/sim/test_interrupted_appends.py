@@ -1,10 +1,11 @@
-"""An append reaches the file once, wherever a signal ends the call that publishes it."""
+"""An append reaches the file once, wherever a signal or a slow link interrupts its upload."""
 
 import os
 from functools import partial
 
 import pytest
 import trio
+from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.servers.future import settled
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.limits import KIB, LOCK_END
@@ -43,8 +44,52 @@ def test_a_publication_that_is_cancelled_at_each_step(mode, call, size):
             else:
                 await file.unlock(1, 0, LOCK_END, flock=True)
         await file.close()
+        assert user.vfs.core.meta.is_linked, "offline, locks exclude no other mount"
         await trio.sleep(3)
         assert (await other.read_all(PATH))[1] == expected
 
     for cancelled in cancelled_at_each_step():
         play(partial(scene, cancelled))
+
+
+@pytest.mark.parametrize("size", [full(1), 80 * KIB])
+@pytest.mark.parametrize("slow", ["c0", full("c0 c1")])
+def test_a_link_becomes_slow_at_each_step_of_two_appends(slow, size):
+    was_last = False
+
+    async def scene(stage: Stage) -> None:
+        nonlocal was_last
+        users = [await stage.mount(host, "coda") for host in ("c0", "c1")]
+        other = await stage.mount("c2")
+        file = await other.create(PATH, 0o644)
+        await file.write(0, b"o" * size)
+        await file.close()
+        files = [await user.open(PATH, os.O_WRONLY | os.O_APPEND) for user in users]
+        done = []
+
+        async def append(file, record) -> None:
+            await file.write(size, record)
+            await file.close()
+            done.append(record)
+
+        def order(wanted) -> None:
+            for host in slow.split():
+                stage.cluster.mounts[host].disconnection.order(wanted)
+
+        stage.nursery.start_soon(append, files[0], b"a")
+        stage.nursery.start_soon(append, files[1], b"b")
+        for _ in range(step):
+            await stage.seen(">", "c")
+        was_last = len(done) == 2
+        order(Order.WEAK)
+        await trio.sleep(3)
+        has_returned = b"a" in done
+        order(Order.NONE)
+        await trio.sleep(20)
+        assert (await other.read_all(PATH))[1][size:] in (b"ab", b"ba")
+        assert has_returned
+
+    step = 0
+    while not was_last:
+        play(scene)
+        step += 1

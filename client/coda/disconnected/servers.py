@@ -185,7 +185,7 @@ class DisconnectableServers:
         self._working: set[trio.CancelScope] = set()
         """Work that needs servers."""
         self._publishing: set[trio.CancelScope] = set()
-        """The part of that work that also ends with the session."""
+        """The part of that work that also ends with the session, or when emulation starts."""
         self._nursery: trio.Nursery | None = None
         self._replies: list[tuple[Request[Any], Message]] = []
         """The replies that have not been applied to the tree yet."""
@@ -271,6 +271,7 @@ class DisconnectableServers:
     def _switch_emulation(self, after: State, now_ns: int) -> None:
         self.mount().interrupted()
         if after.emulates:
+            self._cancel_publications()
             # requests in flight may still be applied in this session
             if not self._emulator.log.sender:
                 self._emulator.log.set_sender(self.remote_session)
@@ -618,7 +619,8 @@ class DisconnectableServers:
     @contextmanager
     def needs_servers(self, what: str, *, publishes: bool = False) -> Iterator[None]:
         """For work that needs the servers: NOT_CACHED as soon as the mount is disconnected.
-        ``publishes``: also when the session expires, as the machine may have slept for days."""
+        ``publishes``: also when emulation starts, and when the session expires, as the machine may
+        have slept for days."""
         scope = trio.CancelScope()
         self._working.add(scope)
         if publishes:
@@ -636,6 +638,10 @@ class DisconnectableServers:
         """Move the uploads in progress to the offline log, because the link is too slow."""
         if not self.emulates:
             self._enter(State.REINTEGRATING)
+
+    def _cancel_publications(self) -> None:
+        """Move the uploads in progress to the offline log. They need the servers' write leases and
+        append locks: those of the emulator exclude no other client."""
         for scope in self._publishing:
             scope.cancel()
 
@@ -792,8 +798,7 @@ class DisconnectableServers:
 
     def expired(self, session: int) -> None:
         self.mount().interrupted()
-        for scope in self._publishing:
-            scope.cancel()
+        self._cancel_publications()
         has_locks = self.mount().locks.held()
         if not self.emulates and has_locks and not self._remote.was_evicted(session):
             self._enter(State.REINTEGRATING)  # which requests the locks again
