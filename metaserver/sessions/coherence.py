@@ -502,20 +502,22 @@ class AppendHolders:
         self._leases = leases
         self._logged: dict[object, tuple[int, int]] = {}
         """The inode and the session of each lock request that is logged, but not applied."""
-        self._waiting: dict[object, int] = {}
-        """The inode of each request that has had to wait for a holder."""
+        self._waiting: dict[object, set[int]] = {}
+        """For each request that has had to wait, the inodes whose holders have delayed it."""
         self._ahead: dict[object, list[object]] = {}
         """For each lock request, the requests that were waiting when it arrived."""
 
     def delays(self, ticket: object, session: int, change: Change[Any]) -> bool:
         """Whether a change must wait."""
         if isinstance(change, SetLock) and self._is_append_without_leases(session, change):
-            waiting = [one for one, inode in self._waiting.items() if inode == change.inode]
+            waiting = [one for one, inodes in self._waiting.items() if change.inode in inodes]
             ahead = self._ahead.setdefault(ticket, waiting)
             is_behind = any(one in self._waiting for one in ahead)
             return is_behind and session not in self._holders(change.inode)
         if isinstance(change, SetAttributes | Commit | Publish | Punch) and change.size is not None:
             return self.excludes(ticket, session, change.inode)
+        if isinstance(change, Reintegrate) and change.guards is not None:  # it has no write leases
+            return any(self.delays(ticket, session, one.request) for one in change.changes)
         return False
 
     def excludes(self, ticket: object, session: int, inode: int) -> bool:
@@ -526,7 +528,7 @@ class AppendHolders:
             return False
         if self._leases.is_exclusive_elsewhere(holders[0], (inode,)):
             return False
-        self._waiting[ticket] = inode
+        self._waiting.setdefault(ticket, set()).add(inode)
         return True
 
     def is_requested(self, inode: int) -> bool:

@@ -1,4 +1,4 @@
-"""An append reaches the file once, wherever a signal or a slow link interrupts its upload."""
+"""An append reaches the file once, despite signals, slow links and other appenders."""
 
 import os
 from functools import partial
@@ -93,3 +93,66 @@ def test_a_link_becomes_slow_at_each_step_of_two_appends(slow, size):
     while not was_last:
         play(scene)
         step += 1
+
+
+def reintegrated_beside(mode, pause_s, size):
+    """The names of the files that have an offline append, which was sent beside other appends."""
+    names = []
+
+    async def scene(stage: Stage) -> None:
+        user, other = await stage.mount("c0", "coda"), await stage.mount("c1", mode)
+        file = await other.create(PATH, 0o644)
+        await file.write(0, b"o" * size)
+        await file.close()
+        ours, theirs = [await one.open(PATH, os.O_WRONLY | os.O_APPEND) for one in (user, other)]
+        parts = stage.cluster.mounts["c0"].disconnection
+        parts.order(Order.DISCONNECT)
+        await ours.write(size, b"a")
+        await ours.close()
+        parts.order(Order.NONE)
+        count = 0
+        while parts.local.log:
+            await theirs.write(size + count, b"b")
+            count += 1
+            await trio.sleep(pause_s)
+        await theirs.close()
+        reader = await stage.mount("c9")
+        assert (await reader.read_all(PATH))[1].count(b"b") == count
+        for entry in await reader.entries(()):
+            if entry.name.startswith(PATH[0]):
+                names.extend([entry.name] * (await reader.read_all((entry.name,)))[1].count(b"a"))
+        assert parts.local.conflicts.is_empty == (names == [PATH[0]])
+
+    play(scene)
+    return names
+
+
+@pytest.mark.parametrize("size", [1, 80 * KIB])
+@pytest.mark.parametrize("pause_s", [full(0.002), 0.03])
+@pytest.mark.parametrize("mode", ["nfs", "uncached", *map(full, ["strict", "afs", "coda"])])
+def test_an_offline_append_survives_beside_a_busy_appender(mode, pause_s, size):
+    assert len(reintegrated_beside(mode, pause_s, size)) == 1
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the merge loses each race")
+def test_an_offline_append_merges_beside_a_busy_appender():
+    assert reintegrated_beside("nfs", 0.03, 1) == [PATH[0]]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="only a reconnection releases it")
+def test_a_weakly_connected_mount_releases_its_append_lock():
+    waiting = trio.CancelScope(relative_deadline=90)
+
+    async def scene(stage: Stage) -> None:
+        user, other = await stage.mount("c0", "coda"), await stage.mount("c1")
+        await (await other.create(PATH, 0o644)).close()
+        ours, theirs = [await one.open(PATH, os.O_WRONLY | os.O_APPEND) for one in (user, other)]
+        await ours.write(0, b"a")
+        stage.nursery.start_soon(ours.fsync)
+        await stage.seen("c0>", "SetLock")
+        stage.cluster.mounts["c0"].disconnection.order(Order.WEAK)
+        with waiting:
+            await theirs.write(0, b"b")
+
+    play(scene)
+    assert not waiting.cancelled_caught
