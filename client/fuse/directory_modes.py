@@ -81,6 +81,8 @@ class DirectoryModes:
         async with self._opening:
             if name not in self.by_name:
                 await self._open(name)
+        if current.coherence is not None:
+            known = current.coherence.current(known)
         return await settled(self.cross(current, known))
 
     @property

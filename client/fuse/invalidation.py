@@ -71,7 +71,7 @@ class Removal(msgspec.Struct, eq=False):
     ``answered`` is set at its reply."""
 
     thread: int
-    name: tuple[int, bytes]
+    names: Sequence[tuple[int, bytes]]
     answered: trio.Event | None = None
 
 
@@ -120,8 +120,18 @@ class KernelCoherence:
         """The thread whose namespace change is being executed, until that change first waits."""
         self.created_files = CreatedFiles(self.replies)
         self._lookups = RepeatedLookups(self.replies)
+        self._removing: set[tuple[int, bytes]] = set()
+        """The names of unanswered removals. The kernel has one removal per directory at a time."""
+        self.epoch = 0
 
     # --- what the kernel may cache
+
+    def current(self, known: Known) -> Known:
+        """A reply, without its times to live if an invalidation may have overtaken it. That
+        invalidation found no record of the reply, and so sent no notification."""
+        if known.epoch == self.epoch or self.cached.is_immutable:
+            return known
+        return replace(known, attributes_ttl_ms=0, entry_ttl_ms=0)
 
     def name_ttl_ms(self, directory: int, *, listed: bool = False) -> int:
         """How long the kernel may cache names in a directory. Caching costs more than it saves if
@@ -149,7 +159,8 @@ class KernelCoherence:
         live only then."""
         inode = known.attributes.inode
         is_repeated = self._inodes.get(inode, NOTHING).lookups > 0
-        if is_repeated and self.has_other_pages(inode, known.attributes.data_version):
+        drops_pages = is_repeated and self.has_other_pages(inode, known.attributes.data_version)
+        if drops_pages or (directory, name) in self._removing:
             known = replace(known, entry_ttl_ms=0)
         return self._entry(thread, directory, name, known, is_repeated)
 
@@ -172,6 +183,7 @@ class KernelCoherence:
     ) -> Known:
         """Let the kernel cache a name only if the thread's processing of the reply can be
         tracked. A name that is new to the kernel needs this only if ``notifies_unordered``."""
+        known = self.current(known)
         if known.entry_ttl_ms and not self.cached.is_immutable:
             is_ordered = not (is_repeated or self._kernel.notifies_unordered)
             if thread and (is_ordered or self._lookups.note(directory, thread)):
@@ -313,6 +325,7 @@ class KernelCoherence:
     def forget(self, inodes: Iterable[int]) -> Awaitable[None] | None:
         """Invalidate everything that the kernel has cached for these inodes. If an awaitable is
         returned, the invalidation is complete only after it has been awaited."""
+        self.epoch += 1
         late, emptied = [], {}
         for inode in inodes:
             record = self._inodes.get(inode) or KernelInode()
@@ -336,6 +349,7 @@ class KernelCoherence:
     def forget_all(self, opened: Iterable[int]) -> None:
         """Invalidate all the kernel's caches. Replies in flight are invalidated a moment later. The
         pages of files that are not ``opened`` are checked at the next open."""
+        self.epoch += 1
         for inode in opened:
             self._drop_all_sent(inode)
         self.invalidate_pages(*(inode for inode, one in self._inodes.items() if one.listing))
@@ -352,6 +366,7 @@ class KernelCoherence:
     def changing(self, inodes: Iterable[int]) -> None:
         """Invalidate the attributes of inodes that this mount is changing, since other mounts may
         see the change before the kernel gets the reply."""
+        self.epoch += 1
         for inode in inodes:
             if self._inodes.get(inode, NOTHING).attributes:
                 self._invalidate_attributes(inode)
@@ -368,6 +383,7 @@ class KernelCoherence:
         """Invalidate a directory's attributes after a namespace change. The kernel does so itself
         when the changing thread processes the reply, so a notification is needed only if another
         thread sends a request first."""
+        self.epoch += 1
         if self._changing_thread:
             self._dispatcher.implied[directory] = self._changing_thread, self.changing
         else:
@@ -421,6 +437,7 @@ class KernelCoherence:
     # --- directory barriers
 
     def _close(self, directory: int) -> _Barrier:
+        self.epoch += 1
         self._invalidate_attributes(directory)  # the kernel may have them with a time to live of 0
         barrier = self._barriers.get(directory)
         if barrier is None:
@@ -429,7 +446,7 @@ class KernelCoherence:
 
     def begin_removal(self, thread: int, names: Sequence[tuple[int, bytes]]) -> Removal:
         """Record that a thread removes these names, or renames the first to the second."""
-        removal, is_cached = Removal(thread, names[0]), False
+        removal, is_cached = Removal(thread, names), False
         if len(names) > 1:
             self._lookups.moved([directory for directory, _ in names])
         for directory, name in names:
@@ -444,9 +461,16 @@ class KernelCoherence:
             self.replies.sent(thread)
         return removal
 
+    def removal_waits(self, removal: Removal) -> None:
+        """Record that a removal has to wait. Its names must not become cached meanwhile, since
+        only the names that were cached at its start have closed a barrier."""
+        removal.answered = trio.Event()
+        self._removing.update(removal.names)
+
     def end_removal(self, removal: Removal) -> None:
         """Record the reply to a removal that had to wait."""
         assert removal.answered is not None
+        self._removing.difference_update(removal.names)
         self.replies.sent(removal.thread)
         removal.answered.set()
 
@@ -511,7 +535,7 @@ class KernelCoherence:
         too, since the remover holds the directory until then."""
 
         async def expire() -> None:
-            await self._kernel.send_from_thread([notify.expire_name(*removal.name)])
+            await self._kernel.send_from_thread([notify.expire_name(*removal.names[0])])
             nursery.cancel_scope.cancel()
 
         if removal.answered is not None:

@@ -47,6 +47,8 @@ class Known(msgspec.Struct, frozen=True):
     entry_ttl_ms: int
     node: int = 0
     """Set by a driver: the node id by which the kernel knows the inode, if it differs."""
+    epoch: int = 0
+    """``LeasedCaches.epoch`` when the times to live were determined."""
 
 
 class BackingFile(Protocol):
@@ -359,6 +361,10 @@ MIXED = -1
 
 class LeasedCaches(Protocol):
     """The kernel's caches in a mode with leases, which are invalidated before a lease ends."""
+
+    epoch: int
+    """Advances whenever attributes or names may have become uncacheable. A task can receive a
+    ``Known`` after a later recall or change, so its times to live hold only in its epoch."""
 
     def may_cache_attributes(self, inode: int, version: int) -> bool:
         """Whether the kernel may now cache the attributes of an inode at this data version."""

@@ -299,7 +299,7 @@ class Metadata:
         KERNEL_LEASE_MARGIN_MS. A name needs the lease of its inode too, since only a lookup makes
         the kernel check a new owner.
         """
-        attributes = cached.attributes
+        attributes, epoch = cached.attributes, 0
         if parent is not None:
             name_ttl_ms = self.name_ttl_ms(parent, self._clock.monotonic_ns())
         ttl_ms = (self.attributes.valid_ns(cached) if valid_ns is None else valid_ns) // NS_PER_MS
@@ -309,13 +309,14 @@ class Metadata:
             if ttl_ms <= 0 and not self.attributes.is_leased(inode):
                 name_ttl_ms = 0
             kernel, file_cache = self._kernel.leased, self._file_cache
+            epoch = 0 if kernel is None else kernel.epoch
             if (
                 kernel is None
                 or (file_cache is not None and file_cache.is_old_open(inode, version))
                 or not kernel.may_cache_attributes(inode, version)
             ):
                 ttl_ms = 0
-        return Known(self._shown(attributes), max(ttl_ms, 0), name_ttl_ms)
+        return Known(self._shown(attributes), max(ttl_ms, 0), name_ttl_ms, 0, epoch)
 
     def known_all(
         self, parent: int | None, entries: Sequence[DirectoryEntry]

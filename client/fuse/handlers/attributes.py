@@ -92,8 +92,7 @@ class AttributeHandlers:
             return self._getattr_at_barrier(coherence, header, arguments)
         is_for_io = arguments[0] & o.GETATTR_FH != 0
         has_new_size = coherence.sizes.is_new(known.attributes, header[PID], is_for_io=is_for_io)
-        if has_new_size:
-            known = _uncached(known)
+        known = _uncached(known) if has_new_size else coherence.current(known)
         is_admitted = coherence.admit_attributes(header[NODEID], known)
         if not is_for_io and coherence.sizes.sends_permissions(header[NODEID], header[PID]):
             return known if is_admitted else _uncached(known)

@@ -195,7 +195,7 @@ class NameHandlers:
         if removing is None:
             coherence.removed(names, is_exchange=is_exchange)
             return None
-        removal.answered = trio.Event()
+        coherence.removal_waits(removal)
         removing = then(
             removing,
             lambda _: coherence.removed(names, is_exchange=is_exchange),

@@ -55,8 +55,9 @@ class Kernel:
             self.told.append(notice)
 
 
-def known(inode: int) -> Known:
-    return Known(Attributes(inode, Kind.FILE, 0o644, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1), 5_000, 9_000)
+def known(inode: int, epoch: int = 0) -> Known:
+    attributes = Attributes(inode, Kind.FILE, 0o644, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1)
+    return Known(attributes, 5_000, 9_000, epoch=epoch)
 
 
 @pytest.fixture
@@ -144,8 +145,8 @@ async def test_unordered_notifications_wait_until_all_replies_are_processed(
     assert await leases.enter(ROOT, ONE), "he holds the directory until then"
     kernel.notifies_unordered = True
     acts = [
-        lambda: leases.looked_up(ONE, ROOT, b"found", known(21)),
-        lambda: leases.created(ONE, ROOT, b"made", known(22)),
+        lambda: leases.looked_up(ONE, ROOT, b"found", known(21, leases.epoch)),
+        lambda: leases.created(ONE, ROOT, b"made", known(22, leases.epoch)),
         lambda: leases.listed(ONE, ROOT, SimpleNamespace(inodes=[23], names={b"listed": 23})),
     ]
     for act in acts:
@@ -159,7 +160,7 @@ async def test_unordered_notifications_wait_until_all_replies_are_processed(
         hears.set()
         await trio.testing.wait_all_tasks_blocked()
         assert len(kernel.told) == 1
-    assert leases.created(0, ROOT, b"unseen", known(24)).entry_ttl_ms == 0
+    assert leases.created(0, ROOT, b"unseen", known(24, leases.epoch)).entry_ttl_ms == 0
 
 
 def test_the_version_of_a_kernel():
@@ -175,6 +176,23 @@ async def test_attributes_of_a_new_inode_are_not_cached(kernel, leases):
     assert leases.admit_attributes(20, known(20))
     leases.changing([20, 20])
     assert kernel.told == [notify.invalidate_attributes(20)]
+
+
+@pytest.mark.parametrize(
+    "overtake",
+    [
+        lambda leases: leases.forget([20]),
+        lambda leases: leases.forget_all([]),
+        lambda leases: leases.changing([20]),
+        lambda leases: leases.change(ONE, leases.names_changed, ROOT),
+        lambda leases: leases.expire_names([(ROOT, b"folder")]),
+    ],
+)
+async def test_an_overtaken_reply_is_not_cached(leases, overtake):
+    late = known(20, leases.epoch)
+    overtake(leases)
+    reply = leases.looked_up(OTHER, ROOT, b"new", late)
+    assert reply.attributes_ttl_ms == reply.entry_ttl_ms == 0
 
 
 async def test_a_thread_that_may_wait_for_pages_gets_no_dentry_timeout(leases):

@@ -14,6 +14,8 @@ ROOT = 1
 class Leased:
     """Fake kernel caches that record invalidations in order with the requests to the servers."""
 
+    epoch = 0
+
     def __init__(self, calls):
         self.told = calls
         self.closed = set()
