@@ -11,6 +11,7 @@
 import logging
 from collections import Counter
 from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any
 
@@ -59,6 +60,8 @@ ATTEMPTS_MAX = 8
 """A change that loses a race with other clients this many times becomes a conflict."""
 PAUSE_MS = 5
 """The pause after a lost race; each further pause is twice as long."""
+APPEND_LOCK_TIMEOUT_MS = 5_000
+"""How long a merge delays the rest of the log for the append lock."""
 NO_SPACE = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
 OUTDATED = frozenset(
     {
@@ -114,8 +117,23 @@ class Sender:
             return plan(self._setting, state, facts, self._units(state, window, is_due), before)
 
         inodes = {one for item in items for one in inodes_of(item.change, item.request)}
-        await self._attempt(await self._survey.plan(inodes, planner))
+        async with AsyncExitStack() as held:
+            if items[0].change.is_append and self._attempts[items[0].number]:
+                await self._stop_appends(items[0].subject, held)
+            made, lost_race = await self._survey.plan(inodes, planner), self._survey.lost_race
+            if lost_race and made.steps and made.steps[0].change not in self._setting.contended:
+                await self._refused(made, lost_race, trio.current_time())
+            else:
+                await self._attempt(made)
         return True
+
+    async def _stop_appends(self, inode: int, held: AsyncExitStack) -> None:
+        """Try to take the append lock for a merge, which would lose every race with a busy
+        appender. The guards make the transaction safe without the lock too."""
+        core, remote = self._core, self._setting.numbers.to_remote(inode)
+        with trio.move_on_after(APPEND_LOCK_TIMEOUT_MS / 1000), suppress(TideError):
+            file = core.files.get((await core.metadata.fetch(remote)).attributes)
+            await held.enter_async_context(core.locks.appender.stopped(file))
 
     async def compare_open(self, files: FileSet) -> None:
         """Fork an open set at once if it has changed remotely, because the program's next write

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from ....fs.attributes import Attributes, Kind
-from ....fs.errors import TideError
+from ....fs.errors import Code, TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.meta import ReadLink
 from ...wholefile.workers import each
@@ -27,6 +27,8 @@ class Survey:
         self, queries: Queries, uploads: Uploads, local: Cache, numbers: InodeNumbers
     ) -> None:
         self.facts = Facts()
+        self.lost_race: TideError | None = None
+        """Set if a remote file changed while it was compared for the last plan."""
         self._queries = queries
         self._uploads = uploads
         self._log, self._tree = local.log, local.tree
@@ -37,7 +39,7 @@ class Survey:
 
     async def plan(self, inodes: Iterable[int], planner: Callable[[Facts], Plan]) -> Plan:
         """Call the planner until it has no questions. ``inodes``: local inodes that it needs."""
-        facts = self.facts
+        facts, self.lost_race = self.facts, None
         facts.answers.clear()
         known = (one for one in inodes if not self._numbers.is_local_only(one))
         await self._fetch(map(self._numbers.to_remote, known))
@@ -122,6 +124,8 @@ class Survey:
         except TideError as error:
             if error.code in UNREACHABLE:
                 raise
+            if error.code is Code.LAYOUT_CHANGED:
+                self.lost_race = error
             # What cannot be read counts as different. If the inode is gone, its guard fails.
             self.facts.answers[question] = {} if kind is Ask.XATTRS else False
 
