@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ....fs.errors import Code, TideError
-from ....fs.messages.locks import GetSessionLocks, LockAnswer, SetLock, Unlock, Withdraw
+from ....fs.messages.locks import GetSessionLocks, LockAnswer, LockKind, SetLock, Unlock, Withdraw
 from ...servers.interface import HeldLocks, MetaServers
 from .inode_numbers import InodeNumbers
 from .local_locks import LocalLocks
@@ -105,6 +105,25 @@ class LockTransfer:
                     raise
             else:
                 self._agreed = _Agreed(session, held, remote_requests, answers)
+
+    async def release_unused(self, *, is_log_empty: bool) -> None:
+        """Release on the servers what the mount has released during emulation. An application's
+        lock remains until the log is empty, so that its next holder sees the changes. Only the task
+        that calls ``agree`` may call this, or the mount could reconnect and lock meanwhile."""
+        if self._agreed is not None or not self._remote_locks:
+            return
+        in_use = self._numbers.to_servers(self._locks().held() + self._locks().wanted())
+        holders = {(one.inode, one.kind, one.owner) for one in in_use}
+        retained = [
+            one
+            for one in self._remote_locks
+            if (one.inode, one.kind, one.owner) in holders
+            or not (is_log_empty or one.kind is LockKind.APPEND)
+        ]
+        if retained != self._remote_locks:
+            await self._remote.settled()
+            await self._release_old(self._remote.session, retained)
+            self._remote_locks = retained
 
     async def _release_old(self, session: int, held: list[SetLock]) -> None:
         old = [request for request in self._remote_locks if request not in held]

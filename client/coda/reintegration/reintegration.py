@@ -110,6 +110,8 @@ class Reintegration:
         """Send changes whenever possible, forever."""
         while True:
             self._warn()
+            if not self.is_suspended:
+                await self._servers.release_unused_locks()
             if not self._local.log:
                 self._servers.connectivity.is_flushing, self.failure = False, ""
             if not self._may_send():
@@ -154,6 +156,7 @@ class Reintegration:
             await self._record_sender(core.meta.session)
             await channel.recover()
             ledger.settle(await in_doubt.settle(core.meta, local, self._servers.numbers))
+            await self._servers.release_unused_locks()
             await self.pauses.retry_due(queries)
             is_busy = await sender.send(self._is_due)
             self._sent, self.failure = ledger.done, ""
