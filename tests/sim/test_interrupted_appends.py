@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 import trio
-from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order
+from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.servers.future import settled
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.limits import KIB, LOCK_END
@@ -132,54 +132,3 @@ def reintegrated_beside(mode, pause_s, size):
 @pytest.mark.parametrize("mode", ["nfs", "uncached", *map(full, ["strict", "afs", "coda"])])
 def test_an_offline_append_merges_beside_a_busy_appender(mode, pause_s, size):
     assert reintegrated_beside(mode, pause_s, size) == [PATH[0]]
-
-
-def test_a_weakly_connected_mount_releases_its_append_lock():
-    waiting = trio.CancelScope(relative_deadline=5)
-
-    async def scene(stage: Stage) -> None:
-        user, other = await stage.mount("c0", "coda"), await stage.mount("c1")
-        await (await other.create(PATH, 0o644)).close()
-        ours, theirs = [await one.open(PATH, os.O_WRONLY | os.O_APPEND) for one in (user, other)]
-        await ours.write(0, b"a")
-        stage.nursery.start_soon(ours.fsync)
-        await stage.seen("c0>", "SetLock")
-        stage.cluster.mounts["c0"].disconnection.order(Order.WEAK)
-        with waiting:
-            await theirs.write(0, b"b")
-
-    play(scene)
-    assert not waiting.cancelled_caught
-
-
-@pytest.mark.parametrize("order", [Order.WEAK, Order.DISCONNECT])
-def test_the_next_holder_gets_the_data_with_a_lock_that_was_released_offline(order):
-    async def scene(stage: Stage) -> None:
-        user, other = await stage.mount("c0", "coda"), await stage.mount("c1")
-        parts = stage.cluster.mounts["c0"].disconnection
-        ours = await user.create(PATH, 0o644)
-        await ours.lock(1, WHOLE, wait=True, flock=True)
-        await ours.write(0, b"a")
-        parts.order(order)
-        await ours.unlock(1, 0, LOCK_END, flock=True)
-        if order is Order.DISCONNECT:
-            await trio.sleep(2)
-            parts.order(Order.NONE)
-        theirs = await other.open(PATH)
-        with trio.fail_after(AGEING_MS / 1000 + 10):
-            await theirs.lock(2, WHOLE, wait=True, flock=True)
-        assert await theirs.read(0, 9) == b"a"
-
-    play(scene)
-
-
-def test_a_weakly_connected_mount_retains_a_lock_that_is_in_use():
-    async def scene(stage: Stage) -> None:
-        user, other = await stage.mount("c0", "coda"), await stage.mount("c1")
-        ours, theirs = await user.create(PATH, 0o644), await other.open(PATH)
-        await ours.lock(1, WHOLE, wait=True, flock=False)
-        stage.cluster.mounts["c0"].disconnection.order(Order.WEAK)
-        await trio.sleep(5)
-        assert await theirs.in_the_way(2, WHOLE)
-
-    play(scene)

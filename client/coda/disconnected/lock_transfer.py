@@ -8,9 +8,11 @@ from typing import NamedTuple
 
 from ....fs.errors import Code, TideError
 from ....fs.messages.locks import GetSessionLocks, LockAnswer, LockKind, SetLock, Unlock, Withdraw
+from ...locks.table import Holder
 from ...servers.interface import HeldLocks, MetaServers
 from .inode_numbers import InodeNumbers
 from .local_locks import LocalLocks
+from .offline_log import OfflineLog
 from .orphans import Orphans
 
 log = logging.getLogger(__name__)
@@ -49,13 +51,15 @@ class LockTransfer:
         self._remote_locks: list[SetLock] = []
         """Locks that an earlier connection may have left on the servers, with the inode numbers of
         that time: a conflict moves an open file to another inode."""
+        self._unused_since: dict[Holder, int] = {}
+        """Their holders that hold no lock now, each with the end of the log when that was seen."""
         self._agreed: _Agreed | None = None
         """The servers' replies for the locally held locks."""
 
     def take(self, session: int) -> None:
         """Move the locks to the emulator."""
         held = self._locks().held()
-        self._agreed, self._is_local = None, True
+        self._agreed, self._is_local, self._unused_since = None, True, {}
         self._local.begin(session, held)
         self._remote_locks = self._numbers.to_servers(held + self._locks().wanted())
         self._locks().moved(session, [])
@@ -106,21 +110,23 @@ class LockTransfer:
             else:
                 self._agreed = _Agreed(session, held, remote_requests, answers)
 
-    async def release_unused(self, *, is_log_empty: bool) -> None:
+    async def release_unused(self, changes: OfflineLog) -> None:
         """Release on the servers what the mount has released during emulation. An application's
-        lock remains until the log is empty, so that its next holder sees the changes. Only the task
+        lock remains until the earlier changes have left the log, for its next holder. Only the task
         that calls ``agree`` may call this, or the mount could reconnect and lock meanwhile."""
         if self._agreed is not None or not self._remote_locks:
             return
         in_use = self._numbers.to_servers(self._locks().held() + self._locks().wanted())
-        holders = {(one.inode, one.kind, one.owner) for one in in_use}
-        retained = [
-            one
-            for one in self._remote_locks
-            if (one.inode, one.kind, one.owner) in holders
-            or not (is_log_empty or one.kind is LockKind.APPEND)
-        ]
-        if retained != self._remote_locks:
+        unused = {*map(_holder, self._remote_locks)} - {*map(_holder, in_use)}
+        self._unused_since = {one: self._unused_since.get(one, changes.end) for one in unused}
+        first = next((number for number, _ in changes.all()), changes.end)
+        free = {
+            holder
+            for holder, since in self._unused_since.items()
+            if since <= first or holder.kind is LockKind.APPEND
+        }
+        retained = [one for one in self._remote_locks if _holder(one) not in free]
+        if free:
             await self._remote.settled()
             await self._release_old(self._remote.session, retained)
             self._remote_locks = retained
@@ -161,3 +167,7 @@ class LockTransfer:
         self._keep_local(session)
         answers = [] if agreed is None else zip(agreed.held, agreed.answers, strict=True)
         self._locks().moved(session, list(answers))
+
+
+def _holder(request: SetLock) -> Holder:
+    return Holder(request.inode, request.kind, request.owner)

@@ -328,7 +328,7 @@ class DisconnectableServers:
         """See ``LockTransfer.release_unused``. After an error, the next call tries again."""
         if self.state in (State.WEAK, State.REINTEGRATING):
             try:
-                await self._lock_transfer.release_unused(is_log_empty=not self._emulator.log)
+                await self._lock_transfer.release_unused(self._emulator.log)
             except TideError as error:
                 log.info("unused locks cannot be released yet: %s", error)
 
