@@ -8,7 +8,6 @@ from typing import NamedTuple
 
 from ....fs.errors import Code, TideError
 from ....fs.messages.locks import GetSessionLocks, LockAnswer, LockKind, SetLock, Unlock, Withdraw
-from ...locks.table import Holder
 from ...servers.interface import HeldLocks, MetaServers
 from .inode_numbers import InodeNumbers
 from .local_locks import LocalLocks
@@ -51,7 +50,7 @@ class LockTransfer:
         self._remote_locks: list[SetLock] = []
         """Locks that an earlier connection may have left on the servers, with the inode numbers of
         that time: a conflict moves an open file to another inode."""
-        self._unused_since: dict[Holder, int] = {}
+        self._unused_since: dict[tuple[int, LockKind, int], int] = {}
         """Their holders that hold no lock now, each with the end of the log when that was seen."""
         self._agreed: _Agreed | None = None
         """The servers' replies for the locally held locks."""
@@ -121,9 +120,9 @@ class LockTransfer:
         self._unused_since = {one: self._unused_since.get(one, changes.end) for one in unused}
         first = next((number for number, _ in changes.all()), changes.end)
         free = {
-            holder
-            for holder, since in self._unused_since.items()
-            if since <= first or holder.kind is LockKind.APPEND
+            (inode, kind, owner)
+            for (inode, kind, owner), since in self._unused_since.items()
+            if since <= first or kind is LockKind.APPEND
         }
         retained = [one for one in self._remote_locks if _holder(one) not in free]
         if free:
@@ -169,5 +168,5 @@ class LockTransfer:
         self._locks().moved(session, list(answers))
 
 
-def _holder(request: SetLock) -> Holder:
-    return Holder(request.inode, request.kind, request.owner)
+def _holder(request: SetLock) -> tuple[int, LockKind, int]:
+    return request.inode, request.kind, request.owner
