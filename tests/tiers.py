@@ -13,7 +13,7 @@ SERVER_PROCESSES = "_clean_machine"
 
 def is_full_only(item):
     """Whether ``make test`` leaves a test out."""
-    if item.get_closest_marker("slow") or item.get_closest_marker("full"):
+    if any(map(item.get_closest_marker, ("slow", "full", "exhaustive"))):
         return True
     return SERVER_PROCESSES in item.fixturenames and not item.get_closest_marker("smoke")
 
@@ -21,6 +21,11 @@ def is_full_only(item):
 def full(value):
     """A parameter that only ``make test-full`` runs."""
     return pytest.param(value, marks=pytest.mark.full)
+
+
+def exhaustive(value):
+    """A parameter that only ``make test-exhaustive`` runs."""
+    return pytest.param(value, marks=pytest.mark.exhaustive)
 
 
 def seeds(count, *, quick):
