@@ -7,7 +7,6 @@ import shutil
 import signal
 import subprocess
 from contextlib import suppress
-from itertools import cycle
 from pathlib import Path
 
 import pytest
@@ -88,44 +87,30 @@ def test_a_write_of_another_mode_is_seen_too(make_cluster):
 def test_a_flipped_bit_is_never_read(make_cluster, noise, wait_until):
     cluster = make_cluster(chunkservers=3, replicas=3)
     point = cluster.mount()
-    content = noise(1_000_000)
-    with open(point / "file", "wb") as handle:
-        handle.write(content)
-        handle.flush()
-        os.fsync(handle.fileno())
-    # Each session has its own order of replicas, so they are damaged in turn until one is read.
-    damaged = []
-
-    def reported():
-        return [text for text in cluster.status()["problems"] if "bad block" in text]
-
-    for name in cycle(("chunk-1", "chunk-2", "chunk-3")):
-        cluster.umount(point)
-        cluster.down()
-        for one in (*damaged[-1:], name):  # also repair the previous replica, which was not read
-            flip_a_bit(cluster.directory / one)
-        damaged.append(name)
-        cluster.up()
-        point = cluster.mount()
-        assert (point / "file").read_bytes() == content, f"with a bit flipped on {name}"
-        if ", block at " in (cluster.directory / name / "log").read_text():
-            break
-    told = wait_until(reported)
-    assert f"on {damaged[-1]}," in told[0]
+    # Each chunk has its own order of replicas, so a third of the reads begin at the damaged one.
+    contents = {str(number): noise(200_000) for number in range(48)}
+    for name, content in contents.items():
+        (point / name).write_bytes(content)
+    cluster.umount(point)
+    cluster.down()
+    replicas = list(cluster.directory.glob("chunk-2/data/chunks/*/*"))
+    assert len(replicas) == len(contents)
+    for path in replicas:
+        flip_a_bit(path, 65_536 + 100_000)
+    cluster.up()
+    point = cluster.mount()
+    for name, content in contents.items():
+        assert (point / name).read_bytes() == content
+    told = wait_until(lambda: [one for one in cluster.status()["problems"] if "bad block" in one])
+    assert "on chunk-2," in told[0]
     assert "offset" in told[0]
 
 
-def flip_a_bit(directory):
-    """Flip a bit in the data of the only large chunk file of a chunkserver."""
-    (path,) = [
-        path
-        for path in directory.glob("data/chunks/*/*")
-        if path.is_file() and path.stat().st_size > 500_000
-    ]
+def flip_a_bit(path, offset):
     with open(path, "r+b") as file:
-        file.seek(65_536 + 400_000)
+        file.seek(offset)
         (byte,) = file.read(1)
-        file.seek(65_536 + 400_000)
+        file.seek(offset)
         file.write(bytes([byte ^ 0x10]))
 
 
