@@ -20,7 +20,9 @@ help:
 	@echo 'make mount      set up what is missing, then mount $(DIR) on $(MNT)'
 	@echo 'make umount     unmount $(MNT)'
 	@echo 'make test       the quick tier of tests (with real mounts where there is a /dev/fuse)'
-	@echo 'make test-full  all tests on this machine'
+	@echo 'make test-full  the full tier: AREA=client runs one part of tests/, and RESUME=1 continues a run'
+	@echo 'make test-exhaustive  the complete enumerations, which take hours; also with AREA and RESUME'
+	@echo 'make test-readme      the commands of the README, in a copy of this tree'
 	@echo 'make test-guest reboots, suspend and older kernels, in an emulated Debian (root)'
 	@echo 'make check      style, types, import rules, and the manual'
 	@echo 'make docs       build the manual as a site in build/site'
@@ -49,10 +51,17 @@ umount: $(READY)
 # tests/conftest.py distributes the tests.
 WORKERS ?= 4
 PYTEST = $(BIN)/pytest --numprocesses $(WORKERS) --dist loadgroup --no-loadscope-reorder \
-    --durations 25 --junitxml build/$@.xml
+    --durations 25 --junitxml build/$@.xml --journal=build/$@.journal \
+    $(if $(filter-out 0,$(RESUME)),--resume) $(addprefix tests/,$(AREA:tests/%=%))
+
+# `make check` runs the tests that only read the source and the manual.
+STATIC_TESTS := tests/tidy tests/docs/test_reference.py tests/docs/test_pages.py
 
 test: $(READY_TO_TEST)
-	$(PYTEST) -m 'not full'
+	$(PYTEST) --tier=quick $(STATIC_TESTS:%=--ignore=%)
+
+test-readme: $(READY_TO_TEST)
+	$(BIN)/pytest tests/docs/test_readme.py -k root
 
 # Debian's rclone is too old, so the programs of conda-forge come first. Each test that passes
 # deletes its directory at once, because the logs of all clusters would take about 30 GiB.
@@ -63,7 +72,10 @@ test-full: $(READY_TO_TEST_FULL)
 	@PYTHON=$(BIN)/python deploy/system-packages prometheus build/prometheus
 	@PYTHON=$(BIN)/python deploy/system-packages postgresql build/postgresql
 	@PYTHON=$(BIN)/python deploy/system-packages conda "$(CURDIR)/build/conda"
-	$(PYTEST) -o tmp_path_retention_policy=failed
+	$(PYTEST) --tier=full -o tmp_path_retention_policy=failed
+
+test-exhaustive: $(READY_TO_TEST)
+	$(PYTEST) --tier=exhaustive -o tmp_path_retention_policy=failed
 
 test-guest: export PATH := $(PATH):/usr/sbin
 test-guest: $(READY_TO_TEST)
@@ -76,7 +88,7 @@ check: $(READY_TO_TEST) build/import/tidefs
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy $$($(BIN)/python tests/tidy/packages.py)
 	$(BIN)/lint-imports --no-logo
-	$(BIN)/pytest tests/docs/test_reference.py tests/docs/test_pages.py
+	$(BIN)/pytest $(STATIC_TESTS)
 	$(BIN)/mkdocs build --strict
 
 docs: $(READY_TO_TEST)
@@ -136,4 +148,4 @@ $(READY_TO_TEST_FULL): $(READY_TO_TEST)
 	@deploy/install-into $(BIN)/python '.[test,test-full]'
 	@touch $@
 
-.PHONY: help mount mounted umount test test-full test-guest check docs reference csi-spec simulate soak campaign bench
+.PHONY: help mount mounted umount test test-readme test-full test-exhaustive test-guest check docs reference csi-spec simulate soak campaign bench

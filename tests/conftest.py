@@ -19,7 +19,16 @@ from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.commands.status import build_report, json_of
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
-from tidefs.tests import internal_errors, isolation, patient_clock, tiers, waiting
+from tidefs.fs.process.process import tune_memory
+from tidefs.tests import (
+    fork_server,
+    internal_errors,
+    isolation,
+    journal,
+    patient_clock,
+    tiers,
+    waiting,
+)
 from tidefs.tests.depth import DEPTH
 from tidefs.tests.watchdog import Watch, cut_off, fuse_mounts
 from trio._core import _run as trio_loop
@@ -164,7 +173,7 @@ class LiveCluster:
 
     def status(self):
         """The output of ``tidefs status --json``. For the current release it is computed in this
-        process, because starting a process takes 0.4 s of CPU time."""
+        process, because tests poll it."""
         if self.release is not None:
             return json.loads(self.call("status", self.directory, "--json", check=False).stdout)
         with ThreadPoolExecutor(1) as thread:  # the caller may be within trio.run
@@ -264,11 +273,27 @@ WATCH = pytest.StashKey[Watch]()
 RUN = pytest.StashKey[isolation.Run]()
 
 
+def pytest_addoption(parser):
+    parser.addoption("--tier", choices=tiers.TIERS, help="run only the tests of this tier")
+    parser.addoption("--journal", type=os.path.abspath, help="record the cases that pass")
+    parser.addoption("--resume", action="store_true", help="omit the cases in the --journal")
+
+
 @pytest.hookimpl(tryfirst=True)  # before pytest reads the option `basetemp`
 def pytest_configure(config):
     """Isolate the run, and start the watchdog: pytest-timeout cannot interrupt a thread that blocks
     in the kernel."""
-    if not hasattr(config, "workerinput"):  # a worker of xdist inherits the isolation
+    tune_memory()
+    is_worker = hasattr(config, "workerinput")
+    if config.option.journal:
+        if not is_worker:
+            journal.open_for_run(Path(config.option.journal), resume=config.option.resume)
+        config.pluginmanager.register(
+            journal.Recorder(Path(config.option.journal), tiers.has_budget)
+        )
+    elif config.option.resume:
+        raise pytest.UsageError("--resume needs --journal")
+    if not is_worker:  # a worker of xdist inherits the isolation
         run = config.stash[RUN] = isolation.Run()
         config.add_cleanup(run.close)
         config.option.basetemp = config.option.basetemp or run.directory / "t"
@@ -280,6 +305,8 @@ def pytest_configure(config):
 
 
 def pytest_sessionfinish(session):
+    if session.config.option.resume and session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        session.exitstatus = pytest.ExitCode.OK  # all have passed
     if RUN in session.config.stash:
         session.config.stash[RUN].has_failed = session.testsfailed > 0
 
@@ -287,6 +314,18 @@ def pytest_sessionfinish(session):
 @pytest.fixture(scope="session", autouse=True)
 def _mounts_are_watched(request, tmp_path_factory):
     request.config.stash[WATCH].mounts_are_below(tmp_path_factory.getbasetemp())
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _processes_are_forked():
+    with fork_server.start():
+        yield
+
+
+@pytest.fixture
+def own_children(monkeypatch):
+    """Execute processes instead of forking them, for a test that needs their real parent."""
+    monkeypatch.setenv("FORK", "0")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -322,18 +361,27 @@ def shares_with_its_module(item):
     return any(one.scope == "module" for found in fixtures for one in found)
 
 
-@pytest.hookimpl(tryfirst=True)  # before -m selects by the marker `full`
+def deselect(config, items):
+    """Remove the cases of other tiers, and those that a resumed run has passed."""
+    chosen = tiers.select(config.option.tier, items) if config.option.tier else set(items)
+    if config.option.resume:
+        passed = {result.case for result in journal.read(Path(config.option.journal))}
+        chosen = {item for item in chosen if journal.case_of(item) not in passed}
+    config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
+    items[:] = [item for item in items if item in chosen]
+
+
+@pytest.hookimpl(tryfirst=True)  # before xdist reads the groups
 def pytest_collection_modifyitems(config, items):
-    """Order and mark the tests.
+    """Select, order and mark the tests.
 
     Slow tests run first, so that no worker finishes long after the others. Timeouts grow with
     DEPTH. Mount tests are skipped if the kernel has no FUSE, except in CI, which must provide it.
     """
+    deselect(config, items)
     slow = {item.path for item in items if item.get_closest_marker("slow")}
     items.sort(key=lambda item: item.path not in slow)
     for item in items:
-        if tiers.is_full_only(item):
-            item.add_marker(pytest.mark.full)
         if item.get_closest_marker("slow") is None or shares_with_its_module(item):
             item.add_marker(pytest.mark.xdist_group(str(item.path)))
     for item in items if config.getoption("timeout") is None else ():

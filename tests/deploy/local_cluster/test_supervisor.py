@@ -57,7 +57,7 @@ class Site:
 
 
 @pytest.fixture
-def site(stage, tmp_path):
+def site(stage, tmp_path, own_children):
     site = Site(tmp_path / "tide")
     yield site
     site.supervisor.stop()
