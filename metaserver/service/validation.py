@@ -64,7 +64,9 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
     if not isinstance(request, Reintegrate):
         return request
     if request.guards is not None and state.totals.version < TRANSACTIONS:
-        raise TideError(Code.NOT_SUPPORTED, "a transaction needs release 0.4 on all metaservers")
+        raise TideError(
+            Code.NOT_SUPPORTED, "a transaction needs release 0.4 or later on all metaservers"
+        )
     if request.closes and state.totals.version < CHANGE_FEEDS:  # members may not know the field
         request = replace(request, closes=[])
     if state.totals.version >= UNCHANGED_IN_TRASH:

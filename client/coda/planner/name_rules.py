@@ -68,8 +68,7 @@ class Former(NamedTuple):
 class NameRules:
     """The rules, for one plan."""
 
-    def __init__(self, draft: Draft, placement: Placement, *, is_atomic: bool) -> None:
-        self._is_atomic = is_atomic
+    def __init__(self, draft: Draft, placement: Placement) -> None:
         self._draft, self._local = draft, draft.local
         self._placement = placement
         self._former: dict[EntryKey, Former] = {}
@@ -182,7 +181,6 @@ class NameRules:
         name, or the saved file if another client has moved it. ``source``: the name to remove."""
         draft, theirs, former = self._draft, self._draft.lookup(entry), self._former.get(entry)
         follows = theirs is None and former is not None and self._may_follow(inode, former)
-        follows &= source is None or self._is_atomic  # a refusal must not follow the removal
         target = former.now if former and follows else theirs
         if target is None or not (follows or self._placement.is_equal(inode, target)):
             return False

@@ -31,8 +31,6 @@ class Setting:
     host: str
     numbers: InodeNumbers
     contents: Callable[[int], Contents | None]
-    is_atomic: bool = True
-    """Whether the servers apply all of a plan or nothing."""
     refusals: dict[int, TideError] = field(default_factory=dict)
     owners: dict[int, tuple[int, int]] = field(default_factory=dict)
     contended: set[int] = field(default_factory=set)
@@ -103,7 +101,7 @@ class _Planner:
         self.draft = draft = Draft(local, setting.numbers, setting.contents, facts, before.copy())
         placement = Placement(draft, setting.host, setting.owners)
         self.contents = ContentRules(draft, placement, setting.contended)
-        self._names = NameRules(draft, placement, is_atomic=setting.is_atomic)
+        self._names = NameRules(draft, placement)
         self._refusals = Refusals(draft, refusals)
 
     def add(self, at: int, unit: Unit) -> None:

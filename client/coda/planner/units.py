@@ -195,7 +195,7 @@ class LocalState:
 
     def position(self, item: Item) -> tuple[int, int]:
         """The order within a unit. The newest data follows the moves to other directories that came
-        before it, because a cluster without transactions shows each step."""
+        before it."""
         moves = [
             one.number
             for one in (self.own(item.subject) if item.change.until else ())

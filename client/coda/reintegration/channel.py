@@ -11,8 +11,6 @@ under that version.
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
-from itertools import pairwise
 from typing import Any
 
 import msgspec
@@ -25,18 +23,10 @@ from ....fs.limits import REINTEGRATED_AT_ONCE_MAX
 from ....fs.messages.base import to_wire
 from ....fs.messages.meta import (
     Change,
-    MakeDirectory,
     Publish,
-    RemoveDirectory,
-    SetAttributes,
-    Unlink,
 )
 from ....fs.messages.modlog import (
-    CREATING_CHANGES,
-    TRANSACTIONS_VERSION,
-    XATTR_CHANGES,
     BatchedChange,
-    Guard,
     Reintegrated,
 )
 from ...modlog.sender import BatchSender
@@ -55,10 +45,10 @@ from ..disconnected.records import (
     request_of,
 )
 from ..disconnected.servers import DisconnectableServers
-from ..planner.draft import Effects, Listed, Outcome, Step
+from ..planner.draft import Effects, Listed, Step
 from ..planner.plan import Plan
 from ..resolution.digests import with_versions
-from .queries import UNREACHABLE, Queries
+from .queries import Queries
 from .upload import Prepared, RefusedError
 from .write_leases import WriteLeases
 
@@ -295,17 +285,12 @@ class Channel:
         self._ledger = ledger
         self._batches = BatchSender(queries.meta)
 
-    @property
-    def is_atomic(self) -> bool:
-        """Whether the servers have transactions."""
-        return self._queries.meta.cluster_version >= TRANSACTIONS_VERSION
-
     async def first_inode(self) -> int:
         """The first of enough unused inode numbers for one plan. No batch may be in doubt."""
         if self._batches.inodes_left <= REINTEGRATED_AT_ONCE_MAX:
             await self._journal.sync()  # the servers forget the last reply
             self._batches.log = self._log.channel.log
-            await self._batches.begin(is_durable=self.is_atomic)
+            await self._batches.begin(is_durable=True)
             self._log.note_channel(log=self._batches.log)
         return self._batches.next_inode
 
@@ -339,27 +324,11 @@ class Channel:
     async def send(self, plan: Plan, prepared: Prepared) -> None:
         """Apply and record a plan, or raise RefusedError. After any other error, ``recover``."""
         self._batches.take_inodes(len(plan.progress.created))
-        if self.is_atomic:
-            effects = [one.effects for one in plan.outcomes]
-            await self._ledger.record(
-                effects, await self._send(plan.steps, effects, prepared, plan.guards)
-            )
-            return
-        async with self._write_leases.on([guard.inode for guard in plan.guards]):
-            await self._check(plan.guards)
-            for at, outcome in enumerate(plan.outcomes):
-                self._log.freeze(
-                    one for later in plan.outcomes[at:] for one in later.effects.changes
-                )
-                await self._send_change(outcome, prepared)
+        effects = [one.effects for one in plan.outcomes]
+        await self._ledger.record(effects, await self._send(plan, effects, prepared))
 
-    async def _send(
-        self,
-        steps: list[Step],
-        effects: list[Effects],
-        prepared: Prepared,
-        guards: list[Guard] | None,
-    ) -> Reintegrated:
+    async def _send(self, plan: Plan, effects: list[Effects], prepared: Prepared) -> Reintegrated:
+        steps = plan.steps
         if not steps:
             return Reintegrated([], [])
         complete = [_complete(step, prepared) for step in steps]
@@ -370,7 +339,7 @@ class Channel:
             )
             for step, (request, data) in zip(steps, complete, strict=True)
         ]
-        request = replace(self._batches.request(changes), guards=guards)
+        request = replace(self._batches.request(changes), guards=plan.guards)
         done = [number for one in effects for number in one.changes]
         self._log.note_channel(batch=request.batch, changes=done, effects=pack(effects))
         await self._journal.sync()
@@ -381,66 +350,6 @@ class Channel:
             at, code, detail = msgspec.structs.astuple(reply.refused[0])
             raise RefusedError(steps[at] if at < len(steps) else None, Code(code), detail)
         return reply
-
-    # --- servers without transactions
-
-    async def _check(self, guards: list[Guard]) -> None:
-        """Check guards on inodes whose write leases this session holds."""
-        found = await self._queries.attributes({guard.inode: guard.inode for guard in guards})
-        for guard in guards:
-            holds = guard.inode in found and guard.admits(found[guard.inode])
-            for name, inode in guard.entries:
-                now = await self._queries.lookup(guard.inode, name)
-                holds = holds and inode == (now.inode if now else 0)
-            if not holds:
-                raise RefusedError(None, Code.STALE_VERSION, f"inode {guard.inode} was changed")
-
-    async def _send_change(self, outcome: Outcome, prepared: Prepared) -> None:
-        """A batch cannot have extended attributes. Those of an existing inode precede it, together
-        with the inode's permissions, and those of a new inode follow it."""
-        labelled = {
-            one.request.inode for one in outcome.steps if isinstance(one.request, XATTR_CHANGES)
-        }
-        created = {one.inode for one in outcome.steps if isinstance(one.request, CREATING_CHANGES)}
-        before, batch, after = list[Step](), list[Step](), list[Step]()
-        for step in outcome.steps:
-            is_attribute = isinstance(step.request, (SetAttributes, *XATTR_CHANGES))
-            inode = getattr(step.request, "inode", 0) * is_attribute
-            (batch if inode not in labelled else after if inode in created else before).append(step)
-        await self._send_singly(before, [])
-        # The servers continue after a refusal, so only steps on a new inode may follow another.
-        starts = [
-            at for at, one in enumerate(batch) if getattr(one.request, "inode", 0) not in created
-        ]
-        for start, end in pairwise([0, *starts[1:], len(batch)]):
-            try:
-                reply = await self._send(
-                    batch[start:end], [outcome.effects] * (end == len(batch)), prepared, None
-                )
-            except RefusedError as error:
-                await self._undo(batch[: batch.index(error.step) if error.step else start])
-                raise
-        await self._send_singly(after, batch)
-        await self._ledger.record([outcome.effects], reply)
-
-    async def _send_singly(self, steps: list[Step], applied: list[Step]) -> None:
-        for step in steps:
-            try:
-                await self._write_leases.send(step.request)
-            except TideError as error:
-                if error.code in UNREACHABLE:
-                    raise
-                self._log.sent()
-                await self._undo(applied)
-                raise RefusedError(step, error.code, error.detail) from error
-
-    async def _undo(self, steps: list[Step]) -> None:
-        """Remove the inodes that a change has created before its refusal."""
-        for step in reversed(steps):
-            if isinstance(made := step.request, CREATING_CHANGES):
-                removal = RemoveDirectory if isinstance(made, MakeDirectory) else Unlink
-                with suppress(TideError):
-                    await self._write_leases.send(removal(made.parent, made.name))
 
 
 def _complete(step: Step, prepared: Prepared) -> tuple[Change[Any], bytes]:

@@ -25,6 +25,7 @@ from ....fs.messages.meta import (
     CloseSession,
     Create,
 )
+from ....fs.messages.modlog import TRANSACTIONS_VERSION
 from ...vfs.core import Core
 from ...wholefile.store import Containers
 from ..disconnected.connectivity import AGEING_MS, NS_PER_MS, State
@@ -52,6 +53,11 @@ OpenReintegrationSession = Callable[[], AbstractAsyncContextManager[Core]]
 """Opens a client that talks directly to the servers."""
 
 PLAN_TIMEOUT_MS = 10_000
+NO_TRANSACTIONS = (
+    f"offline changes need cluster version {TRANSACTIONS_VERSION}, which the leader sets once all"
+    " metaservers run release 0.4 or later: start, upgrade or remove the others (see `tidefs"
+    " cluster status`)"
+)
 
 
 class Reintegration:
@@ -158,8 +164,13 @@ class Reintegration:
             ledger.settle(await in_doubt.settle(core.meta, local, self._servers.numbers))
             await self._servers.release_unused_locks()
             await self.pauses.retry_due(queries)
-            is_busy = await sender.send(self._is_due)
-            self._sent, self.failure = ledger.done, ""
+            is_busy = False
+            if core.meta.cluster_version >= TRANSACTIONS_VERSION or not local.log:
+                is_busy = await sender.send(self._is_due)
+                self._sent, self.failure = ledger.done, ""
+            elif self.failure != NO_TRANSACTIONS:
+                self.failure = NO_TRANSACTIONS
+                log.warning("%s", NO_TRANSACTIONS)
             await self._uploader.partial.discard_obsolete(core.meta)
             if not local.log:
                 await self.review.run(queries, sender)

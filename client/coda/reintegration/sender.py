@@ -110,7 +110,6 @@ class Sender:
                 await self._git.protect(git, item.change.time_ns)
                 return True
         before = Progress(await self._channel.first_inode())
-        self._setting.is_atomic = self._channel.is_atomic
 
         def planner(facts: Facts) -> Plan:  # programs can change the log between the calls
             state = LocalState(self._local)
@@ -175,7 +174,7 @@ class Sender:
             ):
                 break
             units.append(unit)
-            if len(units) == self._units_max or not self._channel.is_atomic:
+            if len(units) == self._units_max:
                 break
         return units
 

@@ -1,7 +1,6 @@
 """An edit between the listing of a conflict and the end of reintegration is noticed."""
 
 import pytest
-from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.ids import ROOT
 
 from .conftest import set_quota
@@ -21,11 +20,9 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize("is_atomic", [True, False])
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("edit", ["none", "local", "local save", "of the copy", "remote"])
-async def test_an_edit_during_a_pause(autojump_clock, two, monkeypatch, is_atomic, case, edit):
-    monkeypatch.setattr(Channel, "is_atomic", is_atomic)
+async def test_an_edit_during_a_pause(autojump_clock, two, case, edit):
     before, suffix, after = CASES[case]
     async with two() as (anna, bert):
         await anna.leave()

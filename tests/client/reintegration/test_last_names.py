@@ -17,7 +17,7 @@ from tidefs.tests.client.reintegration.test_merge_table import play
 @pytest.fixture(params=["in batches", "one by one"])
 def sending(request, monkeypatch):
     if request.param == "one by one":
-        monkeypatch.setattr(Channel, "is_atomic", False)
+        monkeypatch.setattr("tidefs.client.coda.reintegration.sender.UNITS_MAX", 1)
 
 
 async def test_a_file_stays_if_each_machine_removes_another_name_of_it(

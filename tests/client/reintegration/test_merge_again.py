@@ -4,14 +4,13 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.reintegration import sender
-from tidefs.client.coda.reintegration.channel import Channel, Ledger
+from tidefs.client.coda.reintegration.channel import Ledger
 from tidefs.tests.client.reintegration.test_merge_table import ROWS, play
 
 
-@pytest.fixture(autouse=True, params=["transactions", "change by change"])
-def one_by_one(monkeypatch, request):
+@pytest.fixture(autouse=True)
+def one_by_one(monkeypatch):
     monkeypatch.setattr(sender, "UNITS_MAX", 1)
-    monkeypatch.setattr(Channel, "is_atomic", request.param == "transactions")
 
 
 class Interruption:

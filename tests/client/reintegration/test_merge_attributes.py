@@ -5,7 +5,6 @@ import struct
 import pytest
 from msgspec.structs import astuple
 from tidefs.client.coda.disconnected.records import DOUBT, Attempt, Doubt, request_of
-from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs import acl
 from tidefs.fs.codec import pack
@@ -101,7 +100,7 @@ async def test_the_time_of_a_directory_is_preserved_though_a_reply_was_lost(
 async def test_the_time_that_was_set_last_is_sent(autojump_clock, two, monkeypatch):
     """This applies even if the file was opened between its last write and the time change."""
 
-    monkeypatch.setattr(Channel, "is_atomic", False)
+    monkeypatch.setattr("tidefs.client.coda.reintegration.sender.UNITS_MAX", 1)
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.leave()

@@ -2,7 +2,6 @@
 
 import pytest
 import trio
-from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Open, Publish, Unlink
 from tidefs.tests.client.conftest import FakeCluster
@@ -37,7 +36,7 @@ class Calls(list):
 @pytest.fixture(params=["in batches", "one by one"])
 def sending(request, monkeypatch):
     if request.param == "one by one":
-        monkeypatch.setattr(Channel, "is_atomic", False)
+        monkeypatch.setattr("tidefs.client.coda.reintegration.sender.UNITS_MAX", 1)
 
 
 async def meet(mine, moment):

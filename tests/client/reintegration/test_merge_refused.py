@@ -2,7 +2,6 @@
 
 import pytest
 import trio
-from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import CreateUnnamed
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings
@@ -79,8 +78,7 @@ async def test_permissions_that_were_revoked(autojump_clock, two, path):
             assert kept(anna, listed[path]) == b"anna"
 
 
-@pytest.mark.parametrize("is_atomic", [True, False])
-async def test_servers_that_have_no_space_for_a_while(autojump_clock, two, monkeypatch, is_atomic):
+async def test_servers_that_have_no_space_for_a_while(autojump_clock, two, monkeypatch):
     """The space of deleted files is freed with a delay, so the changes wait for it."""
     exchange, refused = FakeMeta.exchange, []
 
@@ -90,7 +88,6 @@ async def test_servers_that_have_no_space_for_a_while(autojump_clock, two, monke
             raise TideError(Code.NO_SPACE, "no chunkserver has room")
         return await exchange(self, request, payload, session=session)
 
-    monkeypatch.setattr(Channel, "is_atomic", is_atomic)
     async with two() as (anna, bert):
         await anna.leave()
         await anna.put("/new", LARGE)

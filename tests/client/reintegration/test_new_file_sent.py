@@ -2,14 +2,13 @@
 file."""
 
 import pytest
-from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.client.conftest import FakeMeta
 
 
-@pytest.fixture(params=["transactions", "change by change"])
-def lost(monkeypatch, request):
+@pytest.fixture
+def lost(monkeypatch):
     """Actions to run right after the next batch with data, whose reply is then lost."""
     actions, exchange = [], FakeMeta.exchange
 
@@ -22,7 +21,6 @@ def lost(monkeypatch, request):
         return reply
 
     monkeypatch.setattr(FakeMeta, "exchange", exchanged)
-    monkeypatch.setattr(Channel, "is_atomic", request.param == "transactions")
     return actions
 
 

@@ -4,7 +4,6 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.volumes import put_volume_roots
-from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.coda.reintegration.pauses import INTERVAL_S
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.fs.ids import ROOT
@@ -41,11 +40,6 @@ PROGRAMS = {
 each_size = pytest.mark.parametrize("data", [LARGE, LARGE[:3_000]], ids=["staged", "inline"])
 
 
-@pytest.fixture(autouse=True, params=[True, False], ids=["transactions", "change by change"])
-def _servers(request, monkeypatch):
-    monkeypatch.setattr(Channel, "is_atomic", request.param)
-
-
 async def leave(anna):
     """Disconnect from two volumes, and return the one that then gets a quota."""
     full, free = (
@@ -74,8 +68,6 @@ async def test_originals_stay_until_their_copy_arrives(autojump_clock, two, prog
         full = await leave(anna)
         before = await bert.tree()
         await play(anna, PROGRAMS[program](data))
-        if not Channel.is_atomic and data is not LARGE:  # its creation precedes the refusal
-            before[PROGRAMS[program](data)[0][1]] = b""
         local = await anna.tree()
         for _ in range(2):
             assert "volume full" in await anna.come_back_paused()

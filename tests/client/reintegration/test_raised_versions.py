@@ -1,7 +1,6 @@
 """A data version that the servers raise after a lost session is not a change by another client."""
 
 import pytest
-from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.metaserver.state.entries import DoubtChunks
 
@@ -28,7 +27,7 @@ def raise_version(cluster, inode):
 async def test_a_write_after_a_ctime_change_does_not_conflict(
     autojump_clock, two, monkeypatch, change
 ):
-    monkeypatch.setattr(Channel, "is_atomic", False)
+    monkeypatch.setattr("tidefs.client.coda.reintegration.sender.UNITS_MAX", 1)
     async with two() as (anna, bert):
         await anna.put("/file", OLD)
         await anna.link("/file", "/second")

@@ -7,7 +7,6 @@ from tidefs.client.coda.disconnected.connectivity import Order, State
 from tidefs.client.coda.disconnected.records import request_of
 from tidefs.client.coda.planner.placement import CHANGED_TOO, RECREATED
 from tidefs.client.coda.reintegration import sender
-from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
@@ -312,7 +311,7 @@ async def test_a_batch_whose_reply_is_lost_with_the_session(autojump_clock):
 async def test_the_last_request_of_a_killed_sender_has_no_effect(autojump_clock, monkeypatch):
     """The request may be blocked on the servers until other clients answer a ``Recall``."""
 
-    monkeypatch.setattr(Channel, "is_atomic", False)
+    monkeypatch.setattr("tidefs.client.coda.reintegration.sender.UNITS_MAX", 1)
     cluster = FakeCluster()
 
     async def kill(anna):
