@@ -317,10 +317,8 @@ class Service:
             try:
                 reply, _ = await self._peers.exchange(source, GetReceipts(request.handle))
                 found.append((source, set(reply.receipts)))
-            except TideError as error:
-                if error.code is Code.UNKNOWN_METHOD:  # release 0.3 has no receipts
-                    found.append((source, set()))
-                elif not found and source is request.sources[-1]:
+            except TideError:
+                if not found and source is request.sources[-1]:
                     raise
         return sorted(found, key=lambda one: _newest_write(one[1]), reverse=True)
 

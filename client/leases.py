@@ -201,7 +201,7 @@ class Generations:
         self._ended = 0
 
     def end(self, generation: int) -> None:
-        """A recall or a downgrade has arrived. 0: without a generation, as from release 0.3."""
+        """A recall or a downgrade has arrived. 0: without a generation, as for quota budgets."""
         if generation:
             self._ended = max(self._ended, generation)
         else:

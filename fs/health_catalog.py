@@ -166,7 +166,7 @@ GROUPS = (
                 WARNING,
                 "The cluster's replica count is below 3, and also below the number of machines"
                 " with chunkservers. The severity is notice if an administrator has set that"
-                " count, if every volume has its own count, or if a metaserver runs release 0.2",
+                " count, if every volume has its own count, or if the cluster version is below 3",
                 "Raise or confirm the count with `tidefs cluster set SOURCE --replicas N`",
             ),
             Check(
@@ -194,7 +194,7 @@ GROUPS = (
                 "The clock of a metaserver or chunkserver differs by more than 10 s from the"
                 " clocks of a majority of the metaservers. Files get wrong timestamps only if the"
                 " leader's clock is wrong and no majority agrees on the time. Sessions and leases"
-                " are unaffected. Chunkservers of release 0.2 are not checked",
+                " are unaffected",
                 "Run `timedatectl set-ntp true` on the machine of that server",
             ),
             Check(

@@ -39,7 +39,7 @@ TIB = 1024 * GIB
 
 # --- Network protocol ---
 
-PROTOCOL_VERSION_MIN = 1
+PROTOCOL_VERSION_MIN = 2
 """The oldest version of the RPC protocol that this release supports."""
 PROTOCOL_VERSION_MAX = 2
 """The newest version of the RPC protocol that this release supports."""

@@ -204,7 +204,7 @@ class KernelCache:
 
     def inherit(self, record: CoherenceRecord) -> None:
         """Adopt the records of a predecessor. The kernel may have the attributes and pages of any
-        inode. Release 0.3 gives names no effective timeout."""
+        inode. The record does not state when names expire."""
         for node in record.nodes:
             listing = KernelListing(set(), may_be_kept=False) if node.has_listing else None
             names = set(node.names) if node.names else None

@@ -159,7 +159,7 @@ class LockingProcesses:
         ]
 
     def inherit(self, locks: LocksRecord, records: list[ProcessRecord]) -> None:
-        """Adopt the table of a predecessor. Release 0.3 has only ``locks``."""
+        """Adopt the table of a predecessor."""
         pids = dict(zip(map(holder_of, locks.known), locks.pids, strict=True))
         for held in locks.held:
             for handle in held.handles:

@@ -499,9 +499,8 @@ class ChunkClient:
                 doubts = {one.in_doubt for one in reply.receipts if one.identity == identity}
                 found.append(None if doubts == {True} else bool(doubts))
             except TideError as error:
-                if error.code is not Code.UNKNOWN_METHOD:  # release 0.3 has no receipts
-                    self._refuse_if_final(location, error)
-                    await self._report(location, "write", {replica.server: error})
+                self._refuse_if_final(location, error)
+                await self._report(location, "write", {replica.server: error})
                 found.append(False)
         return found
 

@@ -104,7 +104,7 @@ class MetaServers(Protocol):
     @property
     def cluster_version(self) -> int:
         """The cluster version when the session was last opened, resumed or renewed. 0: not known,
-        because no leader has answered yet, or the leader runs a release before 0.4."""
+        because no leader has answered yet."""
         ...
 
     @property

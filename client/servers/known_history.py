@@ -12,7 +12,7 @@ import trio
 
 from ...fs.codec import decode, pack
 from ...fs.errors import Code, TideError
-from ...fs.messages.meta import CheckHistory, HistoryChecked, Position
+from ...fs.messages.meta import CheckHistory, Position
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
 from ...fs.rpc.peer import Peer
@@ -43,13 +43,7 @@ class KnownHistory:
         the cache is in use."""
         if self._known is None:
             self._known = await self._load()
-        known = self.other or self._known
-        try:
-            reply = await leader.call(CheckHistory(known))
-        except TideError as error:
-            if error.code is not Code.UNKNOWN_METHOD:
-                raise
-            reply = HistoryChecked(not known.term, Position())  # release 0.3 names no terms
+        reply = await leader.call(CheckHistory(self.other or self._known))
         if not reply.continues and self.is_in_use:
             raise TideError(Code.WRONG_CLUSTER, REFUSAL)
         if not reply.continues:

@@ -147,7 +147,7 @@ def release(target: Target) -> str:
         try:
             await leader.call(ReleaseBackup())
         except TideError as error:
-            if error.code not in (Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED):  # it has no pins
+            if error.code is not Code.NOT_SUPPORTED:  # the cluster version has no pins
                 raise
         return format_size(held_bytes)
 

@@ -128,14 +128,14 @@ def find_running(settings: ConnectionSettings, addresses: Iterable[str]) -> list
         try:
             status = await _settled_status(client, address)
         except TideError as error:
-            if error.code is Code.ACCESS_DENIED:
+            if error.code in (Code.ACCESS_DENIED, Code.WRONG_PROTOCOL):
                 refusals.append(f"{address} ({error.detail})")
             elif error.code is not Code.WRONG_CLUSTER and await answers_anonymously(address):
                 refusals.append(f"{address} (it does not accept the certificate of this command)")
             return
         try:
             end = await client.call([address], GetLogEnd())
-        except TideError:  # an earlier release
+        except TideError:  # it has stopped meanwhile
             end = LogEnd(0, status.last_index)
         if status.role not in NOT_IN_GROUP:
             known = status.server, status.host, status.term, end, status.configuration

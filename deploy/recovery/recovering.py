@@ -33,8 +33,7 @@ from .local_members import chunkserver_term
 
 CODA_MOUNTS = (
     "The cache of a mount may have the only copy of a lost file. A coda mount preserves such files,"
-    " and lists them in `tidefs conflicts list`. Mounts in other modes or of release 0.2 discard"
-    " them: copy files out of offline coda mounts of release 0.2 before they reconnect."
+    " and lists them in `tidefs conflicts list`. Mounts in other modes discard them."
 )
 
 

@@ -23,7 +23,7 @@ class Right(Enum):
     READ = False
     READ_WRITE = True
     WRITE_ONLY = 2
-    """For a client that may not read the file. Chunkservers of release 0.2 refuse it."""
+    """For a client that may not read the file."""
 
 
 TO_READ = (Right.READ, Right.READ_WRITE)

@@ -11,14 +11,13 @@ A later release may add fields at the end of any message, each with a default. A
 the fields that it does not know, at any depth (``from_wire``). Log entries and stored records are
 decoded strictly (``codec.convert``).
 
-Releases up to 0.3 speak protocol version 1, and reject unknown fields in nested messages and in the
-log. Mark each field that is added to a message of these releases::
+Logs below cluster version 4, ``coda`` journals and takeover records store messages with only the
+fields of protocol version 1, that of release 0.3. Mark each field that is added to such a message::
 
     generation: Since2[int] = 0
 
-Such a field is neither sent in protocol version 1, nor logged below cluster version 4
-(``to_version_1``), so its default must mean the earlier behaviour. Release 0.1 rejects all unknown
-fields, so the last fields are sent only when they differ from their defaults (``to_wire``).
+These formats omit the field (``to_version_1``), so its default must mean the earlier behaviour. The
+last fields are sent and logged only when they differ from their defaults (``to_wire``).
 """
 
 from __future__ import annotations
@@ -92,7 +91,7 @@ def in_version_1(message: Message, fields: Sequence[object]) -> list[Any]:
 
 
 def for_version_1(value: Any) -> Any:
-    """Prepare any record for encoding, so that release 0.3 can decode it: each message in it that
+    """Prepare any record for a format with the fields of version 1: each message in it that
     has ``Since2`` fields becomes a tuple of its other fields."""
     if isinstance(value, list | tuple):
         return [for_version_1(one) for one in value]

@@ -28,8 +28,8 @@ class Change(Request[R]):
 
 
 Grant = int | bool
-"""The generation in which a reply grants leases (`leases.py`). False: it grants none. True: the
-grant has no number, as in protocol version 1."""
+"""The generation in which a reply grants leases (`leases.py`). False: it grants none. True: a
+grant that the client makes up itself, and that every recall ends."""
 
 
 class Entry(Message):
@@ -225,7 +225,7 @@ class Status(Message):
 class Lookup(Request[Entry]):
     """Look up ``name`` in a directory. ``.`` and ``..`` work; ``..`` of the root is the root.
 
-    ``pin``: the session also has the inode open, as after ``Open``. Release 0.3 ignores this.
+    ``pin``: the session also has the inode open, as after ``Open``.
     """
 
     parent: int

@@ -333,7 +333,7 @@ class Walk(Message):
     """The reason why the walk ended early."""
     checked_ns: int | None = None
     """When the hoard was last compared with the servers; 0: not since a path was added to the list.
-    None: the walk is running, or the mount is of release 0.2, which does not record the time."""
+    None: the walk is running."""
     age_ms: int | None = None
     """The time since ``checked_ns``; None: unknown."""
     current: bool = False

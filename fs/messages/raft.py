@@ -160,7 +160,7 @@ class ClusterVersion(Message):
 
 @method(0x040B)
 class GetClusterVersion(Request[ClusterVersion]):
-    """Query a member's cluster version. Release 0.1 lacks this request, and has version 0."""
+    """Query a member's cluster version."""
 
 
 RaftMessage: TypeAlias = (

@@ -10,9 +10,9 @@ Both sides send requests and replies, pipelined and in any order. Headers are ms
     [REQUEST, number, method, timeout_ms, fields]
     [REQUEST, number, method, timeout_ms, fields, session, slot, sequence]     a mutation
     [REPLY, number, fields]
-    [ERROR, number, code, detail, delay_ms, data]        protocol version 1: without data
+    [ERROR, number, code, detail, delay_ms, data]
     [NOTICE, method, fields]
-    [RECEIVING, number]                                  not in protocol version 1
+    [RECEIVING, number]
 
 Requests are numbered from 1 in each direction. A number is served only once, so a duplicate frame
 is harmless. A reply is ignored if its call was cancelled, has timed out, or was already
@@ -52,11 +52,9 @@ from ..messages.base import (
     Request,
     from_wire,
     reply_type,
-    to_version_1,
     to_wire,
 )
 from ..messages.hello import CLIENT, Hello, Welcome
-from .error_texts import data_from_text, text_with_data
 from .frames import EMPTY, Frame, encode
 from .handshake import Identity, check_welcome, describe, shown, welcome
 
@@ -148,9 +146,6 @@ class Connection:
         self.out: list[Buffer] = []
         self.state = State.GREETING
         self.remote: Hello | Welcome | None = None
-        self.version = 0
-        """The protocol version, after the handshake."""
-        self._to_wire = to_wire
         self.name = address
         self.unsent_bytes = 0  # of ``out``
         self.transferred: int | None = None
@@ -217,7 +212,7 @@ class Connection:
         if self.state is not _OPEN:
             raise self._disconnected()
         number = self._last_number + 1
-        head = (REQUEST, number, request.METHOD, timeout_ms, self._to_wire(request))
+        head = (REQUEST, number, request.METHOD, timeout_ms, to_wire(request))
         frame = encode(head if mutation is None else (*head, *mutation), payload)
         deadline_ns = now_ns + timeout_ms * MS
         is_alone = not (self._in_flight or self._held or self.out)
@@ -266,7 +261,7 @@ class Connection:
         backlogged. Raises TOO_LARGE."""
         if self.state is not _OPEN or self.unsent_bytes > NOTICE_BACKLOG_MAX_BYTES:
             return False
-        self._put(encode((NOTICE, notice.METHOD, self._to_wire(notice)), payload))
+        self._put(encode((NOTICE, notice.METHOD, to_wire(notice)), payload))
         return True
 
     # --- sending -----------------------------------------------------------------------------
@@ -303,7 +298,7 @@ class Connection:
         """Reply to the request ``number``, and return whether no request is left unanswered. After
         TOO_LARGE, the request is still unanswered."""
         if number in self._serving:
-            self._put(encode((REPLY, number, self._to_wire(reply)), payload))
+            self._put(encode((REPLY, number, to_wire(reply)), payload))
             self._serving.remove(number)
         return not self._serving
 
@@ -315,11 +310,8 @@ class Connection:
         return not self._serving
 
     def _send_error(self, number: int, error: TideError) -> None:
-        head = (ERROR, number, error.code)
-        if self.version == 1:
-            self._put(encode((*head, text_with_data(error, DETAIL_MAX), error.delay_ms)))
-        else:
-            self._put(encode((*head, error.detail[:DETAIL_MAX], error.delay_ms, error.data)))
+        detail = error.detail[:DETAIL_MAX]
+        self._put(encode((ERROR, number, error.code, detail, error.delay_ms, error.data)))
 
     # --- time --------------------------------------------------------------------------------
 
@@ -342,7 +334,7 @@ class Connection:
         """Restart the client's timeouts, because more of a large frame has arrived."""
         if not self.is_accepted:
             self.progressed(now_ns, 0)
-        elif self.version > 1 and not self.out:
+        elif not self.out:
             self._put(encode((RECEIVING, self._seen_highest)))
 
     def expire(self, now_ns: int) -> None:
@@ -416,21 +408,18 @@ class Connection:
             answer = welcome(self._identity, hello)
             self._put(encode((WELCOME, to_wire(answer))))
             self.follows_progress = hello.role == CLIENT
-            self._open(hello, answer.version)
+            self._open(hello)
         elif what == WELCOME and self._hello is not None:
             answer = from_wire(Welcome, fields)
             check_welcome(self._hello, answer, self._expected_role)
             self._credits = self._serving_max = answer.credits
-            self._open(answer, answer.version)
+            self._open(answer)
         elif self.state is State.GREETING:
             raise TideError(Code.MALFORMED, "the first frame is not a greeting")
         else:
             raise ValueError(what)
 
-    def _open(self, remote: Hello | Welcome, version: int) -> None:
-        self.version = version
-        if version == 1:
-            self._to_wire = to_version_1
+    def _open(self, remote: Hello | Welcome) -> None:
         self.remote = remote
         self.name = describe(remote, self.address)
         self.state = State.OPEN
@@ -451,13 +440,9 @@ class Connection:
         call.sink(outcome, payload)
 
     def _error(self, code: object, detail: object, delay_ms: object, fields: Any = ()) -> TideError:
-        text = _detail_text(detail)
-        if self.version == 1:
-            text, data = data_from_text(_code(code), text)
-        else:
-            data = convert(ErrorData, fields[: len(ErrorData._fields)])
+        data = convert(ErrorData, fields[: len(ErrorData._fields)])
         delay = delay_ms if isinstance(delay_ms, int) and delay_ms >= 0 else 0
-        return TideError(_code(code), text, delay_ms=delay, data=data)
+        return TideError(_code(code), _detail_text(detail), delay_ms=delay, data=data)
 
     def _failed(self, number: int, error: TideError) -> None:
         call = self._in_flight.pop(number, None)

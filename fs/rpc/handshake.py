@@ -11,6 +11,11 @@ from ..errors import Code, TideError
 from ..limits import CREDITS_PER_CONNECTION, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN
 from ..messages.hello import ANY_CLUSTER, CLIENT, ROLES, Hello, Welcome
 
+TOO_OLD = (
+    "Protocol version 1 is that of release 0.3 and earlier, which cannot work with release 0.5 or"
+    " later: upgrade through release 0.4, or stop all servers and mounts for the upgrade"
+)
+
 SHOWN_MAX = 200
 _REPR = Repr()
 _REPR.maxstring = _REPR.maxother = SHOWN_MAX
@@ -44,11 +49,12 @@ def welcome(identity: Identity, hello: Hello) -> Welcome:
         )
     version = min(hello.version_max, PROTOCOL_VERSION_MAX)
     if version < max(hello.version_min, PROTOCOL_VERSION_MIN):
+        releases = f". {TOO_OLD}" if hello.version_max < PROTOCOL_VERSION_MIN else ""
         raise TideError(
             Code.WRONG_PROTOCOL,
             f"the {hello.role} speaks protocol versions {hello.version_min} to "
             f"{hello.version_max}, this {identity.role} {PROTOCOL_VERSION_MIN} to "
-            f"{PROTOCOL_VERSION_MAX}; upgrade the older one",
+            f"{PROTOCOL_VERSION_MAX}; upgrade the older one{releases}",
         )
     _check_cluster(hello.cluster, hello.role, identity.cluster, f"this {identity.role}")
     return Welcome(

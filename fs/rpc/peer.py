@@ -38,7 +38,7 @@ from .connection import (
     State,
 )
 from .frames import EMPTY, FrameReader
-from .handshake import Identity
+from .handshake import TOO_OLD, Identity
 from .incoming import Handler, Incoming, no_requests
 from .wakeups import Waiter, WakeupEvent
 
@@ -101,11 +101,6 @@ class Peer:
         """The handshake message of the other side."""
         assert self._connection.remote is not None, "a peer is available after the handshake"
         return self._connection.remote
-
-    @property
-    def version(self) -> int:
-        """The negotiated protocol version. Releases up to 0.3 speak version 1."""
-        return self._connection.version
 
     @property
     def name(self) -> str:
@@ -553,7 +548,10 @@ async def _opened_or_closed(peer: Peer) -> None:
         both.start_soon(until, peer._closed)
         both.start_soon(until, peer._opened)
     if peer.closed and peer._refused is not None:
-        raise peer._refused.copy(f"{peer.name}: {peer._refused.detail}")
+        detail = f"{peer.name}: {peer._refused.detail}"
+        if peer._refused.code is Code.WRONG_PROTOCOL:  # an old server cannot name the releases
+            detail += f". {TOO_OLD}"
+        raise peer._refused.copy(detail)
     if peer.closed:
         raise TideError(Code.DISCONNECTED, f"{peer.name}: {peer._reason}")
 

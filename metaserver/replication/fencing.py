@@ -6,7 +6,6 @@ Raft, because its group would then elect a leader above the fence. So its messag
 """
 
 import logging
-from contextlib import suppress
 
 import trio
 
@@ -84,8 +83,11 @@ class Fencing:
         for address in member.addresses:
             is_reachable = member.host == host or not address.startswith("unix:")
             if is_reachable and (member.host, address) not in taken:
-                with suppress(TideError):
+                try:
                     return await self._notify_at(address, term)
+                except TideError as error:
+                    if error.code is Code.WRONG_PROTOCOL:  # it runs, but cannot be notified
+                        return self._note(member.server, is_stopped=False)
         is_stopped, _ = self._driver.former_members.get(member.server, (True, 0))
         if not is_stopped:
             self._note(member.server, is_stopped=True)
@@ -96,11 +98,6 @@ class Fencing:
         server = peer.remote.server
         try:
             founded = await peer.call(FenceMember(term), timeout_ms=MEMBER_ANSWER_TIMEOUT_MS)
-        except TideError as error:
-            if error.code is not Code.UNKNOWN_METHOD:
-                raise
-            self._note(server, is_stopped=False)
-        else:
             if founded.is_fenced:
                 self._note(server, is_stopped=True)
             elif founded.term > term:

@@ -13,7 +13,7 @@ from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import COMPOUND_STEPS_MAX
-from ...fs.messages.base import METHODS, Message, Request, for_version_1, from_wire
+from ...fs.messages.base import METHODS, Message, Request, from_wire
 from ...fs.messages.meta import CURRENT, Change, Compound, CompoundReply, Outcome, Step
 from ..state.read_requests import Answer
 
@@ -52,8 +52,7 @@ def parse(compound: Compound) -> list[Step]:
 class Execution:
     """The execution of one compound."""
 
-    def __init__(self, steps: list[Step], perform: Perform, protocol_version: int) -> None:
-        self._protocol_version = protocol_version
+    def __init__(self, steps: list[Step], perform: Perform) -> None:
         self._steps = steps
         self._perform = perform
         self._outcomes: list[Outcome] = []
@@ -94,10 +93,7 @@ class Execution:
 
     def _note(self, answer: Answer) -> None:
         message = answer.message
-        fields = list(msgspec.structs.astuple(message))
-        if self._protocol_version == 1:  # the connection does not know the types of these fields
-            fields = for_version_1(fields)
-        self._outcomes.append(Outcome(fields))
+        self._outcomes.append(Outcome(list(msgspec.structs.astuple(message))))
         self._payload = answer.payload or self._payload
         self._current = _inode_of(message) or self._current
 

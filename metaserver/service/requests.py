@@ -310,7 +310,7 @@ class Service:
 
         is_limited = self._authorization.limits(caller.peer) is not None
         each = perform_later if is_limited else perform
-        return Execution(parse(request), each, caller.peer.version).start()
+        return Execution(parse(request), each).start()
 
     async def _change(self, request: meta.Change[Any], caller: Caller) -> Answer:
         """Execute a change that is a step of a compound."""
@@ -545,7 +545,7 @@ class Service:
         )
         limited = self._authorization.is_limited(caller.peer, inode, scoped=request.scoped)
         scope = scope_of(self._state.tables, inode) if request.scoped else None
-        grant = claimed and self._recalls.grant_for(caller.peer)
+        grant = claimed and self._recalls.generation
         return Answer(Claimed(self._state.attributes(inode), grant, limited, scope))
 
     def _acquire_free_write_leases(self, request: ClaimFree, caller: Caller) -> Answer:

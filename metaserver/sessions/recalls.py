@@ -23,7 +23,6 @@ from ...fs.limits import (
 from ...fs.messages.base import Message
 from ...fs.messages.leases import Downgrade, Nodes, Recall, Returned
 from ...fs.messages.locks import LockAnswer
-from ...fs.messages.meta import Grant
 from ...fs.rpc.peer import Peer
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
@@ -119,12 +118,13 @@ class Recalls:
         if not inodes:
             return reply
         if self.make_space(len(inodes)) and self._arbiter.lease(session, inodes, has_waited):
-            return msgspec.structs.replace(reply, leased=self.grant_for(peer))
+            return msgspec.structs.replace(reply, leased=self.generation)
         return reply
 
-    def grant_for(self, peer: Peer) -> Grant:
+    @property
+    def generation(self) -> int:
         """The value of ``leased`` in a reply that grants leases now."""
-        return self._leases.generation if peer.version > 1 else True
+        return self._leases.generation
 
     def confirmed(self, session: int, inodes: list[int]) -> Nodes:
         """The reply to a Confirm: the inodes that can be leased immediately."""
@@ -179,7 +179,7 @@ class Recalls:
         request = Downgrade(self._leases.end_generation())
         try:
             reply = await peer.call(request, timeout_ms=RECALL_TIMEOUT_MS)
-        except TideError:  # for example, a client without this request: its leases are recalled
+        except TideError:  # its leases are recalled instead
             return
         if self._connections.peer_of(session) is peer:
             kept = set(reply.kept)
@@ -195,7 +195,7 @@ class Recalls:
         def done(outcome: Returned | TideError, payload: memoryview) -> None:
             if isinstance(outcome, TideError):
                 self._failed(recall, peer, now_ns, outcome, delays + 1)
-            elif outcome.generation not in (0, recall.generation):
+            elif outcome.generation != recall.generation:
                 peer.close("it has answered a Recall with another generation")
             else:
                 self._statistics.answered += 1

@@ -20,9 +20,8 @@ from typing import NamedTuple
 
 import trio
 from group import Creator, group, open_creator
-from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
-from tidefs.fs.messages.leases import Recall
+from tidefs.fs.messages.leases import Recall, Returned
 from tidefs.fs.messages.meta import KeepAlive, OpenSession, ReadDirectory, SetAttributes
 from tidefs.fs.messages.raft import GetMember, GetMetrics
 from tidefs.fs.ports import Ports
@@ -58,7 +57,7 @@ class LeaseHolder:
 def give_up(incoming: Incoming) -> None:
     """Acknowledge a recall."""
     assert isinstance(incoming.request, Recall)
-    incoming.reply(Done())
+    incoming.reply(Returned(incoming.request.generation))
 
 
 async def open_lease_holder(ports: Ports, address: str, nursery: trio.Nursery) -> LeaseHolder:

@@ -2,8 +2,7 @@
 
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.leases import Claim, Recall
+from tidefs.fs.messages.leases import Claim, Recall, Returned
 
 from .live import Client
 
@@ -53,7 +52,7 @@ class LeaseHolder(Client):
     def answer(self, incoming):
         for inode in incoming.request.inodes:
             self.believed.pop(inode, None)
-        incoming.reply(Done())
+        incoming.reply(Returned(incoming.request.generation))
 
     def answer_all(self):
         """Answer the deferred recalls, and answer further recalls at once."""

@@ -43,7 +43,6 @@ def parses_a_text(module):
 
 
 def test_no_module_parses_the_text_of_an_error():
-    """``fs/rpc/error_texts.py`` parses the texts of protocol version 1 before they are errors."""
     assert {name for name in product() if parses_a_text(tree(name))} <= set(ALLOWED)
 
 

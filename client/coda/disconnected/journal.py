@@ -55,7 +55,7 @@ _WITH_ATTRIBUTES: dict[bytes, type[object]] = {
     records.BASE: records.Base,
     records.CONFLICT: Conflict,
 }
-"""The records that contain messages. Release 0.3 must be able to read them."""
+"""The records that contain messages. The format of the journal has no ``Since2`` fields."""
 
 
 class Damage(NamedTuple):

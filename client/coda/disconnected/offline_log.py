@@ -264,7 +264,7 @@ class OfflineLog:
         """Add a change that was just applied locally. ``is_in_doubt``: see ``LoggedChange``.
         ``is_sent``: the change is in a batch that was sent. Neither kind is optimised, because a
         later change that undoes it must reach the servers too."""
-        fields = list(to_version_1(request))  # release 0.3 can read the journal
+        fields = list(to_version_1(request))  # the format of the journal
         directory = deletes_in(request, displaced)
         change = LoggedChange(
             *(request.METHOD, fields, time_ns, made, target, displaced),

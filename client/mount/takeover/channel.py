@@ -53,7 +53,7 @@ class Offer(Struct, tag="offer"):
     pid_namespace: int
     notify_socket: str
     access: int | None = None
-    """The access number of the mount's identity. Release 0.3 does not send it."""
+    """The access number of the mount's identity. Every release from 0.4 on states it."""
 
 
 class Proceed(Struct, tag="proceed"):

@@ -17,7 +17,6 @@ from typing import NamedTuple
 
 import trio
 
-from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.errors import Code, TideError
 from ....fs.limits import MOUNT_CONNECT_TIMEOUT_MS, TAKEOVER_COMMIT_MS, TAKEOVER_PREPARE_MS
 from ....fs.messages.access import OWNER
@@ -112,12 +111,8 @@ class Successor:
     def check_access(self) -> None:
         """Raise NOT_PERMITTED if the mount would escape the limits or the revocation of its access.
         This needs no server, because the mount may be offline."""
-        offer, access = self.offer, self.offer.access
-        if access is None:
-            keyring, is_directory = Keyring(keyring_directory()), os.path.isabs(offer.name)
-            identity = None if is_directory else keyring.directory_for(offer.addresses)
-            access = keyring.access_of(identity)
-        if access not in (OWNER, self.request.access):
+        offer = self.offer
+        if offer.access not in (OWNER, self.request.access):
             raise TideError(
                 Code.NOT_PERMITTED,
                 "a token has enrolled the mount, and this process has other credentials: give"
@@ -247,6 +242,12 @@ async def contact(request: MountRequest, takeover: Takeover, closing: ExitStack)
     with _talking():
         offer, descriptors = await channel.receive(Offer)
     closing.callback(_close_all, descriptors)
+    if offer.access is None:
+        raise TideError(
+            Code.NOT_SUPPORTED,
+            "its client is of release 0.3, which this release cannot replace: take the mount over"
+            f" with release 0.4 first, or {_REMOUNT}",
+        )
     successor = Successor(request, takeover, mount, sockets, channel, offer, descriptors)
     successor.check_machine()
     successor.check_access()

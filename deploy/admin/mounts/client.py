@@ -107,7 +107,9 @@ async def _connect(ports: Ports, mount: mountinfo.Mount, nursery: trio.Nursery) 
         address = f"unix:{status_file.socket_of(mount)}"
         try:
             return await connect(ports, address, hello, no_requests, nursery, expected_role=CLIENT)
-        except TideError:
+        except TideError as error:
+            if error.code is Code.WRONG_PROTOCOL:
+                raise
             deadline_s = deadline_s or trio.current_time() + TAKEOVER_COMMIT_MS / 1000
             if trio.current_time() > deadline_s or not may_get_successor(mount):
                 raise

@@ -60,7 +60,7 @@ async def compare(target: Target, observer: GroupObserver, view: GroupView) -> V
     latest: dict[int, Digest] = {}
     errors: dict[int, TideError] = {}
     for attempt in range(VERIFY_ROUNDS):
-        # An idle group needs no landmark, and members of release 0.3 do not wait for one.
+        # An idle group needs no landmark.
         request = GetDigest(at_landmark=attempt % 2 == 1)
         answers, errors = await _digests(observer, members, request)
         for error in errors.values():

@@ -50,7 +50,7 @@ def _replacement(leader: Leader) -> Iterator[Alert]:
             "AUTHORITY_REPLACEMENT_MISSED",
             NOTICE,
             f"{behind} may still trust the old certificate authority",
-            "start the servers or a mount there, with release 0.3, or remove the access",
+            "start the servers or a mount there, or remove the access",
         )
 
 

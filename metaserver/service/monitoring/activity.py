@@ -10,7 +10,7 @@ from functools import partial
 
 import trio
 
-from ....fs.errors import Code, TideError
+from ....fs.errors import TideError
 from ....fs.messages import meta, modlog
 from ....fs.messages.base import Message
 from ....fs.messages.monitoring import (
@@ -88,7 +88,6 @@ class Measurement:
         self._awaited: set[int] = set()
         """The sessions with a ``GetTransfers`` in flight."""
         self._all_reported = trio.Event()
-        self._unreported: set[int] = set()
 
     @property
     def is_abandoned(self) -> bool:
@@ -114,11 +113,10 @@ class Measurement:
             for (session, root), row in self._rows.items()
         ]
         elapsed_us = (self._now_ns() - self._began_ns) // 1000
-        return Activity(self._id, elapsed_us, rows, sorted(self._unreported)[:ROWS_MAX])
+        return Activity(self._id, elapsed_us, rows, [])
 
     def _forget_ended(self, live: set[int]) -> None:
         """Drop the rows of ended sessions, once every watcher has had time to see them."""
-        self._unreported &= live
         for key, row in list(self._rows.items()):
             if key[0] in live or key[0] == OTHER_SESSIONS:
                 continue
@@ -175,7 +173,7 @@ class Measurement:
 
     def _request_transfers(self, session: int) -> None:
         peer = self.leader.connections.peer_of(session)
-        if peer is not None and session not in self._awaited and session not in self._unreported:
+        if peer is not None and session not in self._awaited:
             self._awaited.add(session)
             peer.post(GetTransfers(), done=partial(self._reported, session))
 
@@ -185,8 +183,6 @@ class Measurement:
             self._all_reported.set()
             self._all_reported = trio.Event()
         if isinstance(outcome, TideError):
-            if outcome.code is Code.UNKNOWN_METHOD:
-                self._unreported.add(session)
             return
         for handle, load in outcome.chunks[: TRANSFERS_MAX + 1]:
             values = load.operations, load.read_bytes, load.written_bytes, load.latency_us * 1000

@@ -30,7 +30,7 @@ class Leader:
     async def call(self, request):
         self.names.append(0)
         if isinstance(request, Compound):
-            reply = Execution(parse(request), self._read, 2).start().message
+            reply = Execution(parse(request), self._read).start().message
         else:
             reply = self._read(request).message
         return convert(type(reply), unpack(pack(reply)))

@@ -582,16 +582,13 @@ class TestTheWholeCluster:
 class TestAccess:
     """A refusal is not reported as a fault of the cluster."""
 
-    @pytest.mark.parametrize("release", ["0.3", "0.4"])
     @pytest.mark.parametrize(
         ("kind", "words"),
         [(GetMetrics, ["status", "--metrics"]), (GetDigest, ["cluster", "status", "--verify"])],
     )
-    def test_limited_access(self, group_of, release, kind, words, monkeypatch):
+    def test_limited_access(self, group_of, kind, words):
         name = kind.__name__
         error = refusal_error(name)
-        if release == "0.3":
-            monkeypatch.setattr("tidefs.fs.rpc.handshake.PROTOCOL_VERSION_MAX", 1)
         group = group_of(3)
         for one in group.members:
             one.rules[kind] = lambda member, request: error

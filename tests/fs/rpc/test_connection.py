@@ -1,7 +1,6 @@
 """The protocol without a socket: two directly connected ends, with explicit time."""
 
 import pytest
-from msgspec.structs import replace
 from tidefs.fs.attributes import Attributes
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
@@ -91,10 +90,10 @@ def test_a_client_that_does_not_know_the_cluster_yet():
 @pytest.mark.parametrize(
     ("hello", "code", "words"),
     [
-        (Hello(1, 1, "lake", "client", 0), Code.WRONG_CLUSTER, "'lake', this chunkserver to 'sea'"),
+        (Hello(2, 2, "lake", "client", 0), Code.WRONG_CLUSTER, "'lake', this chunkserver to 'sea'"),
         (Hello(3, 9, "sea", "client", 0), Code.WRONG_PROTOCOL, "speaks protocol versions 3 to 9"),
-        (Hello(0, 0, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade the older one"),
-        (Hello(1, 1, "sea", "pirate", 0), Code.WRONG_ROLE, "'pirate' is not a role"),
+        (Hello(1, 1, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade through release 0.4"),
+        (Hello(2, 2, "sea", "pirate", 0), Code.WRONG_ROLE, "'pirate' is not a role"),
     ],
 )
 def test_mismatches_are_refused_with_a_reason(hello, code, words):
@@ -495,12 +494,6 @@ def test_a_slowly_arriving_request_restarts_no_timeout_of_an_earlier_request():
     assert ends.client.oldest_call == arriving.number
     ends.client.expire(1_900 * MS)
     assert not ends.client.calling
-
-
-def test_a_client_of_version_1_gets_no_progress_report():
-    ends = Ends(replace(CLIENT.hello(), version_max=1)).flow()
-    ends.server.arrives_slowly(0)
-    assert not ends.server.out
 
 
 def test_a_client_cannot_extend_the_timeouts_of_a_server():

@@ -1,4 +1,4 @@
-"""Messages can grow in protocol version 2, and release 0.3 understands what it is sent."""
+"""Messages can grow on the wire, and the old stored formats have the fields of release 0.3."""
 
 import importlib
 import pkgutil
@@ -19,14 +19,12 @@ from tidefs.fs.messages.base import (
     to_version_1,
     to_wire,
 )
-from tidefs.fs.messages.chunk import Heartbeat
 from tidefs.fs.messages.hello import Hello
-from tidefs.fs.messages.meta import Alive, Commit, KeepAlive
+from tidefs.fs.messages.meta import Commit
 from tidefs.fs.messages.modlog import BatchedChange, Reintegrate
-from tidefs.fs.messages.raft import HeartbeatReply
 from tidefs.fs.messages.refusals import NEEDS_OWNER
 from tidefs.fs.rpc.connection import DETAIL_MAX, ERROR
-from tidefs.tests.fs.rpc.test_connection import Ends, frame_of, taken
+from tidefs.tests.fs.rpc.test_connection import Ends, frame_of
 from tidefs.tests.fuzz.samples import sample
 from tidefs.tests.released import source
 
@@ -50,21 +48,10 @@ ERRORS = [
 ]
 
 
-def speaking(version):
-    return Ends(Hello(1, version, "sea", "client", 0)).flow()
-
-
-def failing(version, error):
-    ends = speaking(version)
-    ends.ask()
-    ends.server.fail(ends.flow().asked[0].number, error)
-    return ends
-
-
 @pytest.fixture(scope="module")
-def in_0_3(tmp_path_factory):
+def in_0_3():
     """Return a function that runs a program in release 0.3, from ``given`` to ``result``."""
-    path = source.unpack("0.3", tmp_path_factory.mktemp("release"))
+    path = source.unpack("0.3")
 
     def run(program, given=None):
         whole = f"""import sys
@@ -91,10 +78,9 @@ def kinds():
     ]
 
 
-@pytest.mark.parametrize(("offered", "chosen"), [(1, 1), (2, 2), (9, 2)])
-def test_both_sides_know_the_version(offered, chosen):
-    ends = speaking(offered)
-    assert ends.client.version == ends.server.version == chosen
+@pytest.mark.parametrize("offered", [(1, 2), (2, 2), (2, 9)])
+def test_the_newest_common_version_is_chosen(offered):
+    assert Ends(Hello(*offered, "sea", "client", 0)).flow().client.remote.version == 2
 
 
 def grown(value):
@@ -138,18 +124,6 @@ def test_version_1_lacks_new_fields_at_any_depth():
     assert to_version_1(message) == ([[1, [2]], [3, [4]], [6, None]],)
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_a_connection_sends_new_fields_only_in_version_2(version):
-    ends = speaking(version)
-    ends.ask(KeepAlive(1))
-    ends.ask(sample(Heartbeat))
-    ends.client.notify(sample(HeartbeatReply))
-    first, *others = ends.flow().asked
-    assert [bool(one.request.internal_errors) for one in others] == [version == 2] * 2
-    ends.server.answer(first.number, Alive(5, cluster_version=4))
-    assert ends.flow().outcomes[0][0].cluster_version == (4 if version == 2 else 0)
-
-
 def test_release_0_3_decodes_every_message_that_it_knows(in_0_3, kinds):
     program = """
 import importlib.util
@@ -171,15 +145,17 @@ result = convert(Reintegrate, given).changes[0].request.inode"""
     assert in_0_3(program, to_version_1(Reintegrate(1, 1, [change]))) == sample(Commit).inode
 
 
-@pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize("error", ERRORS, ids=lambda error: error.code.name)
-def test_error_data_arrives_and_survives_wrapping(version, error):
-    received = failing(version, error).flow().outcomes[0][0].copy("wrapped")
+def test_error_data_arrives_and_survives_wrapping(error):
+    ends = Ends().flow()
+    ends.ask()
+    ends.server.fail(ends.flow().asked[0].number, error)
+    received = ends.flow().outcomes[0][0].copy("wrapped")
     assert (received.code, received.data) == (error.code, error.data)
 
 
 def test_error_data_can_grow_and_the_text_means_nothing():
-    ends = speaking(2)
+    ends = Ends().flow()
     data = [*ErrorData(token=3), "new"]
     ends.client.received(frame_of(ERROR, ends.ask().number, Code.FENCED, "seen: 9", 0, data))
     assert ends.outcomes[0][0].data == ErrorData(token=3)
@@ -187,45 +163,6 @@ def test_error_data_can_grow_and_the_text_means_nothing():
 
 @pytest.mark.parametrize("data", [None, 7, "text", ["text"], {"token": 1}])
 def test_invalid_error_data_is_malformed(data):
-    ends = speaking(2)
+    ends = Ends().flow()
     with pytest.raises(TideError, match="malformed"):
         ends.client.received(frame_of(ERROR, ends.ask().number, Code.FENCED, "", 0, data))
-
-
-def test_release_0_3_finds_the_data_in_the_texts(in_0_3):
-    program = f"""
-from types import SimpleNamespace as Of
-from tidefs.chunkserver.replication import write_chain
-from tidefs.client.api.errors import _is_refusal
-from tidefs.client.file_io.push import _highest_token_seen
-from tidefs.client.servers import chunkserver, retry
-fenced, *failed, refused = [TideError(Code(code), text) for _, _, code, text, _ in given]
-location = Of(replicas=[Of(server=one) for one in (0x77, *{SERVERS})])
-result = [_highest_token_seen(fenced), _is_refusal(refused.detail)]
-for one in failed:
-    assert write_chain.failed_servers(one) == chunkserver.failed_servers(location, one)
-    result.append([*write_chain.failed_servers(one), retry._is_of_full_replica(one)])"""
-    headers = [taken(failing(1, error).server)[0].header for error in ERRORS[:4]]
-    assert in_0_3(program, headers) == [41, True, [*SERVERS, False], [*SERVERS, True]]
-
-
-def test_the_texts_of_release_0_3_become_data(in_0_3):
-    program = f"""
-from tidefs.chunkserver.replication.write_chain import _Write
-from tidefs.chunkserver.replication.write_order import WriteOrder
-order = WriteOrder()
-order.begin(7, 1)
-order.take(7, 1, 0, 41)
-try:
-    order.check_fence(7, 1, 40)
-except TideError as error:
-    errors = [error]
-for code in Code.DEVICE_ERROR, Code.NO_SPACE:
-    write = _Write({SERVERS[1]}, None, None, 1, [], failure=TideError(code, "disk"))
-    write.failed_at([{SERVERS[0]}], "tcp:a:77: broken")
-    errors.append(write._error())
-result = [(one.code, one.detail) for one in errors]"""
-    ends = speaking(1)
-    for code, text in in_0_3(program):
-        ends.client.received(frame_of(ERROR, ends.ask().number, code, text, 0))
-    assert [error.data for error, _ in ends.outcomes] == [one.data for one in ERRORS[:3]]

@@ -11,7 +11,6 @@ import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.leases import Claim
 from tidefs.fs.rpc.peer import Mutation
 
@@ -52,8 +51,7 @@ class Believer(LeaseHolder):
     def answer(self, incoming):
         for inode in incoming.request.inodes:
             self.alone.pop(inode, None)
-            self.believed.pop(inode, None)
-        incoming.reply(Done())
+        super().answer(incoming)
 
     def check_others(self, attributes):
         """Check that no other session caches a version older than this session's change."""

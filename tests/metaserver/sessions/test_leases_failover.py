@@ -6,8 +6,7 @@ import pytest
 import trio
 from tidefs.fs.errors import Code
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.leases import Claim, Recall
+from tidefs.fs.messages.leases import Claim, Recall, Returned
 from tidefs.fs.process.config import Duration
 from tidefs.fs.rpc.peer import Mutation
 
@@ -149,7 +148,7 @@ class GroupPromisee(GroupClient):
     def _handle(self, incoming):
         if isinstance(incoming.request, Recall):
             self.recalled.append(incoming.request.inodes)
-            incoming.reply(Done())
+            incoming.reply(Returned(incoming.request.generation))
 
 
 async def test_next_leader_waits_for_lease_holders(tmp_path, nursery):
