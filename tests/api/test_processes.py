@@ -14,9 +14,7 @@ import pytest
 import tidefs
 from tidefs import admin
 from tidefs.fs.limits import MIB
-from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.posix import failed
-from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until
 
 CLUSTER = {"session_lease": "5s"}
@@ -373,19 +371,6 @@ def test_beside_a_mount(fs, live, root):
             assert by_point.cluster_id == fs.cluster_id
     finally:
         live.umount(point)
-
-
-def test_servers_of_release_0_2(stage):
-    old = LiveCluster(stage / "old", unpack("0.2", stage / "release"))
-    old.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
-    with tidefs.connect(old.directory) as fs:
-        fs.put("file", b"old")
-        version = fs.put("file", bytes(MIB)).version
-        with pytest.raises(OSError, match="upgrade"):
-            fs.put("file", b"", if_version=version)
-        with fs.lock("file"):
-            assert (fs.listdir(), fs.read_bytes("file")) == (["file"], bytes(MIB))
-    old.down()
 
 
 def test_a_staged_file_and_a_lock_survive_a_failover(make_cluster):

@@ -1,4 +1,4 @@
-"""Objects that a program has stored with release 0.3 still load."""
+"""Objects that a program has stored with an earlier release still load."""
 
 import os
 import pickle
@@ -6,13 +6,17 @@ import subprocess
 import sys
 
 import fsspec
+import pytest
 import tidefs
+from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.released.source import unpack
 
 STORE = """import pickle, sys, fsspec, tidefs
 from tidefs.deploy.files.fsspec_file_system import TideFileSystem
-assert tidefs.__version__.startswith("0.3")
-source, root = sys.argv[1:]
+source, root, release = sys.argv[1:]
+assert tidefs.__version__.startswith(release)
+with tidefs.connect(source) as fs:
+    fs.mkdir(root)
 with tidefs.connect(source, root=root) as fs:
     watch = fs.watch("/")
     fs.mkdir("directory")
@@ -23,10 +27,17 @@ with tidefs.connect(source, root=root) as fs:
 """
 
 
-def test_the_objects_of_release_0_3_load(live, root, tmp_path, fsspec_instances):
-    environment = {**os.environ, "PYTHONPATH": str(unpack("0.3", tmp_path))}
-    command = [sys.executable, "-P", "-c", STORE, live.directory, root]
-    fs, results, of_fsspec = pickle.loads(subprocess.check_output(command, env=environment))
+@pytest.mark.parametrize("release", ["0.3", "0.4"])
+def test_the_objects_of_an_earlier_release_load(release, embedded, fsspec_instances):
+    old, root = LiveCluster(embedded.directory, unpack(release)), "/top"
+    old.up("--chunkservers", 1)
+    environment = {**os.environ, "PYTHONPATH": str(old.release)}
+    command = [sys.executable, "-P", "-c", STORE, old.directory, root, release]
+    stored = subprocess.check_output(command, env=environment)
+    embedded.down()
+    embedded.up()
+
+    fs, results, of_fsspec = pickle.loads(stored)
     assert [*map(type, results)] == [
         tidefs.Stat,
         tidefs.Event,

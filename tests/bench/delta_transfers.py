@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from tidefs.fs.limits import KIB, MIB
 from tidefs.tests.campaign.stage import Stage, stage, tidefs
+from tidefs.tests.conftest import call
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.released.source import unpack
 
@@ -60,9 +61,10 @@ def main() -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     with stage(1, 1) as cluster:
         tidefs("access", "enable", cluster.cluster, "--address", "127.0.0.1")
-        released = unpack("0.2", cluster.directory / "released")
-        whole = _costs(cluster, released, options)
         delta = _costs(cluster, None, options)
+        tidefs("down", cluster.cluster)
+        call("up", cluster.cluster, release=unpack("0.4"))  # the last to accept mounts of 0.2
+        whole = _costs(cluster, unpack("0.2"), options)
     sys.stdout.write("| case | sent | fetched | time: save | read | CPU: save | read |\n")
     sys.stdout.write("|---|---:|---:|---:|---:|---:|---:|\n")
     for (name, is_edit), costs in delta.items():

@@ -1,4 +1,4 @@
-"""The CPU time of three metaservers per synced append, relative to release 0.3.
+"""The CPU time of three metaservers per synced append, relative to the last release.
 
     python tests/bench/entry_cpu.py [ROUNDS] [WRITES]
 
@@ -32,7 +32,7 @@ def main(rounds=5, writes=1_000):
     with tempfile.TemporaryDirectory() as name:
         stage, sites, ratios = Path(name), [], []
         try:
-            for label, release in ("new", None), ("old", unpack(LAST_RELEASE, stage / "source")):
+            for label, release in ("new", None), ("old", unpack(LAST_RELEASE)):
                 (stage / label).mkdir()
                 cluster = LiveCluster(stage / label / "cluster", release)
                 cluster.up("--metaservers", 3, "--chunkservers", 3, "--replicas", 3)

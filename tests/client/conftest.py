@@ -217,6 +217,8 @@ def needs_session(request):
 class FakeMeta:
     """The ``MetaServers`` of one mount. With ``leased``, replies grant leases."""
 
+    cluster_version = NEWEST
+
     def __init__(self, cluster, *, leased=False):
         self.leased = leased
         self.contested = 0  # number of replies that grant no lease, as during a concurrent change
@@ -230,7 +232,6 @@ class FakeMeta:
         self.deaf = False  # drop notifications
         self.may_write = set()  # chunks that were granted
         self.lease_until_ns = 1 << 62
-        self.cluster_version = NEWEST
         self.is_linked = True
         self.beforehand = None
 

@@ -3,6 +3,8 @@
 import os
 import shutil
 import signal
+import subprocess
+import sys
 
 import pytest
 import tidefs
@@ -11,6 +13,10 @@ from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until
 
+PUT = """import sys, tidefs
+with tidefs.connect(sys.argv[1]) as fs:
+    fs.put("file", sys.stdin.buffer.read())
+"""
 DATA = bytes(range(256)) * 1000
 
 
@@ -25,10 +31,11 @@ DATA = bytes(range(256)) * 1000
 )
 def test_a_server_waits_for_its_disk(release, path, code, stage):
     cluster = LiveCluster(stage / "cluster")
-    creator = LiveCluster(cluster.directory, release and unpack(release, stage / "release"))
+    creator = LiveCluster(cluster.directory, release and unpack(release))
     creator.up("--chunkservers", 1)
-    with tidefs.connect(cluster.directory) as fs:
-        fs.put("file", DATA)
+    environment = os.environ | ({"PYTHONPATH": str(creator.release)} if release else {})
+    command = [sys.executable, "-P", "-c", PUT, cluster.directory]
+    subprocess.run(command, input=DATA, env=environment, check=True)
     cluster.down()
     point = cluster.directory / path
     disk = point.rename(stage / "disk")

@@ -90,7 +90,7 @@ def test_status_names_the_log_of_each_process_until_it_ends(buggy):
 @pytest.mark.mount
 @pytest.mark.internal_error("ZeroDivisionError")
 def test_a_mount_reports_its_error_beside_servers_of_the_last_release(buggy, stage):
-    old = LiveCluster(buggy.directory, unpack(LAST_RELEASE, stage / "old"))
+    old = LiveCluster(buggy.directory, unpack(LAST_RELEASE))
     old.up()
     point = buggy.mount()
     pid = old.healthy()["mounts"][0]["pid"]

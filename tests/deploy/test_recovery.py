@@ -17,7 +17,7 @@ from tidefs.fs.errors import TideError
 from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.machines import fails
 from tidefs.tests.deploy.test_by_hand import servers  # noqa: F401
-from tidefs.tests.released.source import unpack
+from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -338,14 +338,10 @@ def test_a_joined_machine_recovers_and_the_group_grows_again(stage):
 
 
 @pytest.mark.mount
-def test_a_survivor_of_the_last_release_is_recovered(stage, tmp_path_factory):
-    unpack("0.2", release := tmp_path_factory.mktemp("release"))
-    cluster, data = LiveCluster(stage / "cluster", release), os.urandom(CHUNKED)
+def test_a_survivor_of_the_last_release_is_recovered(stage):
+    cluster, data = LiveCluster(stage / "cluster", unpack(LAST_RELEASE)), os.urandom(CHUNKED)
     cluster.up("--metaservers", 3, "--chunkservers", 1)
     write((point := cluster.mount()) / "file", data)
-    refused(
-        Exit.FAILURE, "earlier release", "backup", "create", cluster.directory, stage / "backup"
-    )
     wait_until(
         lambda: says("are the same after", "cluster", "status", cluster.directory, "--verify")
     )

@@ -286,19 +286,16 @@ def test_removing_a_machine_with_a_metaserver_recommends_a_replacement(embedded)
     assert "authority is known to beta" in status_of(embedded)
 
 
-def test_a_mount_of_release_0_2_is_reported_refused_and_readmitted(stage):
-    release = unpack("0.2", stage / "release")
+def test_a_machine_enrolled_by_release_0_2_is_reported_refused_and_readmitted(stage):
+    release = unpack("0.2")
     cluster = LiveCluster(stage / "cluster", release)
     cluster.up("--chunkservers", 1, "--address", "127.0.0.1")
     laptop, source = let_in(cluster, "laptop", release=release)
     (laptop.point / "file").write_bytes(data := os.urandom(300_000))
-    refused = call("access", "replace-authority", cluster.directory, "--yes", check=False)
-    assert "an earlier release" in refused.stderr
-    cluster.down("--force")
+    cluster.umount(laptop.point)
+    cluster.down()
     cluster = LiveCluster(cluster.directory)
     cluster.up()
-    assert (laptop.point / "file").read_bytes() == data
-    call("umount", laptop.point)
 
     wait_until(
         lambda: (
@@ -316,9 +313,6 @@ def test_a_mount_of_release_0_2_is_reported_refused_and_readmitted(stage):
     )
     call("access", "readmit", cluster.directory, code)
     laptop.mount(None, source)
-    assert (laptop.point / "file").read_bytes() == data
-    call("umount", laptop.point)
-    laptop.mount(release, source)
     assert (laptop.point / "file").read_bytes() == data
 
 

@@ -59,7 +59,6 @@ _SAMPLES: dict[type, Callable[[Any], Any]] = {
     msgspec.inspect.VarTupleType: lambda info: (_sample(info.item_type),),
     msgspec.inspect.TupleType: lambda info: tuple(_sample(item) for item in info.item_types),
     msgspec.inspect.DictType: lambda info: {_sample(info.key_type): _sample(info.value_type)},
-    # A ``Grant`` of True is valid in every protocol version.
     msgspec.inspect.UnionType: lambda info: (
         msgspec.inspect.BoolType() in info.types or _sample(info.types[0])
     ),

@@ -1,4 +1,4 @@
-"""Metaservers of an earlier release and of this one in one group, upgraded one after the other."""
+"""Metaservers of the last release and of this one in one group, upgraded one after the other."""
 
 import contextlib
 import os
@@ -9,28 +9,22 @@ import pytest
 import trio
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta, raft
-from tidefs.metaserver.state.versions import NEWEST
+from tidefs.metaserver.state.versions import NEWEST, PROTOCOL_2_FIELDS
 from tidefs.tests.metaserver.live import until
 from tidefs.tests.metaserver.test_group_process import SERVERS, Caller, Processes
-from tidefs.tests.released.source import FIRST_RELEASE, LAST_RELEASE, unpack
+from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
-RUN = """
-from tidefs.metaserver import server
-if not hasattr(server, "metaserver"):
-    from tidefs.metaserver import command as server  # the first release
-server.metaserver()
-"""
+RUN = "from tidefs.metaserver import server; server.metaserver()"
 
 
 class Mixed(Processes):
     """A group of which some members run an earlier release."""
 
-    def __init__(self, directory, release):
+    def __init__(self, directory):
         super().__init__(directory)
-        self.released = unpack(release, directory)
-        self.old = set(SERVERS)
+        self.releases = dict.fromkeys(SERVERS, LAST_RELEASE)
 
     def configure(self, server):
         """Use a long election timeout, because these tests check behaviour and not speed."""
@@ -40,7 +34,8 @@ class Mixed(Processes):
         return [sys.executable, "-c", RUN, "--config", self.directory / f"{server}.toml", *more]
 
     def _spawn(self, server):
-        path = {"PYTHONPATH": str(self.released)} if server in self.old else {}
+        release = self.releases[server]
+        path = {"PYTHONPATH": str(unpack(release))} if release else {}
         with (self.directory / f"log-{server}").open("ab") as log:
             return subprocess.Popen(
                 self.command(server), stdout=log, stderr=log, env=os.environ | path
@@ -61,52 +56,74 @@ class Mixed(Processes):
             with contextlib.suppress(TideError):  # no member has taken over yet: retry
                 await self.ask(await self.leader(), raft.TransferLeadership(server))
 
-    def says(self, server, words):
-        return words in (self.directory / f"log-{server}").read_text()
+    async def create(self, nursery, version):
+        self.nursery = nursery
+        for server in SERVERS:
+            assert self.run(server, "--format") == (0, "formatted\n")
+            await self.start(server)
+        await self.reaches(version)
+
+    async def replace(self, server, release):
+        self.kill(server)
+        self.releases[server] = release
+        await self.start(server)
+
+    async def reaches(self, version):
+        logs = [self.directory / f"log-{server}" for server in SERVERS]
+        await until(lambda: any(f"is at version {version}" in one.read_text() for one in logs))
 
 
-@pytest.fixture(params=[FIRST_RELEASE, LAST_RELEASE])
-def group(request, tmp_path):
-    made = Mixed(tmp_path, request.param)
+@pytest.fixture
+def group(tmp_path):
+    made = Mixed(tmp_path)
     yield made
     for process in made.running.values():
         process.kill()
         process.wait()
 
 
+async def work(group, caller, name, version):
+    """Make changes, which all members must apply alike, by the rules of a cluster version."""
+    await caller.create(name)
+    await caller.change(meta.Unlink(1, name.encode()))
+    inode = await caller.create(name)
+    written_ns = (await caller.call(meta.GetAttributes(inode))).attributes.ctime_ns + 1
+    commit = meta.Commit(inode, 1, written_ns, [], [], 0, False, written_ns=written_ns)
+    written = (await caller.change(commit)).attributes
+    assert (written.ctime_ns == written_ns) == (version >= PROTOCOL_2_FIELDS)
+    assert (await caller.call(meta.KeepAlive(caller.session))).cluster_version == version
+    await group.digests_agree()
+
+
 async def test_members_agree_in_any_mix_with_any_leader(group, nursery):
-    group.nursery = nursery
-    for server in SERVERS:
-        assert group.run(server, "--format") == (0, "formatted\n")
-        await group.start(server)
+    await group.create(nursery, NEWEST)
     caller = Caller(group)
-
-    async def work(name):
-        await caller.create(name)
-        await caller.change(meta.Unlink(1, name.encode()))
-        inode = await caller.create(name)
-        written_ns = (await caller.call(meta.GetAttributes(inode))).attributes.ctime_ns + 1
-        commit = meta.Commit(inode, 1, written_ns, [], [], 0, False, written_ns=written_ns)
-        written = (await caller.change(commit)).attributes
-        assert (written.ctime_ns == written_ns) == (not group.old)
-        alive = await caller.call(meta.KeepAlive(caller.session))
-        assert (alive.cluster_version == NEWEST) == (not group.old)
-        await group.digests_agree()
-
     for upgraded in SERVERS:
+        await group.replace(upgraded, None)
         for leader in SERVERS:
             await group.lead(leader)
-            await work(f"{upgraded}-{leader}")
-        assert not any(group.says(server, f"is at version {NEWEST}") for server in SERVERS)
-        group.kill(upgraded)
-        group.old.discard(upgraded)
-        await group.start(upgraded)
-    await until(
-        lambda: any(group.says(one, f"the cluster is at version {NEWEST}") for one in SERVERS)
-    )
-    await work("after")
+            await work(group, caller, f"{upgraded}-{leader}", NEWEST)
 
-    group.kill(1)
-    group.old.add(1)
+    await group.replace(1, LAST_RELEASE)
+    await group.lead(1)
+    await work(group, caller, "rolled back", NEWEST)
+
+
+async def test_old_rules_apply_until_the_last_member_is_back(group, nursery):
+    group.releases = dict.fromkeys(SERVERS, "0.3")
+    await group.create(nursery, 3)
+    group.kill(3)
+    await group.replace(1, LAST_RELEASE)
+    await group.replace(2, None)
+    caller = Caller(group)
+    for leader in (1, 2):
+        await group.lead(leader)
+        await work(group, caller, f"led by {leader}", 3)
+
+    group.releases[3] = None
+    await group.start(3)
+    await group.reaches(NEWEST)
+    await work(group, caller, "after", NEWEST)
+
     with pytest.raises(AssertionError, match=r"Totals|MALFORMED|start the release"):
-        await group.start(1)
+        await group.replace(1, "0.3")

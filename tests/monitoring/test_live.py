@@ -25,7 +25,6 @@ from tidefs.tests.monitoring.scraping import (
     needs_prometheus,
     values,
 )
-from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount
@@ -241,19 +240,3 @@ def test_top_on_a_terminal_and_once(make_cluster):
     os.close(terminal)
     cluster.down()
     assert call("top", cluster.directory, check=False).returncode == Exit.UNREACHABLE
-
-
-def test_with_release_0_2(stage):
-    release = unpack("0.2", stage / "release")
-    old, new = LiveCluster(stage / "cluster", release), LiveCluster(stage / "cluster")
-    old.up()
-    old.down()
-    new.up()
-    assert values(old.call("status", "--metrics", old.directory).stdout, "raft_leads") == [1]
-    path = old.mount() / "file"
-    command = [*TIDEFS, "top", new.directory, "--json", "--interval", "300ms"]
-    with running(command, stdout=subprocess.PIPE) as top:
-        report = report_with(
-            top, lambda: write(path), lambda one: one["clients"] and one["unreported_sessions"]
-        )
-    assert report["unreported_sessions"] == [report["clients"][0]["session"]]

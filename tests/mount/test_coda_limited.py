@@ -9,7 +9,7 @@ from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.mount.test_limited_access import LARGE, USER, WORK, as_user
-from tidefs.tests.released.source import unpack
+from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
@@ -51,12 +51,12 @@ def offline_laptop(cluster, *limits):
         (VOLUME, None),
         (("--path", "/projects/part"), None),
         ((*VOLUME, "--user", USER.pw_name), None),
-        ((*VOLUME, "--user", USER.pw_name), "0.2"),
+        ((*VOLUME, "--user", USER.pw_name), LAST_RELEASE),
     ],
     ids=["volume", "path", "user", "released servers"],
 )
 def test_all_work_arrives_after_the_session_has_ended(stage, tidefs_command, limits, release):
-    cluster = LiveCluster(stage / "cluster", release and unpack(release, stage / "release"))
+    cluster = LiveCluster(stage / "cluster", release and unpack(release))
     office, laptop, address = offline_laptop(cluster, *limits)
     as_user(WORK + BOTH_SIDES, laptop.point)
     tidefs_command("umount", laptop.point)

@@ -6,7 +6,7 @@ import signal
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import call
+from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until
@@ -191,16 +191,16 @@ def test_the_reason_is_reported_when_changes_cannot_be_sent(embedded, office):
     assert (office / "large").stat().st_size == 1 << 20
 
 
-def test_release_0_2_is_killed_with_an_open_file(embedded, office, stage):
-    release, point = unpack("0.2", stage / "release"), stage / "laptop"
-    point.mkdir()
-    call("mount", *CODA, f"-ocache_dir={stage}/old", embedded.directory, point, release=release)
+def test_release_0_2_is_killed_with_an_open_file(stage):
+    old = LiveCluster(stage / "cluster", unpack("0.2"))
+    old.up("--chunkservers", 1)
+    point = old.mount("laptop", *CODA, f"-ocache_dir={stage}/old")
     os.listdir(point)
-    call("disconnect", point)
+    old.call("disconnect", point)
     (point / "closed").write_text("closed")
     descriptor = os.open(point / "open", os.O_CREAT | os.O_WRONLY)
     os.write(descriptor, b"open")
-    (pid,) = (one["pid"] for one in embedded.status()["mounts"] if one["mount_point"] == str(point))
+    (pid,) = (one["pid"] for one in old.status()["mounts"] if one["mount_point"] == str(point))
     os.kill(pid, signal.SIGKILL)
     with pytest.raises(OSError, match=r"not connected|connection abort"):
         os.close(descriptor)

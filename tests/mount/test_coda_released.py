@@ -1,6 +1,5 @@
 """Offline work across releases: caches, mounts and servers that run the released source."""
 
-import json
 import os
 import shutil
 import sqlite3
@@ -11,9 +10,16 @@ from pathlib import Path
 import pytest
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
-from tidefs.tests.mount.test_coda_resolve import LARGE, Desk, contents, save_with_backup, write
+from tidefs.tests.mount.test_coda_resolve import (
+    LARGE,
+    Desk,
+    ReleasedDesk,
+    contents,
+    save_with_backup,
+    write,
+)
 from tidefs.tests.mount.test_released import shown
-from tidefs.tests.released.source import unpack
+from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
@@ -53,13 +59,26 @@ class Site:
         self._office = self.cluster.mount("office")
 
     def _of(self, release):
-        source = release and unpack(release, self._stage / release)
-        return LiveCluster(self._stage / "cluster", source)
+        return LiveCluster(self._stage / "cluster", release and unpack(release))
 
-    def mount(self, release):
+    def mount(self, release, sitecustomize=""):
         options = "--mode", "coda", "-o", f"cache_dir={self._stage / 'cache'}"
-        point = self._of(release).mount("laptop", *options)
-        return Desk(point, point, self._office)
+        commands = self._of(release)
+        if sitecustomize:
+            write(self._stage / "site", sitecustomize, "sitecustomize.py")
+            commands.release = f"{self._stage / 'site'}{os.pathsep}{commands.release}"
+        point = commands.mount("laptop", *options)
+        if release in (None, LAST_RELEASE):
+            return Desk(point, point, self._office)
+        return ReleasedDesk(point, self._office, release)
+
+    def upgrade(self):
+        """Restart the servers and the strict mount with this release."""
+        self.cluster.umount(self._office)
+        self.cluster.down()
+        self.cluster = self._of(None)
+        self.cluster.up()
+        self.cluster.mount("office")
 
     def limit(self, action, quota):
         self.cluster.call("volume", action, self.cluster.directory, "v", "--quota", quota)
@@ -122,12 +141,10 @@ def resolve(desk, kinds):
 @pytest.mark.parametrize(
     ("writer", "sender", "servers"),
     [
-        ("0.2", None, None),
-        ("0.3", None, None),
+        ("0.2", None, "0.2"),
         ("0.3", None, "0.3"),
-        (None, None, "0.3"),
-        ("0.3", "0.3", None),
-        (None, "0.3", "0.3"),
+        (LAST_RELEASE, None, LAST_RELEASE),
+        (None, LAST_RELEASE, None),
     ],
     ids=lambda release: release or "this",
 )
@@ -142,6 +159,8 @@ def test_unsent_changes_arrive_and_conflicts_are_resolved(stage, writer, sender,
     kinds |= diverge(desk, "unsent")
     expected = work(desk.here / "work")
     site.cluster.umount(desk.point)
+    if servers not in (None, LAST_RELEASE):
+        site.upgrade()
 
     resolve(site.mount(sender), kinds)
     assert state_of(desk.there / "work") == expected
@@ -150,7 +169,7 @@ def test_unsent_changes_arrive_and_conflicts_are_resolved(stage, writer, sender,
 
 
 def test_data_that_release_0_3_has_quarantined_is_restored(stage):
-    site = Site(stage, None)
+    site = Site(stage, "0.3")
     site.limit("create", "1MiB")
     desk = site.mount("0.3")
     write(desk.there, "base", "v/old")
@@ -159,38 +178,18 @@ def test_data_that_release_0_3_has_quarantined_is_restored(stage):
     assert [one["kind"] for one in desk.come_back().values()] == ["refused"] * 2
     site.cluster.umount(desk.point)
 
+    site.upgrade()
     site.limit("set", "none")
     site.mount(None).come_back()
     desk.resolve("all", "ours")
     desk.check({"v/old": LARGE, "v/new": LARGE})
 
 
-def test_a_quota_on_servers_of_release_0_3_pauses_the_volume(stage, wait_until):
-    site = Site(stage, "0.3")
-    site.limit("create", "1MiB")
-    desk = site.mount(None)
-    write(desk.there, "base", "v/saved", "v/original")
-    desk.leave()
-    write(desk.here, "ours", "v/before")
-    write(desk.here, LARGE, "v/temporary")
-    (desk.here / "v/temporary").rename(desk.here / "v/saved")
-    (desk.here / "v/original").unlink()
-
-    def connection():
-        return json.loads(desk.run("stats", "--json"))["connection"]
-
-    assert desk.come_back() == {}
-    assert "quota" in connection()["paused"]
-    assert contents(desk.there / "v") == {"before": "ours", "saved": "base", "original": "base"}
-    site.limit("set", "none")
-    wait_until(lambda: connection()["state"] == "connected")
-    desk.check({"v/before": "ours", "v/saved": LARGE})
-
-
-def test_a_batch_whose_reply_release_0_3_did_not_record_applies_once(stage):
-    site = Site(stage, None)
-    write(stage / "0.3", EXIT_AT_REPLY.format(flag=str(stage / "flag")), "sitecustomize.py")
-    desk = site.mount("0.3")
+@pytest.mark.parametrize(("writer", "servers"), [("0.3", "0.3"), ("0.4", "0.3"), ("0.4", "0.4")])
+def test_a_batch_whose_reply_an_earlier_release_did_not_record_applies_once(stage, writer, servers):
+    """Release 0.4 sends change by change to servers of 0.3, and otherwise in transactions."""
+    site = Site(stage, servers)
+    desk = site.mount(writer, EXIT_AT_REPLY.format(flag=str(stage / "flag")))
     write(desk.there / "work", "base", *FILES)
     desk.leave()
     expected = work(desk.here / "work")
@@ -199,5 +198,6 @@ def test_a_batch_whose_reply_release_0_3_did_not_record_applies_once(stage):
     assert not (stage / "flag").exists()
     site.cluster.call("umount", desk.point, check=False)
 
+    site.upgrade()
     assert site.mount(None).come_back() == {}
     assert state_of(desk.there / "work") == expected

@@ -14,9 +14,9 @@ from tidefs.tests.released.source import LAST_RELEASE, unpack
 pytestmark = [pytest.mark.mount, needs_fuse]
 
 
-@pytest.mark.parametrize("servers", [None, LAST_RELEASE, "0.2"])
+@pytest.mark.parametrize("servers", [None, LAST_RELEASE])
 def test_a_save_by_rename(servers, stage):
-    release = servers and unpack(servers, stage / "released")
+    release = servers and unpack(servers)
     starter, cluster = LiveCluster(stage / "cluster", release), LiveCluster(stage / "cluster")
     starter.up("--chunkservers", 2, "--replicas", 2, "--address", "127.0.0.1")
     writer, reader = Laptop(stage, "writer"), Laptop(stage, "reader")
@@ -34,7 +34,7 @@ def test_a_save_by_rename(servers, stage):
             rf"([\d,]+) bytes {direction}", cluster.call("stats", laptop.point).stdout
         )
         saved = int(found[1].replace(",", "")) if found else 0
-        assert saved > 11 * MIB if servers != "0.2" else not saved
+        assert saved > 11 * MIB
         cluster.call("umount", laptop.point)
 
 

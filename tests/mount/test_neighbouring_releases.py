@@ -1,4 +1,4 @@
-"""Servers and clients of an earlier release and of this one work together, in both directions."""
+"""Servers and clients of the last release and of this one work together, in both directions."""
 
 import fcntl
 import os
@@ -10,7 +10,7 @@ import pytest
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount.drivers import needs_fuse
-from tidefs.tests.released.source import LAST_RELEASE, RELEASES, unpack
+from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
@@ -19,10 +19,10 @@ LARGE = bytes(range(256)) * 4096
 INCREMENTS = 30
 
 
-@pytest.fixture(scope="module", params=RELEASES)
-def last_release(request, tmp_path_factory):
-    """A directory in which Python finds an earlier release."""
-    return unpack(request.param, tmp_path_factory.mktemp("last-release"))
+@pytest.fixture(scope="module")
+def last_release():
+    """A directory in which Python finds the last release."""
+    return unpack(LAST_RELEASE)
 
 
 @pytest.fixture(scope="module", params=["last servers", "these servers"])
@@ -36,7 +36,6 @@ def releases(request, last_release, tmp_path_factory, _clean_machine):
     stage.close()
 
 
-@pytest.mark.parametrize("last_release", [LAST_RELEASE], indirect=True)
 @pytest.mark.parametrize("mode", MODES)
 def test_mounts_of_both_releases_share_files(releases, mode):
     mounts = [
@@ -51,7 +50,6 @@ def test_mounts_of_both_releases_share_files(releases, mode):
         one.umount(mount)
 
 
-@pytest.mark.parametrize("last_release", [LAST_RELEASE], indirect=True)
 @pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])
 def test_mounts_of_both_releases_count_under_flock(releases, mode):
     """One counter is in the inode, and one is in a chunk, where writes are fenced."""

@@ -249,7 +249,7 @@ def test_the_list_of_a_cluster_has_paths_space_and_schedules(make_cluster):
 
 
 def test_with_servers_and_mounts_of_the_last_release(stage, tidefs_command):
-    cluster = LiveCluster(stage / "cluster", unpack(LAST_RELEASE, stage / "release"))
+    cluster = LiveCluster(stage / "cluster", unpack(LAST_RELEASE))
     cluster.up("--chunkservers", 1)
     earlier = cluster.mount("earlier")
     home = stage / "mnt" / "home"

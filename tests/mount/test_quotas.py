@@ -7,8 +7,6 @@ import pwd
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import LiveCluster
-from tidefs.tests.released.source import unpack
 
 pytestmark = pytest.mark.mount
 
@@ -65,19 +63,3 @@ def test_the_quota_of_a_user_is_set_enforced_listed_and_removed(make_cluster):
     assert "has no quota" in quota("set", "home", *removal).stdout
     (home / "more").touch()
     cluster.call("fsck", cluster.directory)
-
-
-def test_a_mount_of_release_0_2_copes_with_small_logs_and_with_quotas(make_cluster, tmp_path):
-    cluster = make_cluster()
-    last = LiveCluster(cluster.directory, unpack("0.2", tmp_path / "release"))
-    old, new = last.mount("old", "--mode", "strict"), cluster.mount("new", "--mode", "strict")
-    assert fill(old / "many") is None
-    asked = json.loads(os.getxattr(old, "user.tidefs.stats"))["round_trips"]
-    assert asked["BeginLog"] == 2
-    cluster.call("quota", "set", cluster.directory, "root", "--user", ME, "--files", "2202")
-    (new / "few").mkdir()
-    for number in range(49):
-        (new / "few" / str(number)).touch()
-    assert fill(old / "rest") == 149
-    assert len(list((new / "many").iterdir())) == 2_000
-    last.umount(old)

@@ -16,13 +16,17 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
+from click.testing import CliRunner
+from tidefs.deploy.cli import tidefs
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
-from tidefs.tests.released.source import AS_DATA, RELEASES
+from tidefs.tests.released.source import AS_DATA, LAST_RELEASE, RELEASES
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
 ARCHIVES = Path(__file__).parents[1] / "released"
+WITH_BACKUP = [one for one in RELEASES if one not in ("0.1", "0.2")]
+"""The archives that have a metadata backup and a quota."""
 
 SHIFTED_CLOCK = """
 import time
@@ -83,82 +87,98 @@ def described(path):
     return facts
 
 
-@pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.smoke
+def run(*words):
+    """The output of a command that starts no server. It runs in this process, which is faster."""
+    done = CliRunner().invoke(tidefs, [*map(str, words)], catch_exceptions=False)
+    assert done.exit_code == 0, done.output
+    return done.stdout
+
+
+def stored(release, stage):
+    """The stopped cluster of a release, and its ``expected.json``. The stored trash expires after
+    60 days, so the cluster runs on the day of the archive."""
+    expected = extract(release, stage)
+    clock = clock_at(expected["made"] + 60, stage / "clock") if "made" in expected else None
+    return LiveCluster(stage / "cluster", clock), expected
+
+
+@pytest.mark.parametrize(
+    "release",
+    [
+        pytest.param(one, marks=pytest.mark.smoke) if one == LAST_RELEASE else one
+        for one in RELEASES
+    ],
+)
 def test_a_directory_of_an_earlier_release_opens_intact(release, stage, wait_until):
-    expected = extract(release, stage)["files"]
-    cluster = LiveCluster(stage / "cluster")
+    cluster, expected = stored(release, stage)
     cluster.up()
-
     mount = cluster.mount()
-    assert shown(mount) == expected
-    cluster.call("snapshot", "create", mount, "before")
+    check_files(mount, expected)
+    run("snapshot", "create", mount, "before")
+    if release in WITH_BACKUP:
+        check_quota(cluster, mount)
+    if "offline" in expected:
+        check_offline_changes(cluster, mount, expected)
 
+    paths = shown(mount).keys()
     (mount / "a" / "f70000").write_bytes(b"changed" * 10_000)
     (mount / "日本" / "new").write_bytes(b"new" * 10_000)
-    (mount / "a" / "f1").unlink()
-    cluster.umount(mount)
-    cluster.down()
+    (mount / "a" / "f300000").unlink()
+    run("umount", mount)
+    run("down", cluster.directory)
     cluster.up()
     mount = cluster.mount()
-    after = shown(mount)
-    assert after.keys() == expected.keys() - {"a/f1"} | {"日本/new"}
-    assert after["a/f70000"]["size"] == 70_000
+    assert shown(mount).keys() == paths - {"a/f300000"} | {"日本/new"}
+    assert (mount / "a" / "f70000").read_bytes() == b"changed" * 10_000
     # A snapshot ends where another volume begins.
-    within = {path: facts for path, facts in expected.items() if "projects/" not in path}
+    within = {path: facts for path, facts in expected["files"].items() if "projects/" not in path}
     assert shown(mount / ".snapshots" / "before") == within
 
     (mount / "日本" / "new").unlink()
-    wait_until(lambda: [*mount.glob(".trash/*/日本/new")])
-    (found,) = mount.glob(".trash/*/日本/new")
+    (found,) = wait_until(lambda: [*mount.glob(".trash/*/日本/new")])
     assert found.read_bytes() == b"new" * 10_000
-    cluster.call("trash", "restore", mount / "日本" / "new")
+    run("trash", "restore", mount / "日本" / "new")
     assert (mount / "日本" / "new").read_bytes() == b"new" * 10_000
-    cluster.call("fsck", cluster.directory)
+    run("fsck", cluster.directory, "--read")
 
 
-@pytest.mark.smoke
-@pytest.mark.parametrize("release", ["0.2", "0.3"])
-def test_snapshots_trash_and_offline_changes_survive(release, stage):
-    """The stored trash expires after 60 days, so the test runs on the day of the archive."""
-    expected = extract(release, stage)
-    cluster = LiveCluster(stage / "cluster", clock_at(expected["made"] + 60, stage / "clock"))
+@pytest.mark.parametrize("release", WITH_BACKUP)
+def test_a_metadata_backup_of_an_earlier_release_is_restored(release, stage):
+    cluster, expected = stored(release, stage)
+    shutil.rmtree(cluster.directory / "meta-1" / "data")
+    run("backup", "verify", stage / "metadata.backup")
+    cluster.call("backup", "restore", stage / "metadata.backup", cluster.directory, "--yes")
     cluster.up()
     mount = cluster.mount()
+    check_files(mount, expected)
+    check_quota(cluster, mount)
+    run("fsck", cluster.directory, "--read")
+
+
+def check_files(mount, expected):
+    assert shown(mount) == expected["files"]
     retained = [*mount.glob(".trash/**/*"), *mount.glob("a/.snapshots/**/*")]
     files = [str(path.relative_to(mount)) for path in retained if is_regular(path)]
-    assert digests(mount, files) == expected["hidden"]
+    assert digests(mount, files) == expected.get("hidden", {})
 
-    cache = stage / "cache"
-    (cache / "MOUNTPOINT+alone").rename(cache / f"{quote(str(stage / 'laptop'), safe='')}+alone")
-    laptop = cluster.mount("laptop", "--mode", "coda", "-o", f"cache_dir={cache}")
-    cluster.call("reconnect", laptop)
+
+def check_offline_changes(cluster, mount, expected):
+    cache, laptop = mount.with_name("cache"), mount.with_name("laptop")
+    (cache / "MOUNTPOINT+alone").rename(cache / f"{quote(str(laptop), safe='')}+alone")
+    cluster.mount(laptop.name, "--mode", "coda", "-o", f"cache_dir={cache}")
+    run("reconnect", laptop)
     assert digests(mount, expected["offline"]) == expected["offline"]
-    assert json.loads(cluster.call("conflicts", "list", laptop, "--json").stdout)["conflicts"] == []
+    assert json.loads(run("conflicts", "list", laptop, "--json"))["conflicts"] == []
     assert digests(mount, expected["hidden"]) == expected["hidden"]
-    cluster.call("fsck", cluster.directory, "--read")
+    run("umount", laptop)
 
 
-@pytest.mark.smoke
-@pytest.mark.parametrize("metadata", ["stored", "restored"])
-def test_the_quota_and_the_metadata_backup_of_release_0_3(metadata, stage):
-    expected = extract("0.3", stage)
-    cluster = LiveCluster(stage / "cluster", clock_at(expected["made"] + 60, stage / "clock"))
-    if metadata == "restored":
-        shutil.rmtree(cluster.directory / "meta-1" / "data")
-        cluster.call("backup", "verify", stage / "metadata.backup")
-        cluster.call("backup", "restore", stage / "metadata.backup", cluster.directory, "--yes")
-    cluster.up()
-    mount = cluster.mount()
-    assert shown(mount) == expected["files"]
-    assert digests(mount, expected["hidden"]) == expected["hidden"]
-
-    listed = json.loads(cluster.call("quota", "list", cluster.directory, "root", "--json").stdout)
+def check_quota(cluster, mount):
+    listed = json.loads(run("quota", "list", cluster.directory, "root", "--json"))
     (quota,) = (one for one in listed["quotas"] if (one["kind"], one["id"]) == ("user", 1000))
     assert (quota["bytes_max"], quota["inodes_max"], quota["inodes"]) == (50 << 20, 500, 1)
     with (mount / "a" / "f70000").open("r+b") as file, pytest.raises(OSError, match="quota"):
         os.posix_fallocate(file.fileno(), 0, 51 << 20)
-    cluster.call("fsck", cluster.directory, "--read")
 
 
 def is_regular(path):

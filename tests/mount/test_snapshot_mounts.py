@@ -16,10 +16,8 @@ from contextlib import closing
 import pytest
 from tidefs.client.fuse.handlers.unopened_files import FILES_MAX
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import errno_of, needs_fuse
 from tidefs.tests.mount.laptop import Laptop
-from tidefs.tests.released.source import unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
@@ -202,17 +200,6 @@ def test_names_with_at_signs_and_commas_and_a_missing_snapshot(cluster, work):
     assert refused.returncode == Exit.MISSING_PREREQUISITE
     assert "/work has no snapshot x (it has: monday)" in refused.stderr
     assert not os.path.ismount(point)
-
-
-def test_a_snapshot_of_servers_of_release_0_2_can_be_mounted(stage):
-    cluster = LiveCluster(stage / "old", unpack("0.2", stage / "release"))
-    cluster.up("--chunkservers", 1)
-    top = cluster.mount()
-    (top / "large").write_bytes(LARGE)
-    cluster.call("snapshot", "create", top, "monday")
-    point = LiveCluster(cluster.directory).mount("backup", "--snapshot", "/@monday")
-    assert identities(point) == identities(top)
-    assert (point / "large").read_bytes() == LARGE
 
 
 def test_no_file_system_is_created_for_a_snapshot(tidefs_command, tmp_path):

@@ -167,9 +167,9 @@ def test_a_verifying_workload_notices_nothing(mounted, both, mode):
 
 
 @pytest.fixture(scope="module")
-def last_release(tmp_path_factory):
+def last_release():
     """The arguments with which a client of the last release starts."""
-    path = unpack(LAST_RELEASE, tmp_path_factory.mktemp("last"))
+    path = unpack(LAST_RELEASE)
     return {"runner": ["env", f"PYTHONPATH={path}", *TIDEFS], "cwd": "/"}
 
 
@@ -550,14 +550,6 @@ def test_the_pyfuse3_driver_is_refused(mounted):
     pytest.importorskip("pyfuse3")
     code, text = mounted.mount("-odriver=pyfuse3").refusal()
     assert (code, "unmount and mount again" in text) == (Exit.MISSING_PREREQUISITE, True)
-
-
-def test_a_client_of_release_0_2_is_refused(mounted, tmp_path):
-    release = unpack("0.2", tmp_path / "last")
-    source = ",".join(open_cluster(mounted.cluster.directory).metaserver_addresses())
-    mounted.mount(source=source, env={**os.environ, "PYTHONPATH": str(release)}, cwd="/")
-    code, text = mounted.refusal()
-    assert (code, "release 0.2" in text) == (Exit.MISSING_PREREQUISITE, True)
 
 
 @pytest.mark.parametrize("case", ["current", "offline", "upgrade", "rollback"])

@@ -10,8 +10,6 @@ import pytest
 from tidefs.deploy.local_cluster.cluster_file import read
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.fs.messages.hello import METASERVER
-from tidefs.fs.replicated_limits import MIGRATED_AT_ONCE
-from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.deploy.machines import fails
 from tidefs.tests.mount import busy
@@ -61,13 +59,12 @@ def programs():
         program.process.communicate()
 
 
-@pytest.mark.parametrize("release", ["0.2", LAST_RELEASE])
-def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, wait_until):
+def test_servers_and_clients_are_replaced_one_by_one(programs, stage, wait_until):
     """Clients of both releases use the cluster during the upgrade, over TCP and by its directory.
 
     Mutual TLS is then enabled while files are in use.
     """
-    last, this = unpack(release, stage / "last"), None
+    last, this = unpack(LAST_RELEASE), None
     old, new = (LiveCluster(stage / "cluster", one) for one in (last, this))
     old.up("--metaservers", 3, "--chunkservers", 3)
     ports = [member.port for member in read(old.directory).of(METASERVER)]
@@ -77,9 +74,6 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
     late.mount(last, source)
     here = old.mount()
     (here / "work").mkdir()
-    (here / "many").mkdir()
-    for number in range(3 * MIGRATED_AT_ONCE):
-        (here / "many" / str(number)).touch()
 
     def start(**points):
         for name, point in points.items():
@@ -105,14 +99,8 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
         if name.startswith("meta"):
             wait_until(same)
     work_on()
-    snapshot = ("snapshot", "create", early.point / "work", "upgraded")
-    wait_until(lambda: new.call(*snapshot, check=False).returncode == 0)
-    wait_until(lambda: not any("migrated" in note for note in new.status()["notes"]))
+    new.call("snapshot", "create", early.point / "work", "upgraded")
     work_on()
-    wait_until(lambda: any(f"is at version {NEWEST}" in one.read_text() for one in logs(new)))
-    work_on()
-    has_migrated = any("migration to cluster version 3 is" in one.read_text() for one in logs(new))
-    assert has_migrated == (release != "0.3")
     new.call("fsck", new.directory)
 
     rounds = {name: programs.pop(name).finish() for name in ("early", "late", "here")}

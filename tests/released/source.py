@@ -11,25 +11,39 @@ import io
 import subprocess
 import sys
 import tarfile
+import tempfile
 from pathlib import Path
 
 DIRECTORY = Path(__file__).with_suffix("")
-RELEASES = {"0.1": "a6bf3d9", "0.2": "1ea961c", "0.3": "81a080b9"}
+UNPACKED = DIRECTORY.parents[2] / ".pytest_cache" / "released"
+RELEASES = {"0.1": "a6bf3d9", "0.2": "1ea961c", "0.3": "81a080b9", "0.4": "2a7ae816"}
 """The commit of each earlier release, the oldest first (docs/reference/releases.md)."""
-FIRST_RELEASE, LAST_RELEASE = "0.1", "0.3"
-AT_CLUSTER_VERSION_1 = "fe62501"
-"""A commit between 0.1 and 0.2. No numbered release has this cluster version as its newest."""
+FIRST_RELEASE, LAST_RELEASE = "0.1", "0.4"
+REFUSED_RELEASE = "0.3"
+"""The newest release whose processes cannot work with this one."""
 PRODUCT = ("__init__.py", "chunkserver", "client", "deploy", "fs", "metaserver")
 
 # Python 3.11.2, as in Debian 12, has no extraction filters (tarfile, "Extraction filters").
 AS_DATA = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
 
 
-def unpack(release, directory):
-    """Unpack the ``tidefs`` package of a release number or commit; return its PYTHONPATH."""
-    with tarfile.open(DIRECTORY / f"{RELEASES.get(release, release)}.tar.xz") as packed:
-        packed.extractall(directory, **AS_DATA)
-    return directory
+def unpack(release):
+    """Return the PYTHONPATH of a release. All tests and runs share the directory and its bytecode,
+    so a test must not change it."""
+    path = UNPACKED / RELEASES[release]
+    if not path.exists():
+        UNPACKED.mkdir(parents=True, exist_ok=True)
+        with (
+            tempfile.TemporaryDirectory(dir=UNPACKED) as temporary,
+            tarfile.open(DIRECTORY / f"{path.name}.tar.xz") as packed,
+        ):
+            packed.extractall(new := Path(temporary, "new"), **AS_DATA)
+            try:
+                new.rename(path)
+            except OSError:
+                if not path.exists():  # else another worker was faster
+                    raise
+    return path
 
 
 def pack(commit):

@@ -77,7 +77,7 @@ for fields in unpack(sys.stdin.buffer.read()):
 """
 
 
-def test_version_2_state_is_identical_to_that_of_the_last_release(tmp_path, monkeypatch):
+def test_version_2_state_is_identical_to_that_of_release_0_2(tmp_path, monkeypatch):
     model = Model(0, 2, is_exact=False)
     monkeypatch.setattr(model, "verify", lambda number: None)
     model.run(400)
@@ -87,6 +87,6 @@ def test_version_2_state_is_identical_to_that_of_the_last_release(tmp_path, monk
         options = {"cwd": tmp_path, "env": os.environ | environment, "capture_output": True}
         return subprocess.run(command, input=pack(model.log), check=True, **options).stdout
 
-    released = digests(PYTHONPATH=str(unpack("0.2", tmp_path / "old")))
+    released = digests(PYTHONPATH=str(unpack("0.2")))
     assert released == digests()
     assert int(released.split()[-1]) == model.state.digest()

@@ -49,9 +49,9 @@ sys.stdout.buffer.write(pack(digests))
 
 
 @pytest.fixture(scope="module")
-def first_release(tmp_path_factory):
+def first_release():
     """Return a function that applies packed entries in the first release and prints each digest."""
-    path = source.unpack(source.FIRST_RELEASE, tmp_path_factory.mktemp("released"))
+    path = source.unpack(source.FIRST_RELEASE)
 
     def run(entries):
         return subprocess.run(

@@ -231,7 +231,7 @@ def test_a_program_that_does_not_close_ends_and_prints_no_warning(make_cluster):
 
 
 def test_servers_of_the_last_release(stage):
-    servers = LiveCluster(stage / "cluster", unpack(LAST_RELEASE, stage / "release"))
+    servers = LiveCluster(stage / "cluster", unpack(LAST_RELEASE))
     servers.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
     with admin.connect(servers.directory) as cluster:
         assert cluster.status().reachable
