@@ -1,6 +1,9 @@
 """Backups and the fence, with metaservers in this process."""
 
+from functools import partial
+
 import pytest
+import trio
 from tidefs.fs.attributes import BACKUP_XATTR, RESTORE_XATTR
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
@@ -10,6 +13,8 @@ from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import GetMember, Greet, RequestVote
 from tidefs.fs.messages.recovery import AcceptRecovery, FenceMember, ReadBackup, RecordBackup
 from tidefs.fs.process.config import Duration
+from tidefs.fs.rpc.connection import REFUSAL
+from tidefs.fs.rpc.frames import encode
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import connect
 from tidefs.metaserver.service import backups
@@ -103,6 +108,25 @@ async def test_a_former_member_is_named_with_its_host_for_a_while(tmp_path, nurs
     assert any(one.name == "FORMER_MEMBER" and " on beta" in one.cause for one in status.alerts)
     monkeypatch.setattr("tidefs.metaserver.service.health.data.FORMER_MEMBER_SHOWN_S", 0)
     assert "FORMER_MEMBER" not in await alerts(client.peer)
+
+
+async def test_a_former_member_without_a_common_protocol_is_reported(tmp_path, nursery):
+    async def refuse(stream):
+        await stream.receive_some()
+        await stream.send_all(b"".join(encode((REFUSAL, Code.WRONG_PROTOCOL, ""))))
+
+    async def is_reported():
+        status = await peer.call(meta.GetStatus())
+        return any("cannot be stopped remotely" in one.cause for one in status.alerts)
+
+    (listener,) = await nursery.start(partial(trio.serve_tcp, refuse, 0, host="127.0.0.1"))
+    former = ServerAddress(9, "beta", [f"tcp:127.0.0.1:{listener.socket.getsockname()[1]}"])
+    server = await Metaserver(tmp_path, nursery).start()
+    await server.stop()
+    await found(server.disk, server.config.own_address, [former])
+    await server.start()
+    peer = await server.connect()
+    await eventually(is_reported)
 
 
 async def test_chunks_that_are_lost_after_a_recovery_have_that_cause(tmp_path, nursery):

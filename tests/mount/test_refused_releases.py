@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.local_cluster.cluster_directory import open_cluster
+from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.fs.rpc.handshake import TOO_OLD
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
