@@ -407,13 +407,6 @@ GROUPS = (
                 " group",
                 "Run `tidefs cluster rejoin`",
             ),
-            Check(
-                "UNCLASSIFIED",
-                WARNING,
-                "A leader of release 0.2 or earlier reports a problem. These releases report only"
-                " a message, without the name of a check",
-                "Follow the message",
-            ),
         ),
     ),
 )

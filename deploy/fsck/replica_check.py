@@ -38,7 +38,7 @@ class ReplicaCheck:
         self.rewritten: set[int] = set()
         """The inodes of files whose chunks are newer than the recovered metadata."""
         self.are_servers_down = False
-        """Set by the caller, because a leader of release 0.2 does not say so in its replies."""
+        """Set by the caller, from the states of the chunkservers."""
         self.unavailable: set[int] = set()
         """The chunks whose only intact replicas may be on servers that have not reported."""
         self.is_complete = True

@@ -233,7 +233,7 @@ class NameChange(Message):
 
 class NamesChanged(Message):
     """``is_applied`` is False if the mount is logging its changes and has done nothing. The caller
-    then makes the changes through the mount. Only release 0.3 answers ``ChangeNames`` so."""
+    then makes the changes through the mount. ``ChangeNames`` is always applied."""
 
     is_applied: bool
 

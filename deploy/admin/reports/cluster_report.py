@@ -100,9 +100,6 @@ def report_of(source: str, status: Status) -> Report:
     report.notes = [sentence for sentence in status.notes if sentence not in named]
     for alert in status.alerts:
         report.add(alert)
-    for sentence in status.problems:
-        if sentence not in named:  # a leader of release 0.2 or earlier names no check
-            report.add(Alert("UNCLASSIFIED", WARNING, sentence, ""))
     return report
 
 

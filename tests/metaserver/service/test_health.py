@@ -1,12 +1,9 @@
 """Health checks, the replica count and duplicate ids, on a live leader."""
 
-import json
 import re
 
 import pytest
 from msgspec.structs import replace
-from tidefs.deploy.admin.reports.cluster_report import report_of
-from tidefs.deploy.commands.status import json_of
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.health_catalog import GROUPS
 from tidefs.fs.limits import GIB, MIB
@@ -58,19 +55,9 @@ async def clears(client, name):
 
 
 def test_the_catalog_lists_every_check_and_no_other():
-    pattern = r'"([A-Z]+(?:_[A-Z]+)+|MAINTENANCE|UNCLASSIFIED)"'
+    pattern = r'"([A-Z]+(?:_[A-Z]+)+|MAINTENANCE)"'
     in_source = {name for path in SOURCES for name in re.findall(pattern, path.read_text())}
     assert {check.name for group in GROUPS for check in group.checks} == in_source
-
-
-def test_problems_of_an_earlier_release_become_alerts():
-    status = meta.Status("c", 1, 1, 0, 1, 0, 3, 0, 0, [], ["it is down"], notes=["a note"])
-    built = json.loads(json.dumps(json_of(report_of("source", status).status())))
-    assert (built["healthy"], built["problems"]) == (False, ["it is down"])
-    assert built["notes"] == ["a note"]
-    assert built["alerts"] == [
-        {"name": "UNCLASSIFIED", "severity": WARNING, "cause": "it is down", "remedy": ""}
-    ]
 
 
 async def test_a_low_replica_count_is_reported_raised_and_lowered(tmp_path, nursery):
