@@ -21,7 +21,7 @@ from tidefs.fs.messages import chunk, meta
 from tidefs.fs.messages.access import OWNER, AddAccess
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
-from tidefs.fs.messages.leases import Downgrade, Downgraded
+from tidefs.fs.messages.leases import Downgrade, Downgraded, Recall, Returned
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.network import Principal
 from tidefs.fs.ports.replace_file import replace_file
@@ -266,6 +266,8 @@ class Client:
 
 
 def _give_up(incoming):
-    if not incoming.is_notice:
-        is_downgrade = isinstance(incoming.request, Downgrade)
-        incoming.reply(Downgraded([]) if is_downgrade else Done())
+    request = incoming.request
+    if isinstance(request, Recall):
+        incoming.reply(Returned(request.generation))
+    elif not incoming.is_notice:
+        incoming.reply(Downgraded([]) if isinstance(request, Downgrade) else Done())
