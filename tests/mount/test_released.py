@@ -122,23 +122,23 @@ def test_a_directory_of_an_earlier_release_opens_intact(release, stage, wait_unt
 
     paths = shown(mount).keys()
     (mount / "a" / "f70000").write_bytes(b"changed" * 10_000)
-    (mount / "日本" / "new").write_bytes(b"new" * 10_000)
+    (mount / "日本" / "added").write_bytes(b"new" * 10_000)
     (mount / "a" / "f300000").unlink()
     run("umount", mount)
     run("down", cluster.directory)
     cluster.up()
     mount = cluster.mount()
-    assert shown(mount).keys() == paths - {"a/f300000"} | {"日本/new"}
+    assert shown(mount).keys() == paths - {"a/f300000"} | {"日本/added"}
     assert (mount / "a" / "f70000").read_bytes() == b"changed" * 10_000
     # A snapshot ends where another volume begins.
     within = {path: facts for path, facts in expected["files"].items() if "projects/" not in path}
     assert shown(mount / ".snapshots" / "before") == within
 
-    (mount / "日本" / "new").unlink()
-    (found,) = wait_until(lambda: [*mount.glob(".trash/*/日本/new")])
+    (mount / "日本" / "added").unlink()
+    (found,) = wait_until(lambda: [*mount.glob(".trash/*/日本/added")])
     assert found.read_bytes() == b"new" * 10_000
-    run("trash", "restore", mount / "日本" / "new")
-    assert (mount / "日本" / "new").read_bytes() == b"new" * 10_000
+    run("trash", "restore", mount / "日本" / "added")
+    assert (mount / "日本" / "added").read_bytes() == b"new" * 10_000
     run("fsck", cluster.directory, "--read")
 
 
