@@ -6,31 +6,20 @@ import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
 from ..fs.discovery.members import Readdress
 from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
+from ..fs.imports import on_demand
 from ..fs.limits import CACHE_BYTES, FILE_CACHE_BYTES, MOUNT_CONNECT_TIMEOUT_MS
 from ..fs.ports import Ports
-from .coda.contents.hand_over import HandOver
-from .coda.contents.slow_uplink import watch_uplink
 from .coda.disconnected.connectivity import Order
-from .coda.disconnected.local import Local, check_cluster
-from .coda.disconnected.overview import Overview
-from .coda.disconnected.servers import DisconnectableServers, MountParts
-from .coda.hoard.cached_versions import CachedVersions
-from .coda.hoard.hoard import Hoard, open_hoard
-from .coda.other_history import set_cache_aside
-from .coda.reintegration.lost_history import LostHistory
-from .coda.reintegration.reintegration import Reintegration
-from .coda.resolution.guarded import Guarded
-from .coda.restart import open_cache, verify
 from .feed.closes import FeedLink
 from .modes import Mode, mode_named
-from .options import AccessTimes, MountOptions
+from .options import OFFLINE_AFTER_MS, AccessTimes, MountOptions
 from .servers.chunkserver import ChunkClient
 from .servers.connection_pool import Connections
 from .servers.counters import Counters
@@ -42,16 +31,17 @@ from .takeover_record import OfflineRecord
 from .vfs.core import Core, Environment
 from .vfs.paged_files import PagedFiles
 from .vfs.vfs import Vfs
-from .wholefile.opening import cluster_of, open_containers
-from .wholefile.store import Containers
-from .wholefile.whole_files import WholeFiles
+
+if TYPE_CHECKING:
+    from . import persistent
+else:
+    persistent = on_demand(".persistent", __package__)
+
 
 log = logging.getLogger(__name__)
 
 REINTEGRATION_MODE = "nfs"
 """The consistency mode of the reintegration session, which sends the offline log."""
-OFFLINE_AFTER_MS = 3_000
-"""At start-up, a mount that can work offline waits this long for the servers."""
 
 
 class Identity(NamedTuple):
@@ -79,13 +69,13 @@ class WriteBackState(NamedTuple):
 class Disconnection(NamedTuple):
     """The components of a client in a mode that can work offline."""
 
-    local: Local
-    servers: DisconnectableServers
-    containers: Containers
-    reintegration: Reintegration
-    hoard: Hoard
-    overview: Overview
-    guarded: Guarded
+    local: persistent.Local
+    servers: persistent.DisconnectableServers
+    containers: persistent.Containers
+    reintegration: persistent.Reintegration
+    hoard: persistent.Hoard
+    overview: persistent.Overview
+    guarded: persistent.Guarded
     sessions: ReintegrationSessions
 
     def order(self, order: Order) -> None:
@@ -103,8 +93,8 @@ class Foundation(NamedTuple):
 
     meta: MetaClient
     cluster: str
-    local: Local | None
-    containers: Containers | None
+    local: persistent.Local | None
+    containers: persistent.Containers | None
     tasks: trio.Nursery
 
 
@@ -206,14 +196,14 @@ async def open_client(
         cluster = await _find_cluster(ports, meta, mode, timeout_ms)
         if own_history is not None:
             own_history.is_in_use = True
-            if own_history.other is not None and await cluster_of(ports.disk) == cluster:
-                await set_cache_aside(ports)
+            if own_history.other is not None and await persistent.cluster_of(ports.disk) == cluster:
+                await persistent.set_cache_aside(ports)
         local, containers = None, None
         capacity_bytes = options.cache_bytes or FILE_CACHE_BYTES
         if mode.disconnects:
-            local, containers = await open_cache(ports, cluster, capacity_bytes)
+            local, containers = await persistent.open_cache(ports, cluster, capacity_bytes)
         elif mode.sessions:
-            containers = await open_containers(ports.disk, cluster, capacity_bytes, None)
+            containers = await persistent.open_containers(ports.disk, cluster, capacity_bytes, None)
         if own_history is not None:
             await own_history.adopt_other()
     except BaseException:
@@ -268,7 +258,7 @@ def assemble(
         if inherited is not None:
             servers.inherit(inherited)
         feed = FeedLink(meta, servers.numbers.to_remote, local.log.touches)
-        overview = Overview(
+        overview = persistent.Overview(
             local,
             servers,
             ports.clock,
@@ -305,28 +295,32 @@ def assemble(
     if local is not None and servers is not None and containers is not None:
         assert overview is not None
         sessions = ReintegrationSessions(ports, identity, options, tasks, meta)
-        sender = Reintegration(local, servers, containers, vfs.core, identity.host, sessions.open)
-        lost = LostHistory(
+        sender = persistent.Reintegration(
+            local, servers, containers, vfs.core, identity.host, sessions.open
+        )
+        lost = persistent.LostHistory(
             local, servers, containers, sessions.open, lambda: meta.history, ports.disk
         )
 
         async def send() -> None:
-            await verify(containers)  # never send corrupt data
+            await persistent.verify(containers)  # never send corrupt data
             await sender.run()
 
         starter.start_soon(local.journal.run)
         starter.start_soon(servers.run)
         starter.start_soon(send)
         starter.start_soon(lost.run)
-        starter.start_soon(watch_uplink, servers, vfs.core.files, chunks)
-        hoard = open_hoard(local, servers, containers, vfs, starter)
-        cached = CachedVersions(local.tree, containers, vfs.core.metadata)
-        parts: MountParts = mount_parts(
+        starter.start_soon(persistent.watch_uplink, servers, vfs.core.files, chunks)
+        hoard = persistent.open_hoard(local, servers, containers, vfs, starter)
+        cached = persistent.CachedVersions(local.tree, containers, vfs.core.metadata)
+        parts: persistent.MountParts = mount_parts(
             vfs, sender, cached.show, hoard.changed_elsewhere, lost.is_pending
         )
         if servers.emulates and inherited is None:  # a predecessor has made the switch already
             cached.show()
-        guarded = Guarded(vfs, servers, local.tree, containers, ports.disk, sessions.open)
+        guarded = persistent.Guarded(
+            vfs, servers, local.tree, containers, ports.disk, sessions.open
+        )
         disconnection = Disconnection(
             local, servers, containers, sender, hoard, overview, guarded, sessions
         )
@@ -336,17 +330,17 @@ def assemble(
 
 def mount_parts(
     vfs: Vfs,
-    sender: Reintegration,
+    sender: persistent.Reintegration,
     cut_off: Callable[[], None],
     changed_elsewhere: Callable[[list[int]], None],
     must_stay_offline: Callable[[], bool],
-) -> MountParts:
+) -> persistent.MountParts:
     """Close the cycle between the servers of a mode that can work offline and their users."""
     core, files = vfs.core, vfs.contents
     assert core.local is not None
-    assert isinstance(files, WholeFiles)
-    hand_over = HandOver(core, core.local, files.containers)
-    return MountParts(
+    assert isinstance(files, persistent.WholeFiles)
+    hand_over = persistent.HandOver(core, core.local, files.containers)
+    return persistent.MountParts(
         locks=core.locks,
         hand_over=hand_over.hand_over,
         cut_off=cut_off,
@@ -413,7 +407,7 @@ class ReintegrationSessions:
 async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: int) -> str:
     """The id of the cluster that responds. If none responds and the mode can work offline, the id
     of the cluster whose files are cached."""
-    known = await cluster_of(ports.disk) if mode.disconnects else ""
+    known = await persistent.cluster_of(ports.disk) if mode.disconnects else ""
     try:
         await meta.wait_linked(OFFLINE_AFTER_MS if known else timeout_ms)
     except TideError as error:
@@ -425,14 +419,16 @@ async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: 
         log.warning("no server answers; working offline from the cache: %s", error)
         return known
     if known:
-        await check_cluster(ports.disk, known, meta.cluster)
+        await persistent.check_cluster(ports.disk, known, meta.cluster)
     return meta.cluster
 
 
-def new_vfs(environment: Environment, containers: Containers | None) -> Vfs:
+def new_vfs(environment: Environment, containers: persistent.Containers | None) -> Vfs:
     """Create a vfs that caches whole files in ``containers``, or else blocks in memory."""
     core = Core(environment, containers)
-    return Vfs(core, PagedFiles(core) if containers is None else WholeFiles(core, containers))
+    return Vfs(
+        core, PagedFiles(core) if containers is None else persistent.WholeFiles(core, containers)
+    )
 
 
 async def hold_tasks(task_status: trio.TaskStatus[trio.Nursery]) -> None:

@@ -17,6 +17,9 @@ from ..fs.metrics.address import MetricsAddress, parse_metrics_address
 from ..fs.process.quantities import format_size, parse_duration, parse_size
 from .modes import DEFAULT_MODE, Mode, mode_named
 
+OFFLINE_AFTER_MS = 3_000
+"""At start-up, a mount that can work offline waits this long for the servers."""
+
 
 class DriverName(StrEnum):
     """The implementation of the FUSE protocol: built in, or libfuse through pyfuse3."""

@@ -1,5 +1,6 @@
 """The ``tidefs`` command: dispatches to subcommands, importing each module on demand."""
 
+import sys
 from importlib import import_module
 from typing import Any
 
@@ -9,6 +10,7 @@ from .. import __version__
 from ..client.mount.sd_notify import extend_while_starting
 from ..fs.errors import CHECK_CLUSTER, Code, TideError, first_error
 from .exits import Exit, Failure, failure_of, table
+from .start_up import begin_imports, end_imports
 
 PACKAGE = __name__.rpartition(".")[0]
 
@@ -162,8 +164,13 @@ def tidefs() -> None:
 
     `tidefs COMMAND --help` explains each command.
     """
+    end_imports()  # click has resolved the subcommand, and runs it next
 
 
 def main() -> None:
     """Run the command line, and exit with one of the exit codes."""
-    tidefs()
+    begin_imports(sys.argv[1:])
+    try:
+        tidefs()
+    finally:
+        end_imports()  # if no subcommand ran

@@ -16,8 +16,8 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS
 from ...fs.ports import Ports
 from ..client import Client, Identity, WriteBackState, open_client
+from ..coda.disconnected.backlog import Backlog
 from ..coda.disconnected.connectivity import Order
-from ..coda.disconnected.salvage import Backlog
 from ..fuse import mountinfo
 from ..fuse.kernel_driver import MountTarget
 from ..fuse.logged_device import AccessSink

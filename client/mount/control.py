@@ -63,10 +63,10 @@ from ...fs.messages.own_snapshots import CreateOwnSnapshot
 from ...fs.ports import Ports
 from ...fs.rpc.peer import Identity, Incoming, serve
 from ..client import Client, Disconnection
+from ..coda.disconnected.backlog import QUARANTINE
 from ..coda.disconnected.conflicts import Action, Conflict
 from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.records import inodes_of, request_of
-from ..coda.disconnected.salvage import QUARANTINE
 from ..coda.hoard.hoard import Hoard
 from ..coda.hoard.walk import Walked
 from ..coda.planner.units import LocalState

@@ -137,3 +137,19 @@ def _is_aborted_for_owner(mount: mountinfo.Mount) -> bool:
     except (OSError, subprocess.TimeoutExpired):
         return False
     return os.strerror(errno.ENOTCONN) in result.stderr
+
+
+def own_mount_on(path: str) -> mountinfo.Mount:
+    """The mount on ``path``. TideError unless it is a TideFS mount of this user."""
+    point, mount = mountinfo.find(path)
+    if mount is None:
+        raise TideError(Code.INVALID, "nothing is mounted there: mount without --takeover")
+    if not mount.is_tidefs:
+        raise TideError(Code.INVALID, f"{point} is a mount of {mount.type}, not of TideFS")
+    if mount.owner != os.geteuid():
+        raise TideError(
+            Code.NOT_PERMITTED,
+            f"user {mount.owner} has mounted it: run the takeover as that user, whose credentials"
+            " and cache the mount uses",
+        )
+    return mount

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
-from ..coda.disconnected.salvage import Backlog
+from ..coda.disconnected.backlog import Backlog
 from ..options import MountOptions
 from ..wholefile.cache_dir import directory_of
 

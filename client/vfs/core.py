@@ -5,17 +5,17 @@ A component that calls a later one does so through ``Core``.
 File data is cached differently in each mode, by a layer on top (`file_contents.py`).
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from functools import partial
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
 from ...fs.limits import CACHE_BYTES
 from ...fs.ports.clock import Clock
 from ..cache.atimes import AtimeUpdates
-from ..coda.disconnected.overview import Overview
-from ..coda.disconnected.servers import DisconnectableServers
 from ..feed.closes import CloseReports, FeedLink
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
@@ -52,6 +52,11 @@ from .revalidation import Revalidation
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
 from .xattrs import DirectoryModes, ExtendedAttributes
+
+if TYPE_CHECKING:
+    from ..coda.disconnected.overview import Overview
+    from ..coda.disconnected.servers import DisconnectableServers
+
 
 CHUNKS_TIMEOUT_MS = 4_000
 """A mount that can work offline waits this long for chunkservers."""

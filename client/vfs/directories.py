@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from contextlib import AbstractContextManager, nullcontext
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -12,7 +13,6 @@ from ...fs.messages.meta import DirectoryEntry, GetAttributes, Node
 from ...fs.ports.clock import Clock
 from ..cache.attributes import NS_PER_MS
 from ..cache.listings import Page
-from ..coda.disconnected.servers import DisconnectableServers
 from ..file_io.writeback_errors import WritebackErrors
 from ..modes import Mode, ValidityBasis
 from ..modlog.write_back import WriteBack
@@ -25,6 +25,9 @@ from .kernel import Kernel
 from .metadata import Metadata
 from .open_files import OpenDirectory, OpenFiles
 from .prefetch.listings import Prefetch
+
+if TYPE_CHECKING:
+    from ..coda.disconnected.servers import DisconnectableServers
 
 
 class Directories:

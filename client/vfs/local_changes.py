@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
@@ -23,13 +23,16 @@ from ...fs.messages.meta import Change, Entry, Lookup, RemoveDirectory, Rename, 
 from ...fs.ports.clock import Clock
 from ..cache.dentries import Absence
 from ..coda.disconnected.records import entries_of
-from ..coda.disconnected.servers import DisconnectableServers
 from ..modlog.write_back import WriteBack
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from .leases import Leases
 from .metadata import Metadata
 from .prefetch.removal_leases import RemovalLeases
+
+if TYPE_CHECKING:
+    from ..coda.disconnected.servers import DisconnectableServers
+
 
 REACQUIRE_NS = WRITE_LEASE_BACKOFF_MS * 10**6
 WANTED_MAX = 1_024

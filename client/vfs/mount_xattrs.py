@@ -16,11 +16,13 @@ A directory also has its recursive size:
     user.tidefs.du             all four, or the reason why they are not available (JSON)
 """
 
+from __future__ import annotations
+
 import json
 import os
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -32,8 +34,6 @@ from ...fs.messages.tree_size import GetTreeSize, TreeTotals
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import is_in_snapshot, is_in_trash
 from ..cache.attributes import NS_PER_MS, Cached
-from ..coda.disconnected.overview import Overview
-from ..coda.disconnected.servers import DisconnectableServers
 from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
 from ..locks.table import LockTable
@@ -43,6 +43,11 @@ from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .metadata import FileCache, Metadata
 from .open_files import OpenFiles
+
+if TYPE_CHECKING:
+    from ..coda.disconnected.overview import Overview
+    from ..coda.disconnected.servers import DisconnectableServers
+
 
 _FIELDS = {
     b"user.tidefs.rbytes": "occupied_bytes",

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from dataclasses import dataclass
-from typing import Any, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 import trio
 from msgspec.structs import replace
@@ -40,8 +40,11 @@ from ...fs.messages.own_snapshots import (
     VolumeRoots,
 )
 from ...fs.messages.volumes import ListVolumes, Volumes
-from ..coda.disconnected.servers import DisconnectableServers
 from ..servers.interface import MetaServers
+
+if TYPE_CHECKING:
+    from ..coda.disconnected.servers import DisconnectableServers
+
 
 NAMES_SHOWN = 20
 

@@ -17,6 +17,8 @@ log = logging.getLogger(__name__)
 
 NAME_BYTES = 200
 ROLE = "mount"
+IDENTITY = "identity"
+"""The file that names the cluster of a cache."""
 OFFLINE_SUFFIX = "+alone"
 """The name suffix for mode ``coda``. A plus sign in the name of a mount point is quoted."""
 ELSEWHERE = "+elsewhere"

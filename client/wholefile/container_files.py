@@ -20,7 +20,7 @@ from ...fs.ports.disk import Disk
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from .container import Container, Space
 
-DIRECTORY, QUARANTINE, IDENTITY = "c", "aside", "identity"
+DIRECTORY, QUARANTINE = "c", "aside"
 NEW, KEPT, OPEN = f"{DIRECTORY}/new", f"{DIRECTORY}/kept", f"{DIRECTORY}/open"
 QUARANTINE_PREFIX = "inode-"
 

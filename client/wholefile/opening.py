@@ -7,8 +7,9 @@ from ...fs.errors import TideError
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
 from ..coda.disconnected.records import LOCAL_VERSIONS
+from .cache_dir import IDENTITY
 from .container import Container
-from .container_files import DIRECTORY, IDENTITY, KEPT, OPEN, Whole, free_quarantine_path, parts_of
+from .container_files import DIRECTORY, KEPT, OPEN, Whole, free_quarantine_path, parts_of
 from .store import Containers, OfflineWork
 
 log = logging.getLogger(__name__)

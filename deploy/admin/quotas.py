@@ -2,13 +2,13 @@
 
 import grp
 import pwd
-from functools import lru_cache
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.quotas import ListQuotas, OwnerKind, Quota, SetQuota
 from ..exits import Exit, Failure
 from . import results
 from .leader.batching import RequestSender
+from .owners import owner_name
 from .volumes import named
 
 ID_END = (1 << 32) - 1
@@ -66,22 +66,9 @@ def _report(quota: Quota) -> results.Quota:
     return results.Quota(
         kind=kind.name.lower(),
         id=quota.id,
-        name=_name_of(kind, quota.id),
+        name=owner_name(kind, quota.id),
         stored_bytes=quota.stored_bytes,
         bytes_max=quota.bytes_max,
         inodes=quota.inodes,
         inodes_max=quota.inodes_max,
     )
-
-
-@lru_cache(maxsize=4096)
-def owner_names(uid: int, gid: int) -> tuple[str, str]:
-    """The user and the group of a file for a listing: names, or else ids."""
-    return _name_of(OwnerKind.USER, uid) or str(uid), _name_of(OwnerKind.GROUP, gid) or str(gid)
-
-
-def _name_of(kind: OwnerKind, id_: int) -> str:
-    try:
-        return pwd.getpwuid(id_).pw_name if kind is OwnerKind.USER else grp.getgrgid(id_).gr_name
-    except KeyError:
-        return ""

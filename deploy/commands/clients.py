@@ -10,9 +10,9 @@ from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.client_sessions import LOSS
 from ..admin.results import ClientSession
-from ..api.admin.commands import as_json_fields, without_session
+from ..api.admin.commands import without_session
 from ..console import confirm, count, echo, on_one_line, table
-from .common import json_option, print_json, source_argument
+from .common import as_json_fields, json_option, print_json, source_argument
 
 HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN"
 

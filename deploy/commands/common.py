@@ -1,7 +1,9 @@
 """The parameters and forms of output that many commands have."""
 
+import dataclasses
 import json
 from collections.abc import Iterable
+from typing import Any
 
 import click
 
@@ -28,3 +30,8 @@ def print_json(value: object) -> None:
 def print_lines(lines: Iterable[str]) -> None:
     """Print a result on standard output."""
     click.echo("\n".join(lines))
+
+
+def as_json_fields(result: Any, **keys: str) -> dict[str, Any]:
+    """The fields of a result. ``keys``: the JSON key of each field whose name differs."""
+    return {keys.get(name, name): value for name, value in dataclasses.asdict(result).items()}

@@ -5,9 +5,9 @@ import click
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.results import Lock
-from ..api.admin.commands import as_json_fields, without_session
+from ..api.admin.commands import without_session
 from ..console import table
-from .common import json_option, print_json, print_lines, source_argument
+from .common import as_json_fields, json_option, print_json, print_lines, source_argument
 
 
 @click.command(

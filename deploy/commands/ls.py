@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import click
 
 from ..admin.leader.paths import shown
-from ..admin.quotas import owner_names
+from ..admin.owners import owner_names
 from ..api.files.file_system import FileSystem
 from ..api.files.results import NS_PER_S, Stat
 from ..api.files.stores import Place

@@ -11,26 +11,25 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 import trio
 
 from ...client.coda.disconnected.connectivity import Order, State
-from ...client.fuse.choice import fallback_warning
 from ...client.fuse.mountinfo import find, mount_at
 from ...client.modes import DEFAULT_MODE, MODES, mode_named
 from ...client.mount.access_log import AccessFile
-from ...client.mount.point import check_machine, free_point, is_automounted
-from ...client.mount.process import run_mount
+from ...client.mount.point import check_machine, free_point, is_automounted, own_mount_on
 from ...client.mount.request import MountRequest, TakenOver, Takeover
 from ...client.mount.status_file import status_of
-from ...client.mount.takeover.successor import own_mount_on
 from ...client.options import MountOptions, given_fields, help_text, parse_options, split_words
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.errors import TideError
+from ...fs.imports import on_demand
 from ...fs.process.process import set_up_diagnostics
 from ..admin.access.joining import join, split_token
-from ..admin.leader.sources import HELP, Source, parse_source
+from ..admin.leader.sources import HELP, Source, check_exists, parse_source
 from ..admin.mounts.attributes import warn_of_omitted_volumes
 from ..admin.mounts.client import connection_of
 from ..admin.mounts.remount import REMOUNT, remount
@@ -39,9 +38,16 @@ from ..admin.offline.connection_format import describe_backlog, unresolved
 from ..admin.offline.unsent_work import caches, notices
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster import resolved
-from ..local_cluster.cluster_directory import is_cluster, os_failures
+from ..local_cluster.cluster_directory import os_failures
 from ..local_cluster.metrics_ports import unusable_warning
 from .mount_process import log_of, note, request_for, say, serve_in_background, servers_of, shown
+
+if TYPE_CHECKING:
+    from ...client.fuse import choice
+    from ...client.mount import process
+else:
+    process = on_demand("...client.mount.process", __package__)
+    choice = on_demand("...client.fuse.choice", __package__)
 
 
 def take_over(
@@ -66,7 +72,7 @@ def take_over(
             request = request_for(source, addresses, point, name, options, identity)
             set_up_diagnostics()
             trio.run(
-                run_mount,
+                process.run_mount,
                 request._replace(takeover=takeover, words=words),
                 lambda: _send_outcome(ready_descriptor, Exit.OK, _describe(point, results[0])),
             )
@@ -289,16 +295,6 @@ def _checked(source: Source, *, must_exist: bool) -> Source:
     return source
 
 
-def check_exists(source: Source) -> None:
-    """Failure(FOREIGN) when the source is a directory without a cluster."""
-    if source.directory is not None and not is_cluster(source.directory):
-        raise Failure(
-            Exit.FOREIGN,
-            f"there is no file system in {source.directory}: create one with `tidefs up"
-            f" {source.directory}`, unless its disk is just not mounted yet",
-        )
-
-
 def _options(
     words: tuple[str, ...], mode: str | None, snapshot: str | None, unless_told: str | None
 ) -> MountOptions:
@@ -309,7 +305,7 @@ def _options(
             options = options._replace(mode=mode_named(unless_told))
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
-    if warning := fallback_warning(options):
+    if options.driver is not None and (warning := choice.fallback_warning(options)):
         note(warning)
     if options.metrics and (warning := unusable_warning("the mount", options.metrics)):
         note(warning)
@@ -396,4 +392,4 @@ def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int |
             os.close(ready_descriptor)
 
     set_up_diagnostics()
-    trio.run(run_mount, request, on_ready)
+    trio.run(process.run_mount, request, on_ready)

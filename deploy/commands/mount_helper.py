@@ -25,14 +25,14 @@ from ...client.mount.snapshot_xattr import snapshot_shown
 from ...client.mount.unmount import until_unmounted
 from ...client.options import MountOptions, parse_options
 from ...fs.errors import TideError
-from ..admin.leader.sources import Source, parse_source
+from ..admin.leader.sources import Source, check_exists, parse_source
 from ..admin.mounts.remount import REMOUNT, remount
 from ..cli import tidefs
 from ..console import echo
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.processes import elapsed_ms, now_ns
+from ..start_up import begin_imports
 from .fstab_options import own_options, retry_time_ms
-from .mount import check_exists
 
 WRONG_CALL, INTERNAL, INTERRUPTED, FAILED = 1, 4, 8, 32
 """mount(8), exit status."""
@@ -195,6 +195,7 @@ def main_umount() -> NoReturn:
 
 def _run(command: click.Command) -> NoReturn:
     """Exit with one of the exit codes of mount(8)."""
+    begin_imports([])
     try:
         command(standalone_mode=False)
     except click.UsageError as error:

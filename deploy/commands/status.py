@@ -6,18 +6,16 @@ import click
 
 from ...fs.messages.health import ERROR, NOTICE
 from ...fs.process.quantities import format_size
-from ..admin.access.enrolment import authority_of
 from ..admin.leader.sources import HELP
-from ..admin.leader.target import Target
+from ..admin.leader.target import Target, authority_of
 from ..admin.offline import unsent_work
 from ..admin.offline.connection_format import describe_connection
 from ..admin.reports import metrics
 from ..admin.reports.cluster_report import observe_status
 from ..admin.results import Mount, Server, Status
-from ..api.admin.commands import as_json_fields
 from ..console import count, table
 from ..exits import Exit, failure_of
-from .common import json_option, print_json, print_lines, source_argument
+from .common import as_json_fields, json_option, print_json, print_lines, source_argument
 
 
 @click.command(

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from ...client.coda.disconnected.salvage import Backlog
+from ...client.coda.disconnected.backlog import Backlog
 from ...client.fuse import mountinfo
 from ...client.mount.status_file import Status
 from ...client.mount.unmount import unmount

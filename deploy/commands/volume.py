@@ -17,10 +17,10 @@ from ...fs.process.quantities import (
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.results import Volume
-from ..api.admin.commands import as_json_fields, with_session
+from ..api.admin.commands import with_session
 from ..console import count, table
 from ..exits import Exit, Failure
-from .common import json_option, print_json, print_lines, source_argument
+from .common import as_json_fields, json_option, print_json, print_lines, source_argument
 
 NONE = "none"
 """The value that removes a setting."""

@@ -8,15 +8,15 @@ import stat
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from ...chunkserver.storage.format import missing_disk_message
 from ...client.mount.status_file import runtime_directory
 from ...fs.access.keyring import IDENTITY
 from ...fs.discovery.members_file import read_known_members
 from ...fs.errors import Code
+from ...fs.imports import on_demand
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.known_members import KnownMembers
 from ...fs.messages.locations import ServerAddress
@@ -42,6 +42,12 @@ from .processes import (
     stop_processes,
     wait_ready,
 )
+
+if TYPE_CHECKING:
+    from ...chunkserver.storage import format as disk_format
+else:
+    disk_format = on_demand("...chunkserver.storage.format", __package__)
+
 
 LOOPBACK = "127.0.0.1"
 LOCAL_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
@@ -314,7 +320,9 @@ class Cluster:
         """Return the error and remedy for a member whose data directory is lost."""
         if member.role == CHUNKSERVER:
             data = str(self.member_directory(member) / data_directories.DATA)
-            return missing_disk_message(data, f"tidefs up {self.directory} --format {member.name}")
+            return disk_format.missing_disk_message(
+                data, f"tidefs up {self.directory} --format {member.name}"
+            )
         lost = (
             f"{member.name} cannot be started: {self.member_directory(member)}/data is not the"
             " data directory of a metaserver. Mount its disk. If the disk was lost, it must not"

@@ -20,15 +20,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 import trio
 
-from ...chunkserver.disks.formatting import format_data
-from ...chunkserver.disks.table import DiskTable
-from ...chunkserver.storage.format import is_blank
 from ...client.fuse import mountinfo
 from ...fs.ids import ServerId, server_name
+from ...fs.imports import on_demand
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.locations import ServerAddress
 from ...fs.ports.disk_real import RealDisk
@@ -37,9 +36,20 @@ from ...fs.ports.replace_file import replace_file
 from ...fs.process.identity import ADOPTED_BY, IDENTITY, LOST_FOUND
 from ...fs.rpc.handshake import Identity
 from ...metaserver.storage import fence_mark
-from ...metaserver.storage.data_directory import format_directory
 from .cluster_directory import NEW_DIRECTORY, os_failures
 from .cluster_file import Member
+
+if TYPE_CHECKING:
+    from ...chunkserver.disks import formatting
+    from ...chunkserver.disks import table as disk_table
+    from ...chunkserver.storage import format as disk_format
+    from ...metaserver.storage import data_directory
+else:
+    formatting = on_demand("...chunkserver.disks.formatting", __package__)
+    disk_table = on_demand("...chunkserver.disks.table", __package__)
+    disk_format = on_demand("...chunkserver.storage.format", __package__)
+    data_directory = on_demand("...metaserver.storage.data_directory", __package__)
+
 
 DATA = "data"
 _RETIRED = "removed-"
@@ -69,7 +79,7 @@ async def _format(
     for server, new_directory in new_directories.items():
         data = str(new_directory / DATA)
         identity = Identity(cluster, METASERVER, server)
-        await format_directory(RealDisk(data), identity, data, founders or None)
+        await data_directory.format_directory(RealDisk(data), identity, data, founders or None)
 
 
 def format_new_chunkservers(directory: Path, cluster: str, members: Sequence[Member]) -> None:
@@ -86,7 +96,9 @@ def format_chunkserver(
     with os_failures(member_directory):
         member_directory.mkdir(mode=0o700, exist_ok=True)
         table = str(member_directory / TABLE_FILE)
-        former = trio.run(format_data, RealDisk, RealRandomness(), identity, data, table, had_disk)
+        former = trio.run(
+            formatting.format_data, RealDisk, RealRandomness(), identity, data, table, had_disk
+        )
         _sync(member_directory)
         _sync(member_directory.parent)
     return former
@@ -191,9 +203,11 @@ def lacks_all_disks(member_directory: Path) -> bool:
     """Whether the directories of all disks of a chunkserver are empty or missing."""
     paths = [str(member_directory / DATA)]
     with suppress(OSError, ValueError):
-        table = msgspec.json.decode((member_directory / TABLE_FILE).read_bytes(), type=DiskTable)
+        table = msgspec.json.decode(
+            (member_directory / TABLE_FILE).read_bytes(), type=disk_table.DiskTable
+        )
         paths += [one.path for one in table.disks if one.path]
-    return all(is_blank(RealDisk(path)) for path in paths)
+    return all(disk_format.is_blank(RealDisk(path)) for path in paths)
 
 
 def is_fenced(member_directory: Path) -> bool:

@@ -26,6 +26,7 @@ from ..messages.access import OWNER, Enrolled
 from ..messages.known_members import FILE, decode
 from ..ports import Ports
 from ..ports.network import Listener, Stream
+from ..tls.certificates import load_cryptography
 from ..tls.network import NEW_IDENTITY, Credentials
 from .identity_files import IdentityFiles
 from .identity_network import IdentityNetwork
@@ -158,6 +159,8 @@ class ClientNetwork:
         self._secure: IdentityNetwork | None = None
         self._secured = trio.Event()
         self._is_enrolled = False
+        if own is not None and os.path.exists(own):
+            load_cryptography()
 
     async def connect(self, address: str) -> Stream:
         if not address.startswith("tcp:"):

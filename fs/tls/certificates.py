@@ -5,22 +5,31 @@ check access on each connection, by their own clock. A wrong clock on another ma
 cannot lock that machine out.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import lru_cache
 from hashlib import sha256
-from typing import NamedTuple
-
-from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from typing import TYPE_CHECKING, NamedTuple
 
 from ..codec import pack
 from ..errors import Code, TideError
+from ..imports import on_demand
 from ..messages.authority import KEY_ID_BYTES
 from ..ports.network import Principal
+
+if TYPE_CHECKING:
+    from cryptography import exceptions, x509
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+else:
+    exceptions = on_demand("cryptography.exceptions")
+    x509 = on_demand("cryptography.x509")
+    hashes = on_demand("cryptography.hazmat.primitives.hashes")
+    serialization = on_demand("cryptography.hazmat.primitives.serialization")
+    ec = on_demand("cryptography.hazmat.primitives.asymmetric.ec")
 
 SCHEME = "tidefs://"
 _SINCE = datetime(2000, 1, 1, tzinfo=UTC)
@@ -32,6 +41,11 @@ class Authority(NamedTuple):
 
     certificate: bytes
     key: bytes
+
+
+def load_cryptography() -> None:
+    """Import the library now, so that the import does not count against a later timeout."""
+    _ = x509.Certificate, serialization.Encoding
 
 
 def new_key() -> bytes:
@@ -81,7 +95,7 @@ def check_public_key(public_key: bytes) -> ec.EllipticCurvePublicKey:
     """Parse a public key in PEM. Raises INVALID unless it is an elliptic-curve key."""
     try:
         public = serialization.load_pem_public_key(public_key)
-    except (ValueError, UnsupportedAlgorithm):
+    except (ValueError, exceptions.UnsupportedAlgorithm):
         public = None
     if not isinstance(public, ec.EllipticCurvePublicKey):
         raise TideError(Code.INVALID, "that is not the public key of an elliptic curve")
@@ -153,15 +167,20 @@ def _of(
 
 
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
-_MALFORMED = (
-    ValueError,
-    TypeError,
-    UnsupportedAlgorithm,
-    x509.InvalidVersion,
-    x509.DuplicateExtension,
-    x509.ExtensionNotFound,
-    x509.UnsupportedGeneralNameType,
-)
+
+
+def _invalid() -> tuple[type[Exception], ...]:
+    """The errors for a malformed certificate or key, and for a wrong signature."""
+    return (
+        exceptions.InvalidSignature,
+        ValueError,
+        TypeError,
+        exceptions.UnsupportedAlgorithm,
+        x509.InvalidVersion,
+        x509.DuplicateExtension,
+        x509.ExtensionNotFound,
+        x509.UnsupportedGeneralNameType,
+    )
 
 
 class ParsedCertificate(NamedTuple):
@@ -195,7 +214,7 @@ def examine(certificate: bytes, authorities: Sequence[bytes]) -> ParsedCertifica
         names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         principal = principal_in(names.get_values_for_type(x509.UniformResourceIdentifier))
         public = parsed.public_key()
-    except _MALFORMED:
+    except _invalid():
         principal = None
     if principal is None or not all(0 <= one < 1 << 64 for one in principal[2:]):
         raise TideError(Code.INVALID, "that is not the certificate of a TideFS process")
@@ -217,7 +236,7 @@ def holder_of(certificate: bytes) -> Principal | None:
 def _has_issued(authority: bytes, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(_parsed(authority))
-    except (InvalidSignature, *_MALFORMED):
+    except _invalid():
         return False
     return True
 
@@ -239,7 +258,7 @@ def has_signed(certificate: bytes, statement: bytes, signature: bytes) -> bool:
         if not isinstance(public, ec.EllipticCurvePublicKey):
             return False
         public.verify(signature, statement, ec.ECDSA(hashes.SHA256()))
-    except (InvalidSignature, *_MALFORMED):
+    except _invalid():
         return False
     return True
 
@@ -248,5 +267,5 @@ def is_key_of(certificate: bytes, key: bytes) -> bool:
     """Whether a private key belongs to a certificate, both in PEM."""
     try:
         return _parsed(certificate).public_key() == private_key(key).public_key()
-    except _MALFORMED:
+    except _invalid():
         return False

@@ -7,9 +7,10 @@ from collections.abc import Callable
 from ....fs.attributes import Kind
 from ....fs.messages.mount import ConnectionStatus
 from ....fs.ports.clock import Clock
+from .backlog import Backlog
 from .connectivity import NS_PER_MS, State
 from .local import Local
-from .salvage import Backlog
+from .salvage import backlog_of
 from .servers import DisconnectableServers
 
 
@@ -38,7 +39,7 @@ class Overview:
     @property
     def backlog(self) -> Backlog:
         """The unsent changes and unresolved conflicts."""
-        return Backlog.of(len(self._log), (one for _, one in self._conflicts.all()))
+        return backlog_of(len(self._log), (one for _, one in self._conflicts.all()))
 
     def status(self) -> ConnectionStatus:
         """The status of the connection and the offline log."""

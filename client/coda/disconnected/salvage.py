@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable
 from contextlib import closing
 from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from typing import Any
 
 from msgspec.structs import asdict
 
@@ -19,29 +19,19 @@ from ....fs.ports.disk import Disk
 from ....metaserver.state import keys
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from . import records
+from .backlog import QUARANTINE, Backlog
 from .conflicts import Conflict, Kind
 from .frames import FIRST_LINE, START, chain, valid_frames_from
 from .records import LoggedChange, request_of
 from .tree import Tree, decoded
 
-QUARANTINE = "aside"
-"""The quarantine directory, for files that the user should examine."""
 _NAME = re.compile(r"journal-damaged-at-(\d+)\.[0-9a-f]+")
 
 
-class Backlog(NamedTuple):
-    """The pending work in a cache. ``refused``: the number of ``conflicts`` whose change is not on
-    the servers, because it was refused or is damaged."""
-
-    changes: int = 0
-    conflicts: int = 0
-    refused: int = 0
-
-    @classmethod
-    def of(cls, changes: int, conflicts: Iterable[Conflict]) -> Backlog:
-        """Count the conflicts."""
-        kinds = [one.kind for one in conflicts]
-        return cls(changes, len(kinds), sum(map(is_refusal, kinds)))
+def backlog_of(changes: int, conflicts: Iterable[Conflict]) -> Backlog:
+    """Count the conflicts."""
+    kinds = [one.kind for one in conflicts]
+    return Backlog(changes, len(kinds), sum(map(is_refusal, kinds)))
 
 
 def is_refusal(kind: str) -> bool:

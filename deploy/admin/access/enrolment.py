@@ -16,7 +16,6 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.access.tokens import SECRET_BYTES, new_token
 from ....fs.errors import Code, TideError
 from ....fs.messages.access import ANY_USER, Access, AddAccess, ListAccess
@@ -27,12 +26,11 @@ from ....fs.ports.randomness import RealRandomness
 from ...console import echo, on_one_line
 from ...exits import Exit, Failure
 from ...local_cluster import access
-from ...local_cluster import access as files
 from ...local_cluster.cluster_file import Member
 from ...local_cluster.mount_refs import started
 from ..leader.paths import directory_path
 from ..leader.session import Session, in_session
-from ..leader.target import Target
+from ..leader.target import Target, authority_of
 from ..offline.connection_format import HOUR_S
 
 
@@ -102,14 +100,6 @@ def with_leader(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
     )
     with running:
         return in_session(target, work)
-
-
-def authority_of(target: Target) -> str:
-    """Return the certificate of the cluster's authority; empty if this user has none."""
-    if target.cluster is not None:
-        return files.authority(target.cluster.directory) if target.cluster.file.secured else ""
-    own = filter(None, map(Keyring(keyring_directory()).find, target.addresses))
-    return next((one.authority for one in own), "")
 
 
 def check_secured(target: Target) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ...exits import Exit, Failure
-from ...local_cluster.cluster_directory import CLUSTER_FILE
+from ...local_cluster.cluster_directory import CLUSTER_FILE, is_cluster
 
 _HOST_AND_PORT = re.compile(r"(?:\[[0-9A-Fa-f:.]+\]|[^\s:/,@\[\]]+):(?P<port>\d+)")
 _TOKEN_AND_ADDRESSES = re.compile(r"[A-Za-z2-7]{40}@.*")
@@ -115,3 +115,13 @@ def _address(word: str) -> str:
     if not 0 < int(found["port"]) < 1 << 16:
         raise Failure(Exit.USAGE, f"{word}: a port is a number from 1 to 65535")
     return f"tcp:{host_and_port}"
+
+
+def check_exists(source: Source) -> None:
+    """Failure(FOREIGN) when the source is a directory without a cluster."""
+    if source.directory is not None and not is_cluster(source.directory):
+        raise Failure(
+            Exit.FOREIGN,
+            f"there is no file system in {source.directory}: create one with `tidefs up"
+            f" {source.directory}`, unless its disk is just not mounted yet",
+        )

@@ -19,6 +19,7 @@ from ....fs.messages.locations import ServerAddress
 from ....fs.messages.meta import Status
 from ....fs.ports.disk_real import RealDisk
 from ...exits import Exit, Failure
+from ...local_cluster import access
 from ...local_cluster.cluster import Cluster, open_cluster
 from ...local_cluster.cluster_directory import other_owner
 from .group_view import GroupObserver, GroupView, OnView
@@ -200,3 +201,11 @@ def observer_of(
     """An observer of the group of a cluster on this machine."""
     server_addresses = [cluster.address_of(member) for member in cluster.file.of(METASERVER)]
     return GroupObserver(client, server_addresses, [], cluster.remote_addresses(), on_view=on_view)
+
+
+def authority_of(target: Target) -> str:
+    """Return the certificate of the cluster's authority; empty if this user has none."""
+    if target.cluster is not None:
+        return access.authority(target.cluster.directory) if target.cluster.file.secured else ""
+    own = filter(None, map(Keyring(keyring_directory()).find, target.addresses))
+    return next((one.authority for one in own), "")

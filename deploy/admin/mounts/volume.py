@@ -7,10 +7,9 @@ from typing import NamedTuple
 
 import trio
 
-from ....client.client import OFFLINE_AFTER_MS
 from ....client.modes import Mode, mode_named
 from ....client.mount.remembered import remembered
-from ....client.options import MountOptions
+from ....client.options import OFFLINE_AFTER_MS, MountOptions
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.volumes import ROOT_VOLUME, ListVolumes, Volume, Volumes

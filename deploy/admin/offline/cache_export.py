@@ -13,13 +13,13 @@ from datetime import datetime
 from itertools import count
 from pathlib import Path
 
+from ....client.coda.disconnected.backlog import QUARANTINE
 from ....client.coda.disconnected.conflicts import Conflict
 from ....client.coda.disconnected.inode_numbers import InodeNumbers
 from ....client.coda.disconnected.records import LoggedChange, request_of
-from ....client.coda.disconnected.salvage import QUARANTINE
 from ....client.coda.disconnected.tree import DEPTH_MAX
 from ....client.coda.reintegration.prediction import described
-from ....client.mount.caches import CacheContents, Origin, UnsentFile
+from ....client.mount.cache_contents import CacheContents, Origin, UnsentFile
 from ....client.mount.remembered import remembered_in
 from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory, MakeSymlink, RemoveXattr, SetAttributes, SetXattr

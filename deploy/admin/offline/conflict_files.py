@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
+from ....client.coda.disconnected.backlog import QUARANTINE
 from ....client.coda.disconnected.conflicts import Action
-from ....client.coda.disconnected.salvage import QUARANTINE
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
 from ....fs.linux import rename_noreplace

@@ -1,11 +1,16 @@
 """Formats the connection status of a mount that can work offline."""
 
-from typing import Any
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
 
 from ....fs.messages.mount import ConnectionStatus
 from ....fs.process.quantities import UNIT_WORDS, format_size, in_largest_unit
 from ...console import count, on_one_line
-from ..results import MountConnection
+
+if TYPE_CHECKING:
+    from ..results import MountConnection
+
 
 HOUR_S = 3_600
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
-from ....client.coda.disconnected.salvage import Backlog
+from ....client.coda.disconnected.backlog import Backlog
 from ....client.fuse.mountinfo import mount_at
 from ....client.mount.caches import Cache, survey
 from ....client.wholefile.cache_dir import OFFLINE_SUFFIX, all_directories

@@ -1,8 +1,7 @@
-"""Runs the library for a command, and converts its results for ``--json``."""
+"""Runs the library for a command."""
 
-import dataclasses
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from ...admin.leader.group_view import LEADER_TIMEOUT_MS, GroupObserver
 from ...admin.leader.leader_client import LeaderClient
@@ -38,8 +37,3 @@ def without_session(target: Target, work: Callable[[AsyncAdmin], Awaitable[T]]) 
 
     with command_errors():
         return target.run(run)
-
-
-def as_json_fields(result: Any, **keys: str) -> dict[str, Any]:
-    """The fields of a result. ``keys``: the JSON key of each field whose name differs."""
-    return {keys.get(name, name): value for name, value in dataclasses.asdict(result).items()}

@@ -4,16 +4,19 @@ Reads use connections that stay open and need no session, so polling adds nothin
 log, and an idle or paused program delays nobody. Each change opens a session of its own.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
 
 import trio
 
-from ....client.client import Client, Identity, open_client
 from ....client.modes import Mode
 from ....client.options import AccessTimes
 from ....fs.errors import Code, TideError
+from ....fs.imports import on_demand
 from ....fs.messages.hello import ANY_CLUSTER
 from ....fs.ports.real import real_ports
 from ...admin.leader.batching import RequestSender
@@ -22,8 +25,15 @@ from ...admin.leader.leader_client import LeaderClient
 from ...admin.leader.rpc_client import RpcClient
 from ...admin.leader.session import open_session
 from ...admin.leader.target import Target
-from ..files.clients import options_for
-from ..files.tree import Tree, View, open_tree
+
+if TYPE_CHECKING:
+    from ....client import client as file_client
+    from ..files import clients
+    from ..files import tree as trees
+else:
+    file_client = on_demand("....client.client", __package__)
+    clients = on_demand("..files.clients", __package__)
+    trees = on_demand("..files.tree", __package__)
 
 
 class Connection:
@@ -74,18 +84,22 @@ class Connection:
             yield session
 
     @asynccontextmanager
-    async def files(self) -> AsyncIterator[Tree]:
+    async def files(self) -> AsyncIterator[trees.Tree]:
         """Provide a client that also copies file data. It holds no leases, and updates no atime."""
         await self._check_reachable()
         ports, memory = real_ports()._replace(network=self._client.network), self.target.memory()
-        identity = Identity(self._addresses(), os.uname().nodename, os.getpid(), memory=memory)
+        identity = file_client.Identity(
+            self._addresses(), os.uname().nodename, os.getpid(), memory=memory
+        )
 
-        async def open_in(tasks: trio.Nursery, mode: Mode) -> Client:
-            options = options_for(mode, self._timeout_ms, read_only=False)
+        async def open_in(tasks: trio.Nursery, mode: Mode) -> file_client.Client:
+            options = clients.options_for(mode, self._timeout_ms, read_only=False)
             options = options._replace(access_times=AccessTimes.NEVER)
-            return await open_client(ports, identity, options, tasks, timeout_ms=self._timeout_ms)
+            return await file_client.open_client(
+                ports, identity, options, tasks, timeout_ms=self._timeout_ms
+            )
 
-        async with open_tree(open_in, View(), ports.randomness) as tree:
+        async with trees.open_tree(open_in, trees.View(), ports.randomness) as tree:
             self._check_cluster(tree.clients.own.meta.cluster)
             yield tree
 

@@ -1,11 +1,13 @@
 """Restores from snapshots and from the trash without a mount, by the steps of the commands."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import trio
 from msgspec.structs import replace as replaced
@@ -25,8 +27,11 @@ from ...admin.restores.trash_restore import Selection, plan
 from ...admin.snapshots import requests
 from ...exits import Exit, Failure
 from ..files.errors import os_errors
-from ..files.tree import Tree
 from .server_files import TOP, ServerFiles, ServerPaths, in_thread
+
+if TYPE_CHECKING:
+    from ..files.tree import Tree
+
 
 Progress: TypeAlias = Callable[[int, int], None]
 

@@ -14,7 +14,7 @@ import stat
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 import trio
 
@@ -23,6 +23,7 @@ from ....client.servers.future import settled
 from ....client.servers.trash_fill import fill_directory
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
+from ....fs.imports import on_demand
 from ....fs.limits import API_REQUEST_MAX_BYTES
 from ....fs.messages import meta
 from ....fs.messages.base import Request
@@ -35,12 +36,17 @@ from ...admin.restores.file_operations import FreeSpace, Status
 from ...admin.snapshots import requests
 from ...admin.tasks import run_all
 from ..files import permissions as rules
-from ..files.async_file import AsyncFile, copy_contents
 from ..files.errors import os_error
 from ..files.permissions import Permissions, is_superuser
 from ..files.results import stat_of
-from ..files.staging import DISCARD_TIMEOUT_S
-from ..files.tree import Tree
+
+if TYPE_CHECKING:
+    from ..files import async_file, staging
+    from ..files.tree import Tree
+else:
+    async_file = on_demand("..files.async_file", __package__)
+    staging = on_demand("..files.staging", __package__)
+
 
 R = TypeVar("R", meta.Node, meta.Entry)
 
@@ -311,7 +317,7 @@ class ServerFiles:
         await self._paths.change(path, request)
         if old.kind is Kind.FILE and old.size:
             async with await self._open(source) as data, await self._open(path, os.O_RDWR) as copy:
-                await copy_contents(data, copy)
+                await async_file.copy_contents(data, copy)
                 await copy.fsync()
 
     @_blocking
@@ -337,7 +343,7 @@ class ServerFiles:
 
     @_blocking
     async def discard(self, path: Path) -> None:
-        with trio.move_on_after(DISCARD_TIMEOUT_S) as scope, suppress(TideError):
+        with trio.move_on_after(staging.DISCARD_TIMEOUT_S) as scope, suppress(TideError):
             scope.shield = True
             await self._call(meta.Unlink(*await self._paths.old_entry(path)))
 
@@ -354,10 +360,10 @@ class ServerFiles:
             await self._checks.check_xattr(wanted, found, name)
         return found
 
-    async def _open(self, path: Path, flags: int = os.O_RDONLY) -> AsyncFile:
+    async def _open(self, path: Path, flags: int = os.O_RDONLY) -> async_file.AsyncFile:
         tree, found = self._tree, await self._paths.known(path)
         assert tree is not None
         if self._checks is not None and flags == os.O_RDONLY:
             await self._checks.check(READ, found)
         opened = await settled(tree.vfs.open(found.inode, flags))
-        return AsyncFile(tree, tree.vfs, found.inode, opened.handle, flags, str(path))
+        return async_file.AsyncFile(tree, tree.vfs, found.inode, opened.handle, flags, str(path))

@@ -23,8 +23,7 @@ import trio
 
 from ....client.client import Client, Identity, open_client
 from ....client.modes import MODES, Mode
-from ....client.wholefile.cache_dir import default_directory
-from ....client.wholefile.container_files import IDENTITY
+from ....client.wholefile.cache_dir import IDENTITY, default_directory
 from ....fs.access.keyring import Keyring, Limits, client_network, keyring_directory
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT

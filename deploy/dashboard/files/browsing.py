@@ -10,7 +10,7 @@ from typing import Any
 from starlette.requests import Request
 
 from ....fs.limits import CHUNK_BYTES
-from ...admin.quotas import owner_names
+from ...admin.owners import owner_names
 from ...admin.tasks import run_all
 from ...api.files.async_file_system import AsyncFileSystem
 from ...api.files.results import DirEntry, Stat

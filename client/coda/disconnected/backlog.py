@@ -1,0 +1,15 @@
+"""What a cache holds that the servers lack."""
+
+from typing import NamedTuple
+
+QUARANTINE = "aside"
+"""The quarantine directory, for files that the user should examine."""
+
+
+class Backlog(NamedTuple):
+    """The pending work in a cache. ``refused``: the number of ``conflicts`` whose change is not on
+    the servers, because it was refused or is damaged."""
+
+    changes: int = 0
+    conflicts: int = 0
+    refused: int = 0

@@ -1,0 +1,40 @@
+"""The components that a client needs only in a mode with a persistent cache: afs and coda."""
+
+from .coda.contents.hand_over import HandOver
+from .coda.contents.slow_uplink import watch_uplink
+from .coda.disconnected.local import Local, check_cluster
+from .coda.disconnected.overview import Overview
+from .coda.disconnected.servers import DisconnectableServers, MountParts
+from .coda.hoard.cached_versions import CachedVersions
+from .coda.hoard.hoard import Hoard, open_hoard
+from .coda.other_history import set_cache_aside
+from .coda.reintegration.lost_history import LostHistory
+from .coda.reintegration.reintegration import Reintegration
+from .coda.resolution.guarded import Guarded
+from .coda.restart import open_cache, verify
+from .wholefile.opening import cluster_of, open_containers
+from .wholefile.store import Containers
+from .wholefile.whole_files import WholeFiles
+
+__all__ = [
+    "CachedVersions",
+    "Containers",
+    "DisconnectableServers",
+    "Guarded",
+    "HandOver",
+    "Hoard",
+    "Local",
+    "LostHistory",
+    "MountParts",
+    "Overview",
+    "Reintegration",
+    "WholeFiles",
+    "check_cluster",
+    "cluster_of",
+    "open_cache",
+    "open_containers",
+    "open_hoard",
+    "set_cache_aside",
+    "verify",
+    "watch_uplink",
+]
