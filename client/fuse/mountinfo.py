@@ -45,44 +45,35 @@ def mounts() -> list[Mount]:
 
 
 class MountLocation(NamedTuple):
-    """A location where a file system is mounted: a path in a namespace (mount_namespaces(7))."""
+    """A location where a file system is mounted: a path, as its mount namespace sees it
+    (mount_namespaces(7))."""
 
-    namespace: str
+    is_in_other_namespace: bool
     point: str
 
     def __str__(self) -> str:
-        own_namespace = os.readlink("/proc/self/ns/mnt")
-        return self.point if self.namespace == own_namespace else f"{self.point} in a container"
+        return f"{self.point} in a container" if self.is_in_other_namespace else self.point
 
 
 def locations(device: str) -> set[MountLocation]:
-    """All locations where a file system is mounted, including bind mounts and other mount
-    namespaces.
-
-    Each path is as seen by processes in its namespace. Only root sees the namespaces of other
-    users.
-    """
-    found: set[MountLocation] = set()
-    scanned: set[str] = set()
-    for process in Path("/proc").glob("[0-9]*"):
-        try:
-            namespace = os.readlink(process / "ns" / "mnt")
-            if namespace not in scanned:
-                listed = list(_parse((process / "mountinfo").read_bytes()))
-                if listed:  # a process sees only the mounts below its root (proc(5))
-                    scanned.add(namespace)
-                found.update(
-                    MountLocation(namespace, one.point) for one in listed if one.device == device
-                )
-        except OSError:
-            continue  # the process has exited, or belongs to another user
-    return found
+    """All locations where a file system is mounted, including bind mounts and the mount namespaces
+    of all users. The id of a mount is unique on the machine (proc_pid_mountinfo(5))."""
+    by_id: dict[bytes, MountLocation] = {}
+    for process, text in _tables_with(device):
+        for fields in _split(text):
+            if fields[2] == device.encode():
+                by_id.setdefault(fields[0], MountLocation(process != "self", _unescape(fields[4])))
+    return set(by_id.values())
 
 
 def points_in(device: str) -> set[str]:
     """The mount points inside a file system, as paths from its root, in all mount namespaces.
     Raises OSError if this process lacks the resources to read a mount table."""
-    found: set[str] = set()
+    return {one for _, text in _tables_with(device) for one in _points_in(text, device.encode())}
+
+
+def _tables_with(device: str) -> Iterator[tuple[str, bytes]]:
+    """Each distinct mount table that names a device, with its process; ``self`` is first."""
     scanned: set[str] = set()
     parsed: set[bytes] = set()
     wanted = b" %s " % device.encode()
@@ -101,16 +92,19 @@ def points_in(device: str) -> set[str]:
             continue  # the process has exited
         if wanted in text and text not in parsed:
             parsed.add(text)
-            found.update(_points_in(text, device.encode()))
+            yield process, text
         # A process in a chroot(2) sees only a part of its namespace, and usually no mount on /.
         if namespace and (process == "self" or _ON_ROOT.search(text)):
             scanned.add(namespace)
-    return found
+
+
+def _split(text: bytes) -> list[list[bytes]]:
+    """The fields of a line are: id, id of the parent, device, root, mount point."""
+    return [line.split(b" ", 5) for line in text.split(b"\n") if line]
 
 
 def _points_in(text: bytes, device: bytes) -> Iterator[str]:
-    """The fields of a line are: id, id of the parent, device, root, mount point."""
-    lines = [line.split(b" ", 5) for line in text.split(b"\n") if line]
+    lines = _split(text)
     own = {fields[0]: fields for fields in lines if fields[2] == device}
     for fields in lines:
         if (parent := own.get(fields[1])) is not None:

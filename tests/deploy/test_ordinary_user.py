@@ -149,3 +149,16 @@ def test_a_user_backs_up_and_restores_files(machine, point):
     machine.tidefs("backup", "restore-files", store / "manifest/manifest.json", new, "--", *copy)
     assert machine.user("cat", point / "home/h").stdout == "one\n"
     machine.tidefs("umount", point)
+
+
+def test_umount_names_a_copy_in_the_namespace_of_another_user(machine, point):
+    machine.tidefs("mount", machine.directory / "copied", point)
+    keep = "sleep infinity >/dev/null 2>&1 & echo $!"
+    holder = machine.root("unshare", "--mount", "sh", "-c", keep).stdout.strip()
+    try:
+        assert (
+            f"still mounted on {point} in a container, and"
+            in machine.tidefs("umount", point).stderr
+        )
+    finally:
+        machine.kill(holder)
