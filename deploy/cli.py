@@ -86,6 +86,11 @@ MODULES = {
 """The subcommands that are not in ``commands/NAME.py``."""
 SERVER = "chunkserver", "..chunkserver.server"
 """With --config, this command runs a server and imports only what the server needs."""
+REMEDIES = {
+    Code.DISCONNECTED: CHECK_CLUSTER,
+    Code.MALFORMED: "check the address or the file that you gave",
+    Code.WRONG_ROLE: "give the port of a metaserver, which `tidefs status DIR` shows",
+}
 
 
 class Commands(click.Group):
@@ -104,6 +109,11 @@ class Commands(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Return the subcommand that ``args`` begins with, and the remaining arguments."""
+        if args[0] not in COMMANDS and not ctx.resilient_parsing:
+            from difflib import get_close_matches  # noqa: PLC0415 - only this error needs it
+
+            for name in get_close_matches(args[0], COMMANDS, n=1):
+                ctx.fail(f"No such command {args[0]!r}. Did you mean {name!r}?")
         options = [word.partition("=")[0] for word in args[1:]]
         if args[0] == SERVER[0] and "--config" in options:
             return args[0], _command(*SERVER), args[1:]
@@ -135,9 +145,10 @@ class Commands(click.Group):
 
 def _with_remedy(error: TideError | Failure) -> Failure:
     """The errors of the network name only their cause."""
-    if isinstance(error, TideError) and error.code is Code.DISCONNECTED:
-        return Failure(Exit.UNREACHABLE, f"{error.detail or error}; {CHECK_CLUSTER}")
-    return failure_of(error)
+    failure = failure_of(error)
+    if isinstance(error, TideError) and error.code in REMEDIES:
+        return Failure(Exit(failure.exit_code), f"{failure.message}; {REMEDIES[error.code]}")
+    return failure
 
 
 def _command(name: str, module_name: str) -> click.Command:

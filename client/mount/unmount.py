@@ -172,6 +172,8 @@ def _describe(status: status_file.Status) -> str:
     if status.outcome is not None:
         return f"waiting for process {status.pid} to end, with the servers that it started"
     what = status_file.waiting_for(status.unwritten_bytes, status.waits_for)
+    if not (status.unwritten_bytes or status.waits_for):  # /proc may hide the processes of others
+        what += ", or for the unmount of a copy in a container that this user cannot see"
     return f"process {status.pid} is waiting for {what}"
 
 

@@ -1,12 +1,19 @@
 """``tidefs locks``: list file locks, their holders and their waiters."""
 
+import os
+import shlex
+from pathlib import Path
+
 import click
 
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
+from ..admin.mounts.call import is_in_tidefs, mount_of
 from ..admin.results import Lock
 from ..api.admin.commands import without_session
 from ..console import table
+from ..exits import Exit, Failure
+from ..local_cluster.cluster_directory import is_cluster
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
 
 
@@ -20,12 +27,30 @@ from .common import as_json_fields, json_option, print_json, print_lines, source
 @json_option
 def locks(source: str, path: str | None, as_json: bool) -> None:
     """Print the locks. The exit code is 0 whether or not there are any."""
-    reports = without_session(Target(source), lambda admin: admin.list_locks(path))
+    reports = without_session(_target(source), lambda admin: admin.list_locks(path))
     if as_json:
         rows = [as_json_fields(one, position="place") for one in reports]
         print_json({"locks": rows})
     else:
         print_lines(_lines(reports))
+
+
+def _target(source: str) -> Target:
+    """Resolve SOURCE, for which users often give the locked file."""
+    try:
+        return Target(source)
+    except Failure:
+        path = Path(source)
+        if not (is_in_tidefs(path) and os.path.exists(source)) or is_cluster(path):
+            raise
+        point, inside = mount_of(source)
+        if inside == "/":
+            raise
+        raise Failure(
+            Exit.FOREIGN,
+            f"{source} is not a cluster: run `tidefs locks {shlex.join([point, inside])}`. If the"
+            " mount shows one volume, begin the second path with the directory of that volume",
+        ) from None
 
 
 def _lines(reports: list[Lock]) -> list[str]:

@@ -32,6 +32,7 @@ from ..console import echo
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.processes import elapsed_ms, now_ns
 from ..start_up import begin_imports
+from ..waits import quiet_for
 from .fstab_options import own_options, retry_time_ms
 
 WRONG_CALL, INTERNAL, INTERRUPTED, FAILED = 1, 4, 8, 32
@@ -39,6 +40,7 @@ WRONG_CALL, INTERNAL, INTERRUPTED, FAILED = 1, 4, 8, 32
 
 CGROUPS = Path("/proc/self/cgroup")
 RETRY_PAUSE_S = 1.0
+QUIET_MS = 30_000
 
 _OF_EXIT = {Exit.OK: 0, Exit.USAGE: WRONG_CALL, Exit.INTERRUPTED: INTERRUPTED}
 _ignored = partial(click.option, expose_value=False)
@@ -99,7 +101,7 @@ def mount(
         trio.run(free_point, mount_point)
         return
     cgroups = CGROUPS.read_text(errors="replace") if CGROUPS.exists() else ""
-    with _only_if(verbose):
+    with _only_if(verbose), _quiet_unless(verbose):
         arguments = [source_text, mount_point, *(f"-o{word}" for word in kept)]
         # libmount finds its own options of a mount, such as _netdev, only under the same source
         # (mnt_table_merge_user_fs). Without _netdev, systemd stops the network first.
@@ -136,7 +138,8 @@ def umount(mount_point: str, lazy: bool, verbose: bool) -> None:
 
     umount(8) calls this helper for `umount MOUNTPOINT`.
     """
-    tidefs(["umount", mount_point, *(["--lazy"] if lazy else [])], standalone_mode=False)
+    with _quiet_unless(verbose):
+        tidefs(["umount", mount_point, *(["--lazy"] if lazy else [])], standalone_mode=False)
     if verbose:
         click.echo(f"umount: {mount_point} unmounted")
 
@@ -181,6 +184,11 @@ def _is_served_from(source: Source, mount: mountinfo.Mount) -> bool:
 def _only_if(verbose: bool) -> contextlib.AbstractContextManager[object]:
     """Print to standard output only if ``verbose``."""
     return contextlib.redirect_stdout(sys.stdout if verbose else io.StringIO())
+
+
+def _quiet_unless(verbose: bool) -> contextlib.AbstractContextManager[object]:
+    """Without a terminal, report only a long wait: scripts take any output for a failure."""
+    return contextlib.nullcontext() if verbose or os.isatty(2) else quiet_for(QUIET_MS)
 
 
 def main_mount() -> NoReturn:

@@ -19,6 +19,7 @@ from ..exits import Failure
 from ..local_cluster.cluster_directory import os_failures, other_owner
 from ..local_cluster.mount_refs import REFS_DIRECTORY, use_cluster
 from ..local_cluster.processes import exit_code_of, last_log_line, spawn, stop_processes
+from ..waits import report_wait
 
 PROGRESS_AFTER_MS = 3_000
 REPORT_MAX_BYTES = 65_536
@@ -109,7 +110,7 @@ def serve_in_background(
             poll = select.poll()
             poll.register(reader, select.POLLIN)
             if not poll.poll(PROGRESS_AFTER_MS):
-                note(f"waiting for {awaited} ...")
+                report_wait(note, f"waiting for {awaited} ...")
             mounted = os.read(reader, REPORT_MAX_BYTES)
         except KeyboardInterrupt:
             on_interrupt(process.pid)

@@ -17,6 +17,7 @@ from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_directory import is_cluster, locked
 from ..local_cluster.cluster_file import read
 from ..local_cluster.mount_refs import stop_if_unused
+from ..waits import report_wait
 
 
 @click.command()
@@ -55,7 +56,9 @@ def umount(mount_point: str, lazy: bool) -> None:
             )
 
     try:
-        others = unmount(point, lazy=lazy, report=lambda text: echo(f"{text} ..."), kept=kept)
+        others = unmount(
+            point, lazy=lazy, report=lambda text: report_wait(echo, f"{text} ..."), kept=kept
+        )
     except TideError as error:
         if error.code is Code.INVALID:
             raise Failure(Exit.FAILURE, error.detail) from None

@@ -57,7 +57,7 @@ def _storable(amount: int) -> int:
 
 
 def _time(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
-    if text is None or text == NONE:
+    if text is None or text in (NONE, "off"):
         return None if text is None else 0
     try:
         return parse_duration(text)
@@ -193,7 +193,7 @@ def list_(source: str, as_json: bool) -> None:
     metavar="TIME",
     callback=_time,
     help="How long deleted files are retained in .trash, such as 7d (initially 1d), rounded up to"
-    f" whole seconds; {NONE} disables the trash.",
+    f" whole seconds; {NONE} or off disables the trash.",
 )
 def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
     """Change the settings of the volume NAME.

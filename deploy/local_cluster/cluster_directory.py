@@ -37,6 +37,7 @@ from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.replace_file import replace_file, temporary_path
 from ...fs.process.identity import LOST_FOUND
 from ..exits import Exit, Failure
+from ..waits import report_wait
 
 CLUSTER_FILE = "cluster.toml"
 LOCK_FILE = "lock"
@@ -49,8 +50,9 @@ Echo = Callable[[str], None]
 
 
 @contextmanager
-def os_failures(directory: Path) -> Iterator[None]:
-    """Turn an OSError below ``directory`` into a Failure."""
+def os_failures(directory: Path, remedy: str = "") -> Iterator[None]:
+    """Turn an OSError below ``directory`` into a Failure. ``remedy`` is for any error other than
+    a missing permission."""
     try:
         yield
     except OSError as error:
@@ -58,6 +60,8 @@ def os_failures(directory: Path) -> Iterator[None]:
         message = f"{name}: {error.strerror or error}"
         if isinstance(error, PermissionError):
             message += "; check its permissions, or run as the owner of the directory"
+        elif remedy:
+            message += f"; {remedy}"
         raise Failure(Exit.MISSING_PREREQUISITE, message) from None
 
 
@@ -175,7 +179,7 @@ def locked(
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            echo(f"waiting for another tidefs command on {directory} ...")
+            report_wait(echo, f"waiting for another tidefs command on {directory} ...")
             fcntl.flock(lock, fcntl.LOCK_EX)
         ballast.shrink_if_full(str(directory))
         yield

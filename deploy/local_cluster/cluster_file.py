@@ -217,7 +217,7 @@ def write(directory: Path, cluster: ClusterFile) -> None:
 def read(directory: Path) -> ClusterFile:
     """Read and validate ``cluster.toml``. Failure(FOREIGN) if it is invalid."""
     path = directory / CLUSTER_FILE
-    with os_failures(directory):
+    with os_failures(path, "check its disk, or restore the file from a backup"):
         text = path.read_bytes()
     try:
         values = tomllib.loads(decode_text(text))

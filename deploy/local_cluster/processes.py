@@ -21,6 +21,7 @@ from ...fs.ports import ballast
 from ...fs.ports.clock import RealClock
 from ...fs.process.start_progress import StartProgress
 from ..exits import Exit, Failure
+from ..waits import report_wait
 from .cluster_directory import CLUSTER_FILE, Echo, os_failures
 
 STOP_TIMEOUT_MS = 60_000
@@ -193,7 +194,9 @@ def wait_ready(starting: list[Spawned], echo: Echo) -> dict[str, Failure]:
                 failures[one.name] = failure
         if not has_reported and elapsed_ms(began) > PROGRESS_AFTER_MS:
             has_reported = True
-            echo(f"waiting for {', '.join(one.name for one in waiting)} to be ready ...")
+            report_wait(
+                echo, f"waiting for {', '.join(one.name for one in waiting)} to be ready ..."
+            )
         if elapsed_ms(extended_ns) > PROGRESS_AFTER_MS:  # a mount service may start the servers
             extended_ns = now_ns()
             extend_start()
@@ -334,5 +337,5 @@ def _wait_all(held: dict[str, int], echo: Echo) -> list[str]:
         alive = {name: one for name, one in alive.items() if one not in ended}
         if alive and not has_reported and elapsed_ms(began) > PROGRESS_AFTER_MS:
             has_reported = True
-            echo(f"waiting for {', '.join(alive)} to stop ...")
+            report_wait(echo, f"waiting for {', '.join(alive)} to stop ...")
     return list(alive)

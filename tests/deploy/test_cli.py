@@ -3,8 +3,10 @@
 import json
 import os
 import re
+import socketserver
 import subprocess
 import sys
+import threading
 
 import click
 import pytest
@@ -278,3 +280,31 @@ def test_commands_are_click_commands():
     for name in COMMANDS:
         command = tidefs.get_command(click.Context(tidefs), name)
         assert isinstance(command, click.Command)
+
+
+@pytest.mark.parametrize(("given", "meant"), [("unmount", "umount"), ("snapshots", "snapshot")])
+def test_a_mistyped_command_gets_a_suggestion(given, meant):
+    result = run(given)
+    assert result.exit_code == Exit.USAGE
+    assert f"Did you mean '{meant}'?" in result.output
+
+
+def test_an_unreadable_cluster_file_has_a_remedy(tmp_path):
+    (tmp_path / "cluster.toml").mkdir()
+    said = refused(Exit.MISSING_PREREQUISITE, "status", tmp_path)
+    assert "cluster.toml: Is a directory; check its disk, or restore" in said
+
+
+def test_the_port_of_another_program_has_a_remedy():
+    class Other(socketserver.StreamRequestHandler):
+        def handle(self):
+            self.wfile.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+            self.rfile.read()
+
+    with socketserver.TCPServer(("127.0.0.1", 0), Other) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            said = refused(Exit.FAILURE, "locks", f"127.0.0.1:{server.server_address[1]}")
+        finally:
+            server.shutdown()
+    assert "check the address" in said

@@ -118,6 +118,9 @@ def test_a_chunkserver_address_is_refused_as_a_source(cluster, tidefs_command, w
         return "expected a metaserver, but a chunkserver answered" in done.stdout
 
     wait_until(answered)
+    for words in ("volume", "list"), ("ls", "/", "--cluster"):
+        done = tidefs_command(*words, f"127.0.0.1:{port}", check=False)
+        assert "give the port of a metaserver" in done.stderr
 
 
 def test_another_shape_is_refused(cluster, tidefs_command):

@@ -4,6 +4,7 @@ import math
 import os
 import signal
 import subprocess
+import sys
 from contextlib import nullcontext
 
 import pytest
@@ -12,6 +13,9 @@ from tidefs.client.mount.status_file import status_of
 from tidefs.deploy.commands import mount_helper
 from tidefs.deploy.commands.fstab_options import retry_time_ms
 from tidefs.deploy.exits import Exit, Failure
+from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
+from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
+from tidefs.deploy.waits import quiet_for, report_wait
 from tidefs.tests.conftest import COMMAND_TIMEOUT_S, TIDEFS
 
 TRIGGER = """
@@ -73,3 +77,32 @@ def test_a_mount_unit_waits_for_the_servers(unit, code, succeeds, tmp_path, monk
 )
 def test_a_timeout_that_reaches_the_helper(value, time_ms):
     assert retry_time_ms([f"nofail,x-systemd.mount-timeout={value}"], "") == time_ms
+
+
+SLOW_HELPER = """
+from tidefs.deploy.commands import mount_helper, mount_process
+from tidefs.deploy.local_cluster import processes
+mount_process.PROGRESS_AFTER_MS = processes.PROGRESS_AFTER_MS = 0
+mount_helper.QUIET_MS = 400_000
+mount_helper.main_mount()
+"""
+
+
+@pytest.mark.mount
+@pytest.mark.parametrize("options", [[], ["-v"]])
+def test_a_slow_mount_is_silent_without_a_terminal(stage, options):
+    source, point = make_directory(stage.directory / "fs"), stage.directory / "mnt"
+    open_or_create(source, EMBEDDED)
+    point.mkdir()
+    words = [sys.executable, "-P", "-c", SLOW_HELPER, source, point, *options]
+    said = subprocess.check_output(words, stderr=subprocess.STDOUT, text=True)
+    assert said.count("waiting for") == 2 if options else said == ""
+
+
+def test_a_long_wait_is_reported(wait_until):
+    said = []
+    with quiet_for(50):
+        report_wait(said.append, "held")
+        wait_until(lambda: said)
+        report_wait(said.append, "at once")
+        assert said == ["held", "at once"]

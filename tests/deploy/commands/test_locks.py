@@ -1,6 +1,7 @@
 """`tidefs locks`: holders and waiters, by the paths of their files."""
 
 import json
+import shlex
 
 import pytest
 import trio
@@ -187,3 +188,11 @@ def test_waiters_are_numbered_by_file_and_kind():
         (5, "fcntl", 2),
         (5, "append", 1),
     ]
+
+
+@pytest.mark.mount
+def test_a_file_as_the_source_gets_the_right_command(make_cluster, tidefs_command):
+    file = make_cluster().mount() / "a file"
+    file.touch()
+    command = tidefs_command("locks", file, check=False).stderr.split("`")[1]
+    assert tidefs_command(*shlex.split(command)[1:]).stdout == "no locks\n"

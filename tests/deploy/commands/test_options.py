@@ -62,6 +62,7 @@ def test_a_hidden_location_is_not_shown_as_detached(leader, volumes, where):
         ("36h", 129_600, "for 36 hours"),
         ("60d", 5_184_000, "for 60 days"),
         ("none", 0, "no more"),
+        ("off", 0, "no more"),
     ],
 )
 def test_the_trash_retention_is_rounded_up_and_shown_exactly(leader, given, seconds, shown):
