@@ -355,9 +355,11 @@ class Cluster:
 
     def _check_majority(self, failures: dict[str, Failure], up: list[str]) -> None:
         """Raise the first of the failures, unless the cluster works without these members."""
+        if not failures:
+            return
         confirmed = self.file.confirmed()
         majority = sum(member.name in up for member in confirmed) > len(confirmed) // 2
-        majority = majority or (bool(failures) and self.has_remote())  # remote members may be up
+        majority = majority or self.has_remote()  # remote members may be up
         metaservers = [member.name for member in self.file.of(METASERVER)]
         diskless = [member.name for member in self.file.members if self.lacks_disk(member)]
         for name, failure in failures.items():

@@ -52,7 +52,7 @@ def test_short_commands_import_what_they_use(make_cluster):
         (["umount", point], {*UNUSED, CLIENT}, 430),
     ):
         modules = modules_of(*words)
-        assert not modules & unused, words
+        assert sorted(modules & unused) == [], words
         assert len(modules) <= limit, words
 
 

@@ -91,7 +91,7 @@ mount_helper.main_mount()
 @pytest.mark.mount
 @pytest.mark.parametrize("options", [[], ["-v"]])
 def test_a_slow_mount_is_silent_without_a_terminal(stage, options):
-    source, point = make_directory(stage.directory / "fs"), stage.directory / "mnt"
+    source, point = make_directory(stage / "fs"), stage / "mnt"
     open_or_create(source, EMBEDDED)
     point.mkdir()
     words = [sys.executable, "-P", "-c", SLOW_HELPER, source, point, *options]
