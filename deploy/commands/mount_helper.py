@@ -25,20 +25,22 @@ from ...client.mount.snapshot_xattr import snapshot_shown
 from ...client.mount.unmount import until_unmounted
 from ...client.options import MountOptions, parse_options
 from ...fs.errors import TideError
-from ..admin.leader.sources import Source, parse_source
+from ..admin.leader.sources import Source, check_exists, parse_source
 from ..admin.mounts.remount import REMOUNT, remount
 from ..cli import tidefs
 from ..console import echo
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.processes import elapsed_ms, now_ns
+from ..start_up import begin_imports
+from ..waits import quiet_for
 from .fstab_options import own_options, retry_time_ms
-from .mount import check_exists
 
 WRONG_CALL, INTERNAL, INTERRUPTED, FAILED = 1, 4, 8, 32
 """mount(8), exit status."""
 
 CGROUPS = Path("/proc/self/cgroup")
 RETRY_PAUSE_S = 1.0
+QUIET_MS = 30_000
 
 _OF_EXIT = {Exit.OK: 0, Exit.USAGE: WRONG_CALL, Exit.INTERRUPTED: INTERRUPTED}
 _ignored = partial(click.option, expose_value=False)
@@ -99,7 +101,7 @@ def mount(
         trio.run(free_point, mount_point)
         return
     cgroups = CGROUPS.read_text(errors="replace") if CGROUPS.exists() else ""
-    with _only_if(verbose):
+    with _only_if(verbose), _quiet_unless(verbose):
         arguments = [source_text, mount_point, *(f"-o{word}" for word in kept)]
         # libmount finds its own options of a mount, such as _netdev, only under the same source
         # (mnt_table_merge_user_fs). Without _netdev, systemd stops the network first.
@@ -136,7 +138,8 @@ def umount(mount_point: str, lazy: bool, verbose: bool) -> None:
 
     umount(8) calls this helper for `umount MOUNTPOINT`.
     """
-    tidefs(["umount", mount_point, *(["--lazy"] if lazy else [])], standalone_mode=False)
+    with _quiet_unless(verbose):
+        tidefs(["umount", mount_point, *(["--lazy"] if lazy else [])], standalone_mode=False)
     if verbose:
         click.echo(f"umount: {mount_point} unmounted")
 
@@ -183,6 +186,11 @@ def _only_if(verbose: bool) -> contextlib.AbstractContextManager[object]:
     return contextlib.redirect_stdout(sys.stdout if verbose else io.StringIO())
 
 
+def _quiet_unless(verbose: bool) -> contextlib.AbstractContextManager[object]:
+    """Without a terminal, report only a long wait: scripts take any output for a failure."""
+    return contextlib.nullcontext() if verbose or os.isatty(2) else quiet_for(QUIET_MS)
+
+
 def main_mount() -> NoReturn:
     """The program ``mount.tidefs``."""
     _run(mount)
@@ -195,6 +203,7 @@ def main_umount() -> NoReturn:
 
 def _run(command: click.Command) -> NoReturn:
     """Exit with one of the exit codes of mount(8)."""
+    begin_imports([])
     try:
         command(standalone_mode=False)
     except click.UsageError as error:

@@ -17,10 +17,10 @@ from ...fs.process.quantities import (
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.results import Volume
-from ..api.admin.commands import as_json_fields, with_session
+from ..api.admin.commands import with_session
 from ..console import count, table
 from ..exits import Exit, Failure
-from .common import json_option, print_json, print_lines, source_argument
+from .common import as_json_fields, json_option, print_json, print_lines, source_argument
 
 NONE = "none"
 """The value that removes a setting."""
@@ -57,7 +57,7 @@ def _storable(amount: int) -> int:
 
 
 def _time(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
-    if text is None or text == NONE:
+    if text is None or text in (NONE, "off"):
         return None if text is None else 0
     try:
         return parse_duration(text)
@@ -193,7 +193,7 @@ def list_(source: str, as_json: bool) -> None:
     metavar="TIME",
     callback=_time,
     help="How long deleted files are retained in .trash, such as 7d (initially 1d), rounded up to"
-    f" whole seconds; {NONE} disables the trash.",
+    f" whole seconds; {NONE} or off disables the trash.",
 )
 def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
     """Change the settings of the volume NAME.
