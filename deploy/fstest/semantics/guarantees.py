@@ -70,6 +70,7 @@ SENTENCES[CODA] = {
     "missing": "An access to anything uncached fails immediately with ENONET",
     "both": "the first machine's version retains the name, and the second machine's version"
     " becomes a conflict copy",
+    "merged": "Appends merge if the second machine wrote only with O_APPEND",
     "removal": "A write takes precedence over a removal",
     "locks": "Locks exclude only processes on this machine",
     "weak": "changes are sent after a delay of 30 s",

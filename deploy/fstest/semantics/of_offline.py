@@ -223,7 +223,7 @@ BOTH_APPEND = _litmus(
             {"x": f"{RECORDS} records", "beside": "none"},
         ),
     ),
-    guarantees=offline_guarantee("in two", "both"),
+    guarantees=offline_guarantee("in one", "merged"),
 )
 
 LOCKED = _litmus(
