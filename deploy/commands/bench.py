@@ -20,6 +20,7 @@ from ..fstest.bench.cases import CASES
 from ..fstest.bench.place import Place
 from ..fstest.bench.rounds import Plan, run_rounds
 from ..fstest.bench.sizes import LONG, QUICK, STANDARD
+from ..fstest.command_line import SEVERAL, selected
 from ..interruption import interruption
 
 DURATION_S = 60
@@ -62,8 +63,9 @@ _PATH = click.Path(path_type=Path, readable=False)
 )
 @click.option(
     "--only",
-    metavar="CASES",
-    help="The cases to run (see below), separated by commas. Default: all.",
+    multiple=True,
+    metavar="NAME",
+    help=f"A case to run (see below). {SEVERAL} Default: all.",
 )
 @click.option("--quick", is_flag=True, help="Run small workloads, by default for one round.")
 @click.option(
@@ -96,7 +98,7 @@ def bench(
     in_json: bool,
     duration: str | None,
     rounds: int | None,
-    only: str | None,
+    only: tuple[str, ...],
     quick: bool,
     long: bool,
     remount: str,
@@ -135,15 +137,11 @@ def bench(
 
 
 def _plan(
-    only: str | None, duration: str | None, rounds: int | None, *, quick: bool, long: bool
+    only: Sequence[str], duration: str | None, rounds: int | None, *, quick: bool, long: bool
 ) -> Plan:
     if quick and long:
         raise Failure(Exit.USAGE, "give either --quick or --long")
-    names = list(CASES) if only is None else [name.strip() for name in only.split(",")]
-    for name in names:
-        if name not in CASES:
-            known = ", ".join(CASES)
-            raise Failure(Exit.USAGE, f"--only: there is no case {name!r}; choose from {known}")
+    cases = selected("--only", "case", only, CASES)
     duration_s = math.inf if long else DURATION_S
     if duration is not None:
         try:
@@ -153,7 +151,7 @@ def _plan(
     elif rounds is None and (quick or long):
         rounds = 1 if quick else LONG_ROUNDS
     sizes = QUICK if quick else LONG if long else STANDARD
-    return Plan([name for name in CASES if name in names], sizes, duration_s, rounds)
+    return Plan(cases, sizes, duration_s, rounds)
 
 
 def _fitted(plan: Plan, places: Sequence[Place]) -> Plan:

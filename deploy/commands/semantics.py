@@ -20,6 +20,7 @@ from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..console import count, echo
 from ..exits import Exit, Failure
+from ..fstest.command_line import SEVERAL, selected
 from ..fstest.semantics import tables
 from ..fstest.semantics.as_json import as_json
 from ..fstest.semantics.catalogue import CATALOGUE
@@ -79,8 +80,9 @@ class Selection(NamedTuple):
 @click.argument("source", metavar="SOURCE")
 @click.option(
     "--modes",
-    metavar="NAMES",
-    help=f"The modes to test, separated by commas. Default: {','.join(MODES)}.",
+    multiple=True,
+    metavar="NAME",
+    help=f"A mode to test. {SEVERAL} Default: {','.join(MODES)}.",
 )
 @click.option(
     "--rounds",
@@ -92,9 +94,8 @@ class Selection(NamedTuple):
 @click.option(
     "--only",
     multiple=True,
-    type=click.Choice(list(CATALOGUE)),
     metavar="NAME",
-    help="Run only this test (see below). Repeat the option for several tests. Default: all tests.",
+    help=f"A test to run (see below). {SEVERAL} Default: all.",
 )
 @click.option(
     "--report",
@@ -118,7 +119,7 @@ class Selection(NamedTuple):
 )
 def semantics(
     source: str,
-    modes: str | None,
+    modes: tuple[str, ...],
     rounds: int,
     only: tuple[str, ...],
     report: Path | None,
@@ -128,8 +129,8 @@ def semantics(
     as_if: str | None,
 ) -> None:
     """Run the tests. Arguments are validated before anything is mounted."""
-    tests = [test for name, test in CATALOGUE.items() if not only or name in only]
-    wanted = _checked(Selection(tests, _modes(modes), rounds, as_if))
+    tests = [CATALOGUE[name] for name in selected("--only", "test", only, CATALOGUE)]
+    wanted = _checked(Selection(tests, selected("--modes", "mode", modes, MODES), rounds, as_if))
     target = Target(source)
     if kill_leader and target.cluster is None:
         raise Failure(
@@ -151,21 +152,6 @@ def semantics(
         echo(f"the report is in {report}")
     if any(result.forbidden for result in results):
         raise SystemExit(Exit.FAILURE)
-
-
-def _modes(text: str | None) -> list[str]:
-    """The requested modes, in the order of the table."""
-    known = [name for name in MODES if name in LEASED]
-    if text is None:
-        return known
-    names = [name.strip() for name in text.split(",")]
-    for name in names:
-        if name not in known:
-            available = ", ".join(known)
-            raise Failure(
-                Exit.USAGE, f"--modes: there is no mode {name!r}; choose from {available}"
-            )
-    return [name for name in known if name in names]
 
 
 def _checked(wanted: Selection) -> Selection:

@@ -2,7 +2,6 @@
 
 import json
 import os
-import sys
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Collection
@@ -19,6 +18,7 @@ from ...fs.ports.randomness import RealRandomness
 from ...fs.process.quantities import parse_duration
 from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
+from ..fstest.command_line import SEVERAL, names_in, show
 from ..fstest.stress import faults, rounds
 from ..fstest.stress.model import Plan, Verdict
 from ..fstest.stress.outcome import Outcome
@@ -78,16 +78,15 @@ def _listing(title: str, summaries: dict[str, str]) -> str:
     "workloads",
     multiple=True,
     metavar="NAME",
-    help="A workload (see below), or all. Repeat the option or use commas for several. Default:"
-    " all, but none with --run.",
+    help=f"A workload (see below), or all. {SEVERAL} Default: all, but none with --run.",
 )
 @click.option(
     "--fault",
     "kinds",
     multiple=True,
     metavar="NAME",
-    help="A fault (see below), kill or pause for all of that kind, all, or none. Repeat the option"
-    " or use commas for several. Default: all on a temporary cluster, otherwise none.",
+    help=f"A fault (see below), kill or pause for all of that kind, all, or none. {SEVERAL}"
+    " Default: all on a temporary cluster, otherwise none.",
 )
 @click.option(
     "--run",
@@ -251,7 +250,7 @@ def _completed(
     plan: Plan, workloads: Collection[str], kinds: Collection[str]
 ) -> tuple[Plan, dict[str, str]]:
     """Return the plan with its workloads and faults, and the reason for each omitted one."""
-    named = _names([*workloads, *[catalogue.REFERENCE] * bool(plan.calls)])
+    named = names_in([*workloads, *[catalogue.REFERENCE] * bool(plan.calls)])
     chosen, omitted = _select(
         "workload",
         named or {NONE if plan.commands else ALL},
@@ -267,16 +266,12 @@ def _completed(
         raise Failure(Exit.USAGE, "there is nothing to run: give --workload or --run")
     injected, impossible = _select(
         "fault",
-        _names(kinds) or {ALL if plan.is_temporary and not plan.calls else NONE},
+        names_in(kinds) or {ALL if plan.is_temporary and not plan.calls else NONE},
         faults.FAULTS,
         lambda name: faults.obstacle(name, plan),
         faults.GROUPS,
     )
     return replace(plan, workloads=chosen, faults=injected), omitted | impossible
-
-
-def _names(words: Collection[str]) -> set[str]:
-    return {name.strip() for word in words for name in word.split(",")}
 
 
 def _select(
@@ -310,23 +305,15 @@ def _announce(plan: Plan, omitted: dict[str, str]) -> None:
         f"faults: {', '.join(plan.faults) or NONE}",
         *(f"omitting the {name}: {reason}" for name, reason in omitted.items()),
     ]
-    _show("\n".join(announced), err=True)
-
-
-def _show(text: str, *, err: bool = False) -> None:
-    """Print text. A closed pipe must not replace the verdict's exit code, or prevent the report."""
-    try:
-        click.echo(text, err=err)
-    except BrokenPipeError:  # the signal module's documentation, "Note on SIGPIPE"
-        os.dup2(os.open(os.devnull, os.O_WRONLY), (sys.stderr if err else sys.stdout).fileno())
+    show("\n".join(announced), err=True)
 
 
 def _finish(outcome: Outcome, report: Path | None, *, in_json: bool) -> None:
     """Show the results and exit. An interrupted test writes no report."""
-    _show(json.dumps(as_json(outcome), indent=2) if in_json else "\n".join(lines(outcome)))
+    show(json.dumps(as_json(outcome), indent=2) if in_json else "\n".join(lines(outcome)))
     if outcome.is_interrupted and outcome.verdict is not Verdict.VIOLATED:
         raise Failure(Exit.INTERRUPTED, "interrupted")
     if report is not None:
         write_safely(report.absolute(), page(outcome))
-        _show(f"the report is in {report}", err=True)
+        show(f"the report is in {report}", err=True)
     raise SystemExit(EXITS[outcome.verdict])

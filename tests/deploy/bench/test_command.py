@@ -25,7 +25,7 @@ def test_a_comparison_alternates_and_has_ratios(tmp_path, tidefs_command):
     one, other = tmp_path / "one", tmp_path / "other"
     one.mkdir()
     other.mkdir()
-    words = "--quick", "--only", "small,append", "--json"
+    words = "--quick", "--only", "append,small", "--only", "append", "--json"
     done = tidefs_command("bench", one, "--compare", other, *words)
     result = json.loads(done.stdout)
     assert [row["name"] for row in result["rows"]] == [*CASES["small"].rows, "append_1k"]

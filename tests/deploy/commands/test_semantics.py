@@ -29,7 +29,7 @@ QUICK = ["own-write", "read-after-close", "last-close", "store-buffering", "lock
 
 
 def only(*names):
-    return [word for name in names for word in ("--only", name)]
+    return ["--only", ",".join(names)]
 
 
 def refused(exit_code, *arguments):
@@ -77,7 +77,7 @@ def nothing_is_left(tmp_path, monkeypatch):
 def test_both_modes(make_cluster, tidefs_command, nothing_is_left, wait_until):
     cluster = make_cluster()
     report = cluster.directory.parent / "report.html"
-    chosen = [*only(*QUICK, "create-seen"), "--modes", "nfs,uncached", "--rounds", "1"]
+    chosen = [*only(*QUICK), *only("create-seen"), "--modes=nfs", "--modes=uncached", "--rounds=1"]
     found = {}
 
     def typical():
@@ -261,9 +261,9 @@ def test_invalid_arguments(tmp_path):
         assert "only mode coda can do that" in refused(Exit.USAGE, address, *cut_off, *limited)
     missing = tmp_path / "none" / "report.html"
     assert "create it first" in refused(Exit.MISSING_PREREQUISITE, address, "--report", missing)
-    result = CliRunner().invoke(tidefs, ["semantics", address, "--only", "telepathy"])
-    assert result.exit_code == Exit.USAGE
-    assert "read-after-close" in result.output, "it says what there is"
+    assert "there is no test 'telepathy'; choose from own-write," in refused(
+        Exit.USAGE, address, *only("own-write", "telepathy")
+    )
 
 
 def test_a_machine_without_fuse(tmp_path, monkeypatch):
