@@ -1,8 +1,9 @@
 """``tidefs semantics``: test on a running cluster what each consistency mode guarantees."""
 
 import json
+import math
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from datetime import UTC, datetime
 from functools import partial
@@ -20,7 +21,7 @@ from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..console import count, echo
 from ..exits import Exit, Failure
-from ..fstest.command_line import SEVERAL, selected
+from ..fstest.command_line import SEVERAL, selected, show
 from ..fstest.semantics import tables
 from ..fstest.semantics.as_json import as_json
 from ..fstest.semantics.catalogue import CATALOGUE
@@ -30,7 +31,7 @@ from ..fstest.semantics.leader_kills import LeaderKills
 from ..fstest.semantics.model import Litmus, Result
 from ..fstest.semantics.mounts import mounted
 from ..fstest.semantics.page import Heading, page
-from ..fstest.semantics.plan import plan_of
+from ..fstest.semantics.plan import plan_of, with_remover
 from ..fstest.semantics.run import Runner
 from ..fstest.semantics.schedule import Schedule
 from ..fstest.semantics.tables import overview
@@ -64,6 +65,20 @@ class Selection(NamedTuple):
         needed = {mode, self.judge or mode}
         return [test for test in self.tests if needed <= test.guarantees.keys()]
 
+    @property
+    def total(self) -> int:
+        """The number of results of a complete run."""
+        return sum(len(self.tests_in(mode)) for mode in self.modes)
+
+    def in_order(self, results: Sequence[Result]) -> list[Result]:
+        """Sort results by test, and then by mode."""
+        return sorted(
+            results, key=lambda one: (self.tests.index(one.test), self.modes.index(one.mode))
+        )
+
+
+Publish = Callable[[Sequence[Result]], None]
+
 
 @click.command(
     help="Test the guarantees of each consistency mode on a running cluster.\n\nThe command"
@@ -72,7 +87,8 @@ class Selection(NamedTuple):
     " table of tests by modes. For each test it then lists the outcomes and their frequencies, how"
     " long stale data was visible, and how many requests to the servers the steps needed. Tests"
     " run concurrently on separate mounts. They use a new directory in the root of the file"
-    " system, which is removed afterwards, also from the trash.\n\nExit code 1: an outcome"
+    " system, which is removed afterwards, also from the trash. After Ctrl-C, the command prints"
+    " the results of the finished tests, and writes no report.\n\nExit code 1: an outcome"
     f" occurred that the mode forbids.\n\nSOURCE is {HELP}.",
     epilog="\b\nTests for --only:\n"
     + "\n".join(f"{name}\n    {test.question}" for name, test in CATALOGUE.items()),
@@ -140,16 +156,23 @@ def semantics(
     if report is not None:
         check_writable(report)
     directory = None if target.cluster is None else target.cluster.directory
+
+    def publish(results: Sequence[Result]) -> None:
+        _show(results, in_json=in_json, steps=steps)
+        if len(results) < wanted.total:
+            show(f"only {len(results)} of {wanted.total} tests have finished", err=True)
+        elif report is not None:
+            now = datetime.fromtimestamp(_clock.wall_ns() // 10**9, UTC)
+            heading = Heading(target.name, now.strftime("%Y-%m-%d %H:%M UTC"), rounds)
+            write_safely(report.absolute(), page(heading, results))
+            show(f"the report is in {report}", err=True)
+        show("removing the test files and unmounting ...", err=True)
+
     with (
         interruption.caught(),
         use_cluster(directory, Path(NAME), echo) if directory else nullcontext(),
     ):
-        results = trio.run(_until_interrupted, target, wanted, kill_leader)
-    _show(results, in_json=in_json, steps=steps)
-    if report is not None:
-        when = datetime.fromtimestamp(_clock.wall_ns() // 10**9, UTC).strftime("%Y-%m-%d %H:%M UTC")
-        write_safely(report.absolute(), page(Heading(target.name, when, rounds), results))
-        echo(f"the report is in {report}")
+        results = trio.run(_until_interrupted, target, wanted, kill_leader, publish)
     if any(result.forbidden for result in results):
         raise SystemExit(Exit.FAILURE)
 
@@ -167,7 +190,9 @@ def _checked(wanted: Selection) -> Selection:
     )
 
 
-async def _until_interrupted(target: Target, wanted: Selection, kills: bool) -> list[Result]:
+async def _until_interrupted(
+    target: Target, wanted: Selection, kills: bool, publish: Publish
+) -> list[Result]:
     signals = 0
 
     def note_signal() -> None:
@@ -180,27 +205,33 @@ async def _until_interrupted(target: Target, wanted: Selection, kills: bool) -> 
             os._exit(Exit.INTERRUPTED)  # the janitor unmounts
 
     async with until_signal(note_signal):
-        results = await _run_all(target, wanted, kills)
+        results = await _run_all(target, wanted, kills, publish)
     if signals:
         raise KeyboardInterrupt
     return results
 
 
-async def _run_all(target: Target, wanted: Selection, kills: bool) -> list[Result]:
-    """Run every test in every mode; the results are in the order of the tests.
+async def _run_all(
+    target: Target, wanted: Selection, kills: bool, publish: Publish
+) -> list[Result]:
+    """Run every test in every mode, and publish the results before the clean-up.
 
     With kills, one test runs at a time: a kill must fall between two steps, and appear in the
     timeline of each test that it affects.
     """
     plans = [plan_of(mode, wanted.tests_in(mode), overlap=not kills) for mode in wanted.modes]
-    total = sum(len(wanted.tests_in(mode)) for mode in wanted.modes)
+    plans = with_remover(plans)
     done: list[Result] = []
 
     def report(result: Result) -> None:
         outcomes = result.skipped or observed(result)
         wrong = " FORBIDDEN" if result.forbidden else ""
         done.append(result)
-        echo(f"{len(done)}/{total} {result.mode}, {result.test.name}: {outcomes}{wrong}")
+        echo(f"{len(done)}/{wanted.total} {result.mode}, {result.test.name}: {outcomes}{wrong}")
+
+    async def publish_done() -> None:
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(publish, wanted.in_order(done))
 
     health = Health(target)
     # Without a leader, a mount would block.
@@ -213,11 +244,16 @@ async def _run_all(target: Target, wanted: Selection, kills: bool) -> list[Resul
     ):
         faults = LeaderKills(health, janitor, restarts) if kills else None
         trial = partial(_tried, wanted=wanted, kills=kills)
-        await Schedule(site, faults, trial, report).run(plans, overlap=not kills)
-    if faults:
-        echo(f"the leader was killed {count(faults.count, 'time')}")
-    done.sort(key=lambda result: wanted.modes.index(result.mode))
-    return [result for test in wanted.tests for result in done if result.test is test]
+        try:
+            await Schedule(site, faults, trial, report).run(plans, overlap=not kills)
+        except BaseException:
+            if done and trio.current_effective_deadline() == -math.inf:  # interrupted
+                await publish_done()
+            raise
+        if faults:
+            echo(f"the leader was killed {count(faults.count, 'time')}")
+        await publish_done()
+    return done
 
 
 def _tried(runner: Runner, test: Litmus, mode: str, wanted: Selection, kills: bool) -> Result:
@@ -231,10 +267,10 @@ def _tried(runner: Runner, test: Litmus, mode: str, wanted: Selection, kills: bo
 
 def _show(results: Sequence[Result], *, in_json: bool, steps: bool) -> None:
     if in_json:
-        click.echo(json.dumps({"results": as_json(results)}, indent=2))
+        show(json.dumps({"results": as_json(results)}, indent=2))
         return
-    click.echo("\n".join(overview(results)) + "\n")
+    show("\n".join(overview(results)) + "\n")
     if steps:
         for result in results:
-            click.echo("\n".join(tables.steps(result)) + "\n")
-    click.echo("\n".join(tables.summary(results)))
+            show("\n".join(tables.steps(result)) + "\n")
+    show("\n".join(tables.summary(results)))

@@ -65,6 +65,8 @@ async def _run(
         await process.wait()
     finally:
         await _end(process)
+    if process.returncode == Exit.INTERRUPTED:  # its results are incomplete
+        raise Failure(Exit.FAILURE, "a signal has interrupted the test: run it again")
     try:
         results: list[dict[str, Any]] = json.loads(await trio.Path(output).read_bytes())["results"]
     except json.JSONDecodeError:

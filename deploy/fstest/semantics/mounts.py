@@ -21,7 +21,7 @@ from ...local_cluster.processes import last_log_line
 from ..testbed.clients import Client, mount_all, unmount_all, unwritable_root
 from ..testbed.layout import Layout
 from .lanes import Lane, result_of
-from .plan import Plan
+from .plan import REMOVER, Plan
 from .steps import NAMES
 
 DIRECTORY_PREFIX = "tidefs-semantics-"
@@ -43,7 +43,7 @@ async def mounted(
     source: str, plans: Sequence[Plan], layout: Layout, echo: Echo
 ) -> AsyncIterator[Site]:
     """Yield the mounts of SOURCE that the plans need, with a new directory in the root of the file
-    system and a subdirectory for each share.
+    system and a subdirectory for each share. One plan must have the mode REMOVER.
 
     The root and the new directory do not change until the end. A change would recall the leases of
     all mounts, and add round trips to their steps. Failure if mounting or creating a directory
@@ -58,16 +58,16 @@ async def mounted(
         plan.mode: [Path(one.point) for one in clients if one.mode == plan.mode] for plan in plans
     }
     await mount_all(clients)
-    # The first mount never goes offline. It ends last, so that no other mount changes the directory
-    # during the removal.
-    directory = Path(clients[0].point, DIRECTORY_PREFIX + RealRandomness().bytes(4).hex())
+    # The remover ends last, so that no other mount changes the directory or holds leases in it.
+    remover = next(one for one in clients if one.mode == REMOVER)
+    directory = Path(remover.point, DIRECTORY_PREFIX + RealRandomness().bytes(4).hex())
     lane = Lane("files")
     try:
-        await result_of(lane.start(partial(_create, directory, plans)))
+        await result_of(lane.start(partial(_create, Path(clients[0].point, directory.name), plans)))
         yield Site(points, directory.name)
     finally:
         with trio.CancelScope(shield=True):
-            await _end(clients[1:], echo)
+            await _end([one for one in clients if one is not remover], echo)
             if not await _while_advancing(lane, partial(_remove, directory)):
                 echo(
                     f"{directory.name} in the root of the file system could not be removed:"
@@ -79,7 +79,7 @@ async def mounted(
                     f" `tidefs trash empty MOUNTPOINT/{directory.name}`"
                 )
             lane.close()
-            await _end(clients[:1], echo)
+            await _end([remover], echo)
 
 
 def _create(directory: Path, plans: Sequence[Plan]) -> None:

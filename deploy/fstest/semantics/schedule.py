@@ -1,12 +1,10 @@
 """Executes the plans of all modes concurrently, with one thread for each share."""
 
-import shutil
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
-from pathlib import Path
 
 import trio
 
@@ -50,20 +48,18 @@ class Schedule:
                 await trio.to_thread.run_sync(wait, self._started, STOP_MAX_S)
 
     async def _run_mode(self, plan: Plan) -> None:
-        for work, shares in (
-            (self._run_share, plan.pairs),
-            (self._run_share, [plan.wide]),
-            (self._remove_files, plan.shares),
-        ):
-            await together(partial(self._in_thread, work, plan.mode, share) for share in shares)
+        for shares in (plan.pairs, [plan.wide]):
+            await together(partial(self._in_thread, plan.mode, share) for share in shares)
 
-    async def _in_thread(self, work: Callable[[str, Share], None], mode: str, share: Share) -> None:
+    async def _in_thread(self, mode: str, share: Share) -> None:
         with closing(Lane(share.directory)) as lane:
-            self._started.append(lane.start(partial(work, mode, share)))
+            self._started.append(lane.start(partial(self._run_share, mode, share)))
             await result_of(self._started[-1])
 
     def _run_share(self, mode: str, share: Share) -> None:
-        runner = Runner(self._points(mode, share), self._directory(share), self._faults, self._stop)
+        points = [self._site.points[mode][index] for index in share.mounts]
+        directory = f"{self._site.directory}/{share.directory}"
+        runner = Runner(points, directory, self._faults, self._stop)
         try:
             for test in share.tests:
                 result = self._trial(runner, test, mode)
@@ -75,20 +71,3 @@ class Schedule:
             wait(drained, STOP_MAX_S)
         for future in drained:  # another runner may use the mounts next
             awaited(future)
-
-    def _remove_files(self, mode: str, share: Share) -> None:
-        """Remove the files of a share while other modes still run. Its directory remains, because
-        that removal would change the directory that all modes use. Errors are left to the final
-        removal, which reports them."""
-        if self._stop.is_set():
-            return
-        with suppress(OSError):
-            for path in list((self._points(mode, share)[0] / self._directory(share)).iterdir()):
-                if not self._stop.is_set():
-                    shutil.rmtree(path, ignore_errors=True)
-
-    def _points(self, mode: str, share: Share) -> list[Path]:
-        return [self._site.points[mode][index] for index in share.mounts]
-
-    def _directory(self, share: Share) -> str:
-        return f"{self._site.directory}/{share.directory}"

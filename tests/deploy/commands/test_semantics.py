@@ -16,6 +16,7 @@ from tidefs.client.mount import point as point_module
 from tidefs.client.wholefile.cache_dir import ELSEWHERE
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
+from tidefs.deploy.fstest.semantics import of_offline
 from tidefs.deploy.fstest.semantics.mounts import DIRECTORY_PREFIX
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.mount_refs import live_refs
@@ -25,6 +26,7 @@ from tidefs.tests.deploy.private_machine import Machine
 pytestmark = pytest.mark.timeout(400)
 """These tests start dozens of processes, and each start takes seconds on a busy machine."""
 
+CLEAN_UP = "removing the test files and unmounting ..."
 QUICK = ["own-write", "read-after-close", "last-close", "store-buffering", "locked-update"]
 
 
@@ -134,14 +136,15 @@ def test_an_outcome_allowed_in_one_mode_is_forbidden_in_another(make_cluster, ti
 
 
 @pytest.mark.mount
-def test_offline_litmus_tests_run_only_in_mode_coda(make_cluster, tidefs_command, nothing_is_left):
-    """Only one of the modes supports these litmus tests, and the report states that."""
-    cluster = make_cluster()
+def test_offline_litmus_tests_run_only_in_mode_coda(embedded, tidefs_command, nothing_is_left):
+    """The report states that. The cluster is stopped, and runs only during the command."""
+    cluster = embedded
+    cluster.umount(cluster.mount())
     report = cluster.directory.parent / "report.html"
     done = tidefs_command(
         "semantics",
         cluster.directory,
-        *only("own-write", "cut-off-both-write", "slow-link"),
+        *only("own-write", *(test.name for test in of_offline.TESTS)),
         *("--modes", "uncached,coda", "--rounds", "1", "--json", "--report", report),
     )
     found = {(one["test"], one["mode"]): one for one in json.loads(done.stdout)["results"]}
@@ -150,7 +153,8 @@ def test_offline_litmus_tests_run_only_in_mode_coda(make_cluster, tidefs_command
     assert found["slow-link", "coda"]["observed"] == {"later": 1}
     does = [step["does"] for step in found["cut-off-both-write", "coda"]["steps"]]
     assert does.index("goes offline") < does.index("reconnects, sends its changes")
-    assert report.read_text().count("waits for its servers") == 2
+    assert report.read_text().count("waits for its servers") == len(of_offline.TESTS)
+    assert cluster.pids() == {}
     nothing_is_left(cluster)
 
 
@@ -180,7 +184,7 @@ def test_the_leader_dies(stage, tidefs_command, make_cluster, nothing_is_left):
 def test_interrupted(lines, number, make_cluster, nothing_is_left):
     cluster = make_cluster()
     chosen = [*only("own-write", "iriw"), "--modes", "uncached,strict"]
-    words = ["semantics", str(cluster.directory), "--rounds", "300", *chosen]
+    words = ["semantics", str(cluster.directory), "--rounds", "30", *chosen]
     with subprocess.Popen(
         [*TIDEFS, *words], stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True
     ) as running:
@@ -195,37 +199,34 @@ def test_interrupted(lines, number, make_cluster, nothing_is_left):
 
 
 @pytest.mark.mount
-def test_waits_overlap_and_an_interruption_ends_them(make_cluster, nothing_is_left):
-    """In mode `afs`, read-after-write waits in vain. Meanwhile the other pair of mounts and the
-    other mode finish their tests."""
+def test_an_interruption_prints_the_results_before_the_clean_up(make_cluster, nothing_is_left):
+    """Both modes wait in vain in read-after-write, while their other pairs of mounts finish a test.
+    The clean-up cannot proceed while the leader is paused."""
     cluster = make_cluster()
+    leader, report = cluster.leader(), cluster.directory.parent / "report.html"
     chosen = [*only("read-after-write", "create-seen"), "--modes", "afs,coda", "--rounds", "1"]
     with subprocess.Popen(
-        [*TIDEFS, "semantics", str(cluster.directory), *chosen],
+        [*TIDEFS, "semantics", cluster.directory, *chosen, "--report", report],
         stderr=subprocess.PIPE,
-        stdout=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
         text=True,
     ) as running:
         _, *first = (running.stderr.readline() for _ in range(3))
-        running.send_signal(signal.SIGINT)
+        os.kill(leader, signal.SIGSTOP)
+        try:
+            running.send_signal(signal.SIGINT)
+            table = [running.stdout.readline().split() for _ in range(3)]
+        finally:
+            os.kill(leader, signal.SIGCONT)
         said = running.stderr.read()
     assert {line.split(" ", 1)[1] for line in first} == {
         f"{mode}, create-seen: there x1\n" for mode in ("afs", "coda")
     }
+    assert table == [["TEST", "afs", "coda"], ["create-seen", "ok", "ok"], []]
     assert running.returncode == Exit.INTERRUPTED
-    assert said == "tidefs: interrupted\n"
+    assert said.splitlines() == ["only 2 of 4 tests have finished", CLEAN_UP, "tidefs: interrupted"]
+    assert not report.exists()
     nothing_is_left(cluster)
-
-
-@pytest.mark.mount
-def test_a_stopped_cluster_runs_for_the_duration_of_the_command(
-    embedded, tidefs_command, nothing_is_left
-):
-    embedded.umount(embedded.mount())
-    chosen = [*only("own-write"), "--modes", "strict", "--rounds", "1"]
-    tidefs_command("semantics", embedded.directory, *chosen)
-    assert embedded.pids() == {}
-    nothing_is_left(embedded)
 
 
 @pytest.mark.full
@@ -243,7 +244,7 @@ def test_an_ordinary_user_tests_the_servers_at_an_address():
             done = machine.user(*line, "semantics", address, *chosen)
         finally:
             machine.user(*line, "down", f"{top}/cluster")
-        assert done.stderr.splitlines()[1:] == ["1/1 coda, own-write: new x1"]
+        assert done.stderr.splitlines()[1:] == ["1/1 coda, own-write: new x1", CLEAN_UP]
         assert not list(top.glob(f"{DIRECTORY_PREFIX}*"))
         assert "fuse.tidefs" not in machine.root("cat", "/proc/self/mounts").stdout
 

@@ -44,7 +44,6 @@ def test_all_pairs_run_concurrently_and_wide_tests_run_after_them(tmp_path):
     results = execute(tmp_path, trial)
     for mode in MODES:
         assert [one.test.mounts for one in results if one.mode == mode] == [2, 2, 4]
-    assert not list(tmp_path.glob("here/*/*")), "each mode removes its files"
 
 
 def test_without_overlap_the_tests_run_in_sequence(tmp_path):
