@@ -33,9 +33,10 @@ help:
 
 mount: mounted
 	@echo
-	@echo 'Try next:  cp -a README.md docs $(MNT)/ && ls -l $(MNT)'
-	@echo '           $(BIN)/tidefs status $(DIR)'
-	@echo '           make umount; make mount; ls -l $(MNT)   # the files persist'
+	@echo 'Try next:  . $(BIN)/activate   # put `tidefs` on the PATH of this shell'
+	@echo '           cp -a README.md docs $(MNT)/ && ls -l $(MNT)'
+	@echo '           make umount'
+	@echo '           tidefs semantics $(DIR) --report modes.html'
 
 mounted: $(READY)
 	@mkdir -p $(MNT)

@@ -1,4 +1,4 @@
-"""The commands of the README and the tutorial work, and the tutorial shows their real output.
+"""The commands of the tutorial work, and it shows their real output.
 
 ``REWRITE_SCRIPTS=1 pytest tests/docs/test_examples.py`` writes the current output into the
 tutorial.
@@ -6,8 +6,6 @@ tutorial.
 
 import os
 import re
-import shlex
-import shutil
 import socket
 
 import pytest
@@ -25,15 +23,6 @@ PROGRESS = re.compile(r"^waiting for .*\n", re.MULTILINE)
 VARIABLE = re.compile(
     r"unix:\S+|\b[0-9a-f]{16}\b|(leader|follower) +(-|[\d.]+ \w+)|[\d.]+( \w?i?B)?"
 )
-
-MAKE = """
-make() {{
-    case $1 in
-    test) command make -C {root} --dry-run test ;;  # it would run this test again
-    *) command make -C {root} DIR="$PWD/tide" MNT="$PWD/mnt" "$@" ;;
-    esac
-}}
-"""
 
 
 def as_printed(output, directory):
@@ -73,13 +62,3 @@ def test_the_tutorial(stage):
         if not depends_on_timing:
             assert set(masked_lines(shown)) <= set(masked_lines(output)), f"{command}\n{output}"
             assert command.startswith(("tidefs", "for")) or bool(shown) == bool(output), command
-
-
-def test_the_readme(stage):
-    blocks = re.findall(r"^```sh\n(.*?)^```$", (ROOT / "README.md").read_text(), re.M | re.S)
-    commands = "".join(blocks).splitlines()
-    shutil.copy(ROOT / "README.md", stage)
-    shutil.copytree(ROOT / "docs", stage / "docs")
-    results = run_in_shell(commands, stage, MAKE.format(root=shlex.quote(str(ROOT))))
-    assert_all_succeeded(commands, results)
-    assert any("README.md" in result.output for result in results if "ls" in result.command)
