@@ -31,7 +31,7 @@ from ..fstest.semantics.leader_kills import LeaderKills
 from ..fstest.semantics.model import Litmus, Result
 from ..fstest.semantics.mounts import mounted
 from ..fstest.semantics.page import Heading, page
-from ..fstest.semantics.plan import plan_of, with_remover
+from ..fstest.semantics.plan import plan_of
 from ..fstest.semantics.run import Runner
 from ..fstest.semantics.schedule import Schedule
 from ..fstest.semantics.tables import overview
@@ -166,7 +166,7 @@ def semantics(
             heading = Heading(target.name, now.strftime("%Y-%m-%d %H:%M UTC"), rounds)
             write_safely(report.absolute(), page(heading, results))
             show(f"the report is in {report}", err=True)
-        show("removing the test files and unmounting ...", err=True)
+        show("unmounting, and removing the test files ...", err=True)
 
     with (
         interruption.caught(),
@@ -220,7 +220,6 @@ async def _run_all(
     timeline of each test that it affects.
     """
     plans = [plan_of(mode, wanted.tests_in(mode), overlap=not kills) for mode in wanted.modes]
-    plans = with_remover(plans)
     done: list[Result] = []
 
     def report(result: Result) -> None:
@@ -239,7 +238,7 @@ async def _run_all(
     echo(f"mounting {target.name} {count(sum(plan.mounts for plan in plans), 'time')} ...")
     async with (
         employed(NAME, target.cluster.directory if target.cluster else None, echo) as janitor,
-        mounted(target.source, plans, janitor.layout, echo) as site,
+        mounted(target, plans, janitor.layout, echo) as site,
         trio.open_nursery() as restarts,
     ):
         faults = LeaderKills(health, janitor, restarts) if kills else None

@@ -143,7 +143,7 @@ def test_the_readme(who, request):
     assert "README.md" in output_of("cp ")
     tested = re.findall(r"^\d+/\d+ (\w+), ([\w-]+): ", output_of("tidefs semantics"), re.M)
     assert {*tested} == {(mode, name) for name, one in CATALOGUE.items() for mode in one.guarantees}
-    assert output_of("tidefs semantics").endswith("unmounting ...\n"), "the clean-up is complete"
+    assert output_of("tidefs semantics").endswith("test files ...\n"), "the clean-up is complete"
     assert "fault: " in output_of("tidefs stress")
     for report in ("modes.html", "stress.html"):
         assert "<svg" in (reader.clone / report).read_text()

@@ -1,34 +1,35 @@
 """Mounts one cluster temporarily, several times in each mode.
 
-On exit, the test files are removed, also from the trash, and the mounts are always unmounted.
+On exit, the mounts are always unmounted, and the test files are removed, also from the trash.
 """
 
-import os
-import shutil
-import threading
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import trio
 
+from ....fs.errors import TideError
+from ....fs.log import set_up
 from ....fs.ports.randomness import RealRandomness
-from ...admin.restores.trash import purge_below
+from ...admin.leader.session import open_session
+from ...admin.leader.target import Target
 from ...local_cluster.cluster_directory import Echo
 from ...local_cluster.processes import last_log_line
 from ..testbed.clients import Client, mount_all, unmount_all, unwritable_root
 from ..testbed.layout import Layout
 from .lanes import Lane, result_of
-from .plan import REMOVER, Plan
+from .plan import Plan
+from .removal import purge_tree, remove_tree
 from .steps import NAMES
 
 DIRECTORY_PREFIX = "tidefs-semantics-"
 """The name prefix of the test directory in the root of the file system."""
-REMOVAL_MAX_S = END_MAX_S = 30
-
-Progress = Callable[[int], None]
+END_MAX_S = 30
+REQUEST_MAX_MS = 30_000
+"""Many rounds leave many files, so the whole removal has no time limit."""
 
 
 class Site(NamedTuple):
@@ -40,17 +41,17 @@ class Site(NamedTuple):
 
 @asynccontextmanager
 async def mounted(
-    source: str, plans: Sequence[Plan], layout: Layout, echo: Echo
+    target: Target, plans: Sequence[Plan], layout: Layout, echo: Echo
 ) -> AsyncIterator[Site]:
     """Yield the mounts of SOURCE that the plans need, with a new directory in the root of the file
-    system and a subdirectory for each share. One plan must have the mode REMOVER.
+    system and a subdirectory for each share.
 
     The root and the new directory do not change until the end. A change would recall the leases of
     all mounts, and add round trips to their steps. Failure if mounting or creating a directory
     fails.
     """
     clients = [
-        Client(f"{plan.mode}-{name}", plan.mode, source, layout, uses_cache_home=True)
+        Client(f"{plan.mode}-{name}", plan.mode, target.source, layout, uses_cache_home=True)
         for plan in plans
         for name in NAMES[: plan.mounts]
     ]
@@ -58,28 +59,27 @@ async def mounted(
         plan.mode: [Path(one.point) for one in clients if one.mode == plan.mode] for plan in plans
     }
     await mount_all(clients)
-    # The remover ends last, so that no other mount changes the directory or holds leases in it.
-    remover = next(one for one in clients if one.mode == REMOVER)
-    directory = Path(remover.point, DIRECTORY_PREFIX + RealRandomness().bytes(4).hex())
-    lane = Lane("files")
+    directory = Path(clients[0].point, DIRECTORY_PREFIX + RealRandomness().bytes(4).hex())
+    root = None
     try:
-        await result_of(lane.start(partial(_create, Path(clients[0].point, directory.name), plans)))
+        with closing(Lane("files")) as lane:
+            root = await result_of(lane.start(partial(_inode_of, directory.parent)))
+            await result_of(lane.start(partial(_create, directory, plans)))
         yield Site(points, directory.name)
     finally:
         with trio.CancelScope(shield=True):
-            await _end([one for one in clients if one is not remover], echo)
-            if not await _while_advancing(lane, partial(_remove, directory)):
-                echo(
-                    f"{directory.name} in the root of the file system could not be removed:"
-                    " remove it yourself"
-                )
-            elif not await _while_advancing(lane, partial(purge_below, directory)):
-                echo(
-                    "the trash may hold files of the tests:"
-                    f" `tidefs trash empty MOUNTPOINT/{directory.name}`"
-                )
-            lane.close()
-            await _end([remover], echo)
+            await _end(clients, echo)  # first, so that the removal recalls no leases
+            if root is not None:
+                await _remove(target, root, directory.name, echo)
+
+
+def _inode_of(point: Path) -> int:
+    """The root of a mount depends on the machine's access. The ``st_ino`` of a live inode is its
+    number (client/fuse/st_ino.py)."""
+    try:
+        return point.stat().st_ino
+    except OSError as error:
+        raise unwritable_root(error.strerror or str(error)) from None
 
 
 def _create(directory: Path, plans: Sequence[Plan]) -> None:
@@ -100,25 +100,13 @@ async def _end(clients: Sequence[Client], echo: Echo) -> None:
             echo(f"the client of {client.point} failed: {last_log_line(client.log, 0)}")
 
 
-def _remove(directory: Path, progress: Progress) -> bool:
-    """Remove the directory, one run at a time, and return whether it is gone."""
+async def _remove(target: Target, root: int, name: str, echo: Echo) -> None:
+    set_up("error")
+    remedy = f"remove {name} from the root of the file system yourself"
     try:
-        for number, path in enumerate([*directory.glob("*/*"), directory]):
-            progress(number)
-            shutil.rmtree(path, ignore_errors=True)
-    except OSError:
-        return False
-    return not os.path.lexists(directory)
-
-
-async def _while_advancing(lane: Lane, work: Callable[[Progress], bool]) -> bool:
-    """The result of the work; False if it stalls, as in an outage. Many rounds leave many files, so
-    the whole work has no time limit."""
-    advanced = threading.Event()
-    outcome = lane.start(lambda: work(lambda count: advanced.set()))
-    while True:
-        with trio.move_on_after(REMOVAL_MAX_S):
-            return await result_of(outcome)
-        if not advanced.is_set():
-            return False
-        advanced.clear()
+        async with open_session(target, target.metaserver_addresses(), REQUEST_MAX_MS) as session:
+            await remove_tree(session, root, name)
+            remedy = f"run `tidefs trash empty MOUNTPOINT/{name}`"
+            await purge_tree(session, root, name)
+    except TideError as error:
+        echo(f"files of the tests may remain ({error.detail}): {remedy}")

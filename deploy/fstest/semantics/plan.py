@@ -8,13 +8,10 @@ therefore change each other's results. Tests overlap on disjoint pairs of mounts
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from .guarantees import STRICT
 from .model import Litmus
 from .steps import NAMES, Until
 
 PAIR = 2
-REMOVER = STRICT
-"""The mode of the mount that removes the test files: it caches paths, and batches removals."""
 
 
 class Share(NamedTuple):
@@ -60,13 +57,6 @@ def plan_of(mode: str, tests: Sequence[Litmus], *, overlap: bool) -> Plan:
     ]
     wide = [test for test in tests if test.mounts > PAIR]
     return Plan(mode, [pair for pair in pairs if pair.tests], Share(f"{mode}-all", everyone, wide))
-
-
-def with_remover(plans: Sequence[Plan]) -> list[Plan]:
-    """Add a mount without tests, unless a plan has the mode REMOVER."""
-    if any(plan.mode == REMOVER for plan in plans):
-        return [*plans]
-    return [*plans, Plan(REMOVER, [], Share(REMOVER, range(1), []))]
 
 
 def _may_wait(test: Litmus) -> bool:

@@ -26,7 +26,7 @@ from tidefs.tests.deploy.private_machine import Machine
 pytestmark = pytest.mark.timeout(400)
 """These tests start dozens of processes, and each start takes seconds on a busy machine."""
 
-CLEAN_UP = "removing the test files and unmounting ..."
+CLEAN_UP = "unmounting, and removing the test files ..."
 QUICK = ["own-write", "read-after-close", "last-close", "store-buffering", "locked-update"]
 
 

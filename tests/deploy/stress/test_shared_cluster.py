@@ -1,4 +1,4 @@
-"""``tidefs stress`` and ``bench`` on a cluster that has other users, and with limited access."""
+"""``stress``, ``semantics`` and ``bench`` on a cluster with other users, or with limited access."""
 
 import json
 import os
@@ -97,6 +97,23 @@ def test_a_machine_that_cannot_see_the_trash_spares_it(make_cluster, enrol):
     put_in_trash(cluster, directory.parent / "precious", 17 * MIB)
     point, _ = enrol(cluster, "--path", "/home")
     assert_refused(cluster, "early purge of the trash", "bench", point, *BENCH)
+
+
+@pytest.mark.parametrize("limit", ["--volume=own", "--path=/own/home"])
+def test_semantics_removes_only_its_files(limit, make_cluster, enrol):
+    cluster = make_cluster()
+    cluster.call("volume", "create", cluster.directory, "own")
+    volume = cluster.mount() / "own"
+    for name in ("home", ".trash"):
+        (volume / name).mkdir()
+    put_in_trash(cluster, volume / "precious", 1)
+    point, source = enrol(cluster, limit)
+    before = os.listdir(point)
+    done = cluster.call("semantics", source, "--only=own-write", "--modes=strict")
+    assert done.stderr.endswith("removing the test files ...\n")
+    assert os.listdir(point) == before
+    if limit.startswith("--volume"):  # the other machine cannot see the trash
+        assert trash_of(cluster, point) == [str(point / "precious")]
 
 
 def test_root_is_told_to_be_the_user_of_the_access(make_cluster, enrol):
