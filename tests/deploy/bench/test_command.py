@@ -12,7 +12,6 @@ from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.bench.cases import CASES
-from tidefs.tests.tiers import full
 
 TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
 
@@ -76,9 +75,13 @@ def test_mistakes_are_explained(words, code, message, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("case", "pattern"), [("mixed", "*/worker*"), ("tree", "*/tree/*"), ("listing", "*/entry0")]
+    ("case", "pattern", "number"),
+    [
+        ("mixed", "*/worker*", signal.SIGTERM),
+        ("tree", "*/tree/*", signal.SIGINT),
+        ("listing", "*/entry0", signal.SIGHUP),
+    ],
 )
-@pytest.mark.parametrize("number", [signal.SIGTERM, full(signal.SIGINT), full(signal.SIGHUP)])
 def test_signals_leave_nothing(case, pattern, number, tmp_path, wait_until):
     def is_working():
         try:

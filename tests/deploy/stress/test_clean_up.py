@@ -74,7 +74,7 @@ def remains(machine):
         ("preparing", ()),
         ("fault: ", ("--fault", "pause-client", "--run", "sleep 1000 & sleep 1000")),
         ("fault: ", ("--fault", "power-loss", "--workload", "durability")),
-        ("checking the servers", ("--fault", "none", "--workload", "data")),
+        ("checking the servers", ("--fault", "none", "--workload", "data", "--duration", "1s")),
     ],
 )
 def test_ctrl_c(machine, moment, options):

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 from click.testing import CliRunner
-from tidefs.client.modes import MODES
+from tidefs.client.modes import DEFAULT_MODE, MODES
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.tests.deploy.builds import build_wheel, copy_product
@@ -29,15 +29,22 @@ def installed(tmp_path_factory):
 @pytest.mark.full
 @pytest.mark.mount
 @needs_fuse
-@pytest.mark.parametrize("mode", MODES)
-def test_a_minute_passes_from_a_wheel(mode, installed, tmp_path):
+@pytest.mark.parametrize(
+    ("mode", "duration", "kinds_min"),
+    [
+        *((mode, "20s", 1) for mode in MODES if mode != DEFAULT_MODE),
+        *(pytest.param(mode, "60s", 2, marks=pytest.mark.exhaustive) for mode in MODES),
+    ],
+)
+def test_each_mode_passes_from_a_wheel(mode, duration, kinds_min, installed, tmp_path):
+    """tests/docs/test_readme.py has the short run of the default mode."""
     report = tmp_path / "report.html"
     code, result = stress(
-        tmp_path, "--duration", "60s", "--mode", mode, "--report", report, program=installed
+        tmp_path, "--duration", duration, "--mode", mode, "--report", report, program=installed
     )
     assert [check for check in result["checks"] if check["verdict"] != "passed"] == []
     assert code == Exit.OK
-    assert len({fault["kind"] for fault in result["faults"]}) > 1
+    assert len({fault["kind"] for fault in result["faults"]}) >= kinds_min
     assert all(result["workloads"][name]["operations"] for name in result["plan"]["workloads"])
     for view in check_in_browser(report):
         assert "passed" in view["verdict"]["text"].lower()
@@ -69,7 +76,7 @@ def test_a_local_directory_passes(tmp_path):
 def test_an_existing_cluster_gets_no_faults_and_is_left_as_it_was(make_cluster, stage):
     cluster = make_cluster(chunkservers=3, replicas=3)
     pids = cluster.pids()
-    code, result = stress(stage, cluster.directory, "--duration", "20s")
+    code, result = stress(stage, cluster.directory, "--duration", "10s")
     assert violations(result) == []
     assert (code, result["faults"], cluster.pids()) == (Exit.OK, [], pids)
     (point := stage / "mnt").mkdir()

@@ -7,6 +7,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
+from tidefs.deploy.cli import tidefs
 from tidefs.deploy.fstest.stress.workloads.catalogue import REFERENCE, exclusion
 from tidefs.deploy.fstest.stress.workloads.reference.calls import Calls, Omission
 from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View, shrink
@@ -84,10 +86,10 @@ def test_the_manual_lists_each_omission():
         ("disconnect", "needs --mode coda"),
     ],
 )
-def test_a_wrong_call_is_refused(tidefs_command, call, advice):
-    done = tidefs_command("stress", "--call", call, check=False)
-    assert done.returncode == 2
-    assert advice in done.stderr
+def test_a_wrong_call_is_refused(call, advice):
+    result = CliRunner().invoke(tidefs, ["stress", "--call", call])
+    assert result.exit_code == 2
+    assert advice in result.output
 
 
 @pytest.mark.mount

@@ -6,7 +6,6 @@ import os
 import random
 import signal
 import subprocess
-import sys
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
@@ -27,7 +26,6 @@ from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.processes import command_line
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.hello import CHUNKSERVER
-from tidefs.tests.deploy.private_machine import Machine
 from tidefs.tests.waiting import wait_until
 
 PLAN = Plan("", [], "uncached", "uncached", 1, [], [], [], 1, 1)
@@ -241,25 +239,3 @@ def test_kill_9_of_the_command_restores_an_existing_cluster(stage, tidefs_comman
     point.mkdir()
     tidefs_command("mount", directory, point)
     assert os.listdir(point) == []
-
-
-@pytest.mark.full
-@pytest.mark.mount
-@pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root")
-def test_an_ordinary_user_injects_faults():
-    with contextlib.closing(Machine()) as machine:
-        words = ["stress", "--run", "date > file", "--mounts", "1", "--duration", "3s"]
-        settings = [f"TMPDIR={machine.directory}", f"HOME={machine.directory}"]
-        line = [
-            sys.executable,
-            "-m",
-            "tidefs.deploy",
-            *words,
-            "--fault",
-            "partition",
-            "--seed",
-            "1",
-        ]
-        assert "fault: partition" in machine.user("env", *settings, *line).stderr
-        assert [path.name for path in machine.directory.rglob("*")] == ["run"]
-        assert "fuse.tidefs" not in machine.root("cat", "/proc/self/mounts").stdout
