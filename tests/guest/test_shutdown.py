@@ -15,7 +15,7 @@ MANUAL = (TREE / "docs/guides/mount-at-boot.md").read_text()
 REMOTE_FSTAB, LOCAL_FSTAB = re.findall(r"```text\n(.*?)```", MANUAL, re.DOTALL)
 SERVICE, LOCAL_ORDER = re.findall(r"```ini\n(.*?)```", MANUAL, re.DOTALL)
 SOURCE, CLUSTER = f"{HOST}:7000", "/var/lib/tidefs/cluster"
-SLOW_UPLINK = "tc qdisc add dev eth0 root tbf rate 2mbit burst 32k latency 100ms"
+SLOW_UPLINK = "tc qdisc add dev eth0 root tbf rate 1500kbit burst 32k latency 100ms"
 DATA = "".join(f"{number}\n" for number in range(1, 160_001)).encode()
 """It fits in one write. A second write could wait while the first is being sent."""
 
