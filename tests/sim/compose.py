@@ -138,7 +138,7 @@ def metaserver_config(
         ],
         raft_heartbeat=Duration(options.timeout.heartbeat_ms),
         election_timeout=Duration(options.timeout.election_ms),
-        election_patience=Duration(0),  # short faults are meant to cause elections
+        election_patience=Duration(options.election_patience_ms),
         replicas=options.replicas,
         repair_after=Duration(8_000),
         garbage_grace=Duration(GARBAGE_GRACE_MS),

@@ -6,6 +6,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import NamedTuple
 
 from tidefs.client.modes import MODES, ValidityBasis, mode_named
+from tidefs.fs.limits import RAFT_PATIENCE_MS
 
 from .nemesis import CHUNK_FAULTS, FAULTS, POWER_FAULTS
 from .nemesis_disconnection import DISCONNECTION_FAULTS
@@ -29,6 +30,9 @@ MAIL_IN = 0.1
 
 MAPPINGS_IN = 0.1
 """The share of the other runs that map files."""
+
+ELECTION_PATIENCES_MS = (0, 0, 500, RAFT_PATIENCE_MS, RAFT_PATIENCE_MS)
+"""Without patience, short faults cause elections too."""
 
 DEATHS = ("kill_client", "crash_client")
 DISCONNECTED = ("cut_off", "kill_client", "die_writing")
@@ -103,6 +107,7 @@ class Options:
     faults: tuple[str, ...]
     pause_max_s: float
     one_stays_down: bool
+    election_patience_ms: int = 0
     lock_callers: int = 0
     lockers: int = 0
     counters: int = 0

@@ -19,7 +19,7 @@ from .group_watch import GroupWatch
 from .inside import observed
 from .mutation import Mutation
 from .mutations import MUTATIONS
-from .options import MAIL_IN, MAPPINGS_IN, VOLUMES_IN, Options
+from .options import ELECTION_PATIENCES_MS, MAIL_IN, MAPPINGS_IN, VOLUMES_IN, Options
 from .scenario import Scenario
 from .trace import Trace
 
@@ -138,6 +138,9 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
         of_mappings = random.Random(f"{seed} mappings")
         if of_mappings.random() < MAPPINGS_IN:
             options = options.with_mappings(of_mappings)
+    if not how.mutation:
+        patience_ms = random.Random(f"{seed} patience").choice(ELECTION_PATIENCES_MS)
+        options = replace(options, election_patience_ms=patience_ms)
     options = replace(options, **broken.options)
     if how.faults:
         options = options.with_faults(how.faults)
