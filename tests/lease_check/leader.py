@@ -139,7 +139,8 @@ class Leader(Process):
         written, read = ((), (inode,)) if kind in ("read", "lock") else (request.marked, ())
         if kind == "read":
             obstacle = self.arbiter.for_read(session, read)
-            self._mark(request, read if obstacle is Obstacle.LEASES else ())
+            if obstacle is not None:
+                self._mark(request, read if obstacle is Obstacle.LEASES else ())
         elif kind == "claim":
             queue = [one for one in self.waiting if (one.call.kind, one.marked) == (kind, written)]
             if queue[0] is not request:
@@ -163,9 +164,10 @@ class Leader(Process):
         if call.kind not in ("read", "claim") and self._is_alive(call.session):
             self.log.append(request)
             return
+        has_waited = bool(request.marked)
         self._mark(request, ())
         if call.kind == "read":
-            self._reply(request, self.versions[call.inode])
+            self._reply(request, self.versions[call.inode], has_waited)
         elif call.kind == "claim" and self._session_on(peer) == call.session:
             self.leases.grant_write_lease(call.session, call.inode)
             peer.send("reply", Reply(call, self.versions[call.inode], self.leases.generation))
@@ -175,13 +177,13 @@ class Leader(Process):
         session = self.connections.session_on(peer)
         return 0 if session in self.ended else session
 
-    def _reply(self, request, version):
+    def _reply(self, request, version, has_waited=False):
         call, generation = request.call, self.leases.generation
         session = self._session_on(request.peer)
         if call.kind in ("lock", "unlock"):
             request.peer.send("reply", Reply(call, version, 0, generation))
             return
-        is_leased = session and self.arbiter.lease(session, (call.inode,))
+        is_leased = session and self.arbiter.lease(session, (call.inode,), has_waited)
         is_used = is_leased and call.kind != "commit"
         request.peer.send("reply", Reply(call, version, generation if is_used else 0))
 

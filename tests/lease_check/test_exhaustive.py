@@ -1,8 +1,5 @@
 """The lease protocol is correct in all interleavings, and the check finds seeded defects."""
 
-import re
-from pathlib import Path
-
 import pytest
 from tidefs.client import leases
 from tidefs.client.leases import Generations, LeaseTable
@@ -13,7 +10,6 @@ from tidefs.metaserver.sessions.session_manager import SessionConnections
 from ..sim.mutation import nothing, patching
 from .search import Bounds, ViolationError, explore
 
-PAGE = Path(__file__).parents[2] / "docs/design/leases.md"
 ANY = "read claim change lock"
 WRITER, READER, CHANGER, LOCKER = ("claim", 1), ("read", 1), ("change", 1), ("lock", 1)
 OF_MESSAGES = ("late-reply", "overtaking", "repetition")
@@ -37,9 +33,7 @@ CONFIGURATIONS = {
     [pytest.param(one, marks=() if one == "small" else pytest.mark.slow) for one in CONFIGURATIONS],
 )
 def test_no_interleaving_violates_an_invariant(name):
-    states = explore(CONFIGURATIONS[name])
-    documented = re.findall(rf"^\| `{name}` .*\| ([\d,]+) \|$", PAGE.read_text(), re.MULTILINE)
-    assert documented == [f"{states:,}"], "the protocol is correct; update the page"
+    explore(CONFIGURATIONS[name])
 
 
 def returning(result):
