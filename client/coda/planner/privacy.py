@@ -1,16 +1,24 @@
-"""Detects merges that would let somebody read what its author's permissions have denied them."""
+"""Detects merges that would let somebody read what its author's permissions have denied them.
+
+A merge that is safe has guards on the remote inodes that make it so.
+"""
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import SetAttributes
+from ....fs.replicated_limits import GUARDS_MAX
 from ..disconnected.tree import path_of
 from .draft import Ask, Draft
 from .permissions import OWNER_ONLY
+
+GUARDED_MAX = GUARDS_MAX // 8
+"""The guards of one subtree or path. An exchange has two of each, besides its other guards."""
 
 
 def opened_ancestor(draft: Draft, inode: int) -> int:
     """A directory above a local inode that another client has opened to more readers, or has moved
     out of a private directory; 0: none."""
     above = draft.local.above(inode)
+    protecting: list[int] = []
     for at, private in _private(draft, above):
         now = draft.remote(private)
         if now is not None and _is_opened(draft, private, now):
@@ -18,7 +26,14 @@ def opened_ancestor(draft: Draft, inode: int) -> int:
         for directory in above[:at]:
             if (now := draft.remote(directory)) and _has_left(draft, directory, now, private):
                 return directory
+        protecting = above[: at + 1]
+    _guard(draft, protecting, contents=False)
     return 0
+
+
+def _guard(draft: Draft, inodes: list[int], *, contents: bool) -> None:
+    for now in filter(None, map(draft.remote, inodes[:GUARDED_MAX])):
+        draft.guard(now, contents=contents)
 
 
 def may_receive(draft: Draft, inode: int, holder: int) -> bool:
@@ -66,9 +81,13 @@ def _leaves(draft: Draft, inode: int, above: list[int], new_above: list[int]) ->
 def has_remote_work(draft: Draft, top: int) -> bool:
     """Whether an inode, or a cached inode below it, differs from what its user has seen: because of
     another client's contents or permissions, or because of a conflict."""
-    return _has_conflict(draft, top) or any(
-        draft.is_changed(one) or _has_new_readers(draft, one) for one in _subtree(draft, top)
-    )
+    if _has_conflict(draft, top):
+        return True
+    inodes = _subtree(draft, top)
+    if any(draft.is_changed(one) or _has_new_readers(draft, one) for one in inodes):
+        return True
+    _guard(draft, inodes, contents=True)
+    return False
 
 
 def conceal_superseded(draft: Draft, top: int) -> None:
