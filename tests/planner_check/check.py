@@ -21,11 +21,15 @@ from tidefs.tests.client.conftest import FakeCluster
 from tidefs.tests.planner_check.histories import PATHS, TREE, play, random_history, short_histories
 from tidefs.tests.planner_check.world import Cache, Servers, hoarded, walk
 
-FAULTS = "quota", "denied", "killed before", "killed after"
-
 
 class Case(NamedTuple):
-    """``at``: the step that is refused, or the batch at which the mount is killed, from 1 on."""
+    """``at`` counts from 1 on. The faults:
+
+    - ``quota``, ``denied``: the servers refuse the step ``at``.
+    - ``killed before``, ``killed after``: the mount is killed at the batch ``at``.
+    - ``late local``, ``late remote``: the last call of that side is made after the plan ``at``,
+      before that plan is sent.
+    """
 
     local: tuple
     remote: tuple
@@ -64,33 +68,67 @@ def _start():
     return dict(servers.tables.kv.scan(b"")), session, hoarded(servers)
 
 
+class Side:
+    """Makes the calls of one side. ``seen``: its tree, and the tokens that its own calls leave.
+
+    A late call can meet work of the other side that has already been merged. As on one machine, it
+    may remove that work (``removed_late``), or give it readers (``shown_late``).
+    """
+
+    def __init__(self, name, machine, case):
+        self.name, self._machine = name, machine
+        self.once_public, self.removed_late, self.shown_late = set(), set(), set()
+        calls = getattr(case, name)
+        self._early = len(calls) - (1 if case.fault == f"late {name}" else 0)
+        self._late = calls[self._early :]
+        self.made = play(machine, calls[: self._early], name, self._note_public)
+        self.seen = seen(machine)
+
+    def _note_public(self):
+        self.once_public |= seen(self._machine).public
+
+    def call_late(self):
+        if not self._late:
+            return
+        before = seen(self._machine)
+        self.made += play(self._machine, self._late, self.name, self._note_public, self._early)
+        after = seen(self._machine)
+        self.removed_late = before.tokens - after.tokens
+        self.shown_late = after.public - before.public
+        hidden = (before.public - after.public) & after.tokens
+        self.seen = Seen(
+            after.tree,
+            (self.seen.tokens - self.removed_late) | (after.tokens - before.tokens),
+            (self.seen.public - hidden) | self.shown_late,
+        )
+
+
 async def run(case):
-    """Reintegrate, and check the result. Return it, with the numbers of steps and batches."""
+    """Reintegrate, and check the result. Return it, with the faults that the run has places for."""
     pairs, session, journal = _start()
     servers = Servers(pairs, session)
     laptop = Cache(servers, journal)
-    once_public = set()
-    play(
-        laptop,
-        case.local,
-        "local",
-        lambda: once_public.update(seen(laptop).public),
-    )
-    is_alone = not play(servers, case.remote, "remote")
-    ours, theirs = seen(laptop), seen(servers)
+    local, remote = Side("local", laptop, case), Side("remote", servers, case)
     servers.cluster_version -= not case.is_atomic
     servers.kill_at = case.fault.startswith("killed") and (case.at, case.fault.endswith("after"))
 
+    def call_late():
+        if laptop.plans == case.at:
+            local.call_late()
+            remote.call_late()
+
+    laptop.before_send = call_late
+
     def check_safety(is_complete=False):
         """An incomplete history may show what its author has shown for a while."""
-        now = seen(servers)
+        now, ours, theirs = seen(servers), local.seen, remote.seen
         wanted = {one for one in theirs.tokens if one.startswith("remote") or one in ours.tokens}
         assert wanted <= now.tokens, f"a version vanishes: {wanted - now.tokens}, {now.tree}"
-        for author, side in ("local", ours), ("remote", theirs):
-            leaked = {one for one in now.public - side.public if one.startswith(author)}
-            leaked -= set() if is_complete else once_public
+        for side in local, remote:
+            leaked = {one for one in now.public - side.seen.public if one.startswith(side.name)}
+            leaked -= remote.shown_late | (set() if is_complete else local.once_public)
             assert not leaked, f"access widens: {leaked}, {now.tree}"
-        leaked = now.public - ours.public - theirs.public - once_public
+        leaked = now.public - ours.public - theirs.public - local.once_public
         assert not leaked, f"old data gets readers: {leaked}, {now.tree}"
         return now
 
@@ -107,8 +145,9 @@ async def run(case):
         laptop.quarantined[int(one.kept.split("/")[1])] for one in conflicts if one.kept
     )
     lost = (
-        {one for one in ours.tokens if one.startswith("local")}
+        {one for one in local.seen.tokens if one.startswith("local")}
         - now.tokens
+        - remote.removed_late
         - {*retained.decode().split()}
     )
     assert not lost, f"a version vanishes: {lost}, {now.tree}"
@@ -116,12 +155,18 @@ async def run(case):
         assert not (refused := [one.detail for one in conflicts if one.kind == "refused"]), (
             f"a plan is invalid: {refused}"
         )
-    if is_alone and not (case.fault == "denied" and conflicts):
-        assert (now.tree, conflicts) == (ours.tree, []), (
+    if not remote.made and not (case.fault == "denied" and conflicts):
+        assert (now.tree, conflicts) == (local.seen.tree, []), (
             f"one side conflicts: {now.tree}, {conflicts}"
         )
     _check_cache(laptop, servers)
-    return (now.tree, sorted(one.kind for one in conflicts)), servers.steps, servers.batches
+    places = {
+        **dict.fromkeys(("quota", "denied"), servers.steps),
+        **dict.fromkeys(("killed before", "killed after"), servers.batches),
+        **{f"late {side}": laptop.plans for side in ("local", "remote") if getattr(case, side)},
+    }
+    faults = [(fault, at + 1) for fault, count in places.items() for at in range(count)]
+    return (now.tree, sorted(one.kind for one in conflicts)), faults
 
 
 def _refusing(case, servers):
@@ -169,10 +214,8 @@ async def check(case, choose=list):
     """Check a pair without a fault, and with the faults that ``choose`` selects from all possible
     ones. Return the number of runs."""
     try:
-        result, steps, batches = await run(case)
-        faults = choose(
-            [(one, at + 1) for one in FAULTS for at in range(batches if "killed" in one else steps)]
-        )
+        result, possible = await run(case)
+        faults = choose(possible)
         for fault, at in faults:
             case = case._replace(fault=fault, at=at)
             again, *_ = await run(case)

@@ -41,10 +41,10 @@ def random_history(random, paths, scale=1):
     return tuple(calls)
 
 
-def play(machine, calls, author, after_each=lambda: None):
-    """Make the calls that are possible. Return those calls."""
+def play(machine, calls, author, after_each=lambda: None, first=0):
+    """Make the calls that are possible. Return those calls. ``first``: the first token's number."""
     made = []
-    for at, call in enumerate(calls):
+    for at, call in enumerate(calls, first):
         with suppress(TideError):
             _call(machine, f"{author}{at} ".encode(), *call.split())
             made.append(call)

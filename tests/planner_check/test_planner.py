@@ -3,13 +3,17 @@
 from random import Random
 
 import pytest
+from tidefs.client.coda.disconnected.offline_log import OfflineLog
 from tidefs.client.coda.planner import privacy
 from tidefs.client.coda.planner.draft import Draft
 from tidefs.client.coda.planner.permissions import Permissions
 from tidefs.client.coda.reintegration.channel import Channel
+from tidefs.metaserver.state.operations import reintegrate
 from tidefs.tests.depth import deep
 from tidefs.tests.planner_check.check import Case, check, random_cases, run, short_cases
 from tidefs.tests.planner_check.histories import PATHS, random_history
+
+WIDENS = pytest.RaisesGroup(pytest.RaisesExc(AssertionError, match="access widens"))
 
 
 async def test_all_pairs_of_single_calls(autojump_clock):
@@ -55,6 +59,47 @@ async def test_a_seeded_defect_is_found(autojump_clock, monkeypatch, owner, name
     monkeypatch.setattr(owner, name, defect)
     with pytest.raises(AssertionError, match=message):
         await check_all()
+
+
+@pytest.mark.parametrize(
+    ("local", "remote", "message"),
+    [
+        ("rm a", "write a", "a version vanishes"),
+        ("mv b a", "append a", "a version vanishes"),
+        ("write d/c", "chmod d 755", "access widens"),
+        ("chmod d 755", "write d/c", "access widens"),
+        ("mv d/c a", "write d/c", "access widens"),
+    ],
+)
+async def test_a_late_remote_call_needs_the_guards(
+    autojump_clock, monkeypatch, local, remote, message
+):
+    case = Case((local,), (remote,))
+    await check(case)
+    monkeypatch.setattr(reintegrate, "_holds", lambda *_: True)
+    with pytest.raises(AssertionError, match=message) as caught:
+        await check(case)
+    assert caught.value.case.fault == "late remote"
+
+
+async def test_a_late_local_call_needs_a_frozen_log(autojump_clock, monkeypatch):
+    case = Case(("write a", "write a"), ())
+    await check(case)
+    monkeypatch.setattr(OfflineLog, "freeze", lambda *_: None)
+    with pytest.raises(AssertionError) as caught:
+        await check(case)
+    assert caught.value.case.fault == "late local"
+
+
+@pytest.mark.xfail(strict=True, raises=WIDENS, reason="only a part of a subtree has guards")
+async def test_a_late_write_in_a_large_directory_stays_private(autojump_clock, monkeypatch):
+    monkeypatch.setattr(privacy, "GUARDED_MAX", 1)
+    await run(Case(("chmod d 755",), ("write d/c",), "late remote", 1))
+
+
+@pytest.mark.xfail(strict=True, raises=WIDENS, reason="a file's remote ancestors have no guards")
+async def test_a_late_move_of_a_new_remote_parent_exposes_nothing(autojump_clock):
+    await run(Case(("write d/c",), ("mkdir d/e 755", "mv d/c d/e/c", "mv d/e n"), "late remote", 1))
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ from tidefs.client.coda.reintegration.queries import Queries
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
-from tidefs.fs.errors import TideError
+from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.base import to_wire
@@ -95,7 +95,7 @@ class Servers:
                 raise Killed
         return self.do(request, b"".join(payload))
 
-    # Write leases are granted at once, because no other client runs meanwhile.
+    # Write leases are granted at once, because no other client runs while they are held.
     send = call
 
     @asynccontextmanager
@@ -136,6 +136,7 @@ class Cache:
     def __init__(self, servers, pairs):
         self.servers, self.clock = servers, Clock(servers.clock.now_ns + 10**9)
         self.containers, self.quarantined = self, []
+        self.plans, self.before_send = 0, lambda: None
         self._open(pairs)
         self.copies = {
             one.number: Copy(one.number, one.data_version, servers.read(one.number))
@@ -174,7 +175,7 @@ class Cache:
         channel = Channel(
             queries, self.servers, local, Ledger(queries, local, self, self, self.corrected)
         )
-        core = SimpleNamespace(meta=self.servers, clock=self.clock)
+        core = SimpleNamespace(meta=self.servers, clock=self.clock, files={}, metadata=self)
         sender = Sender(
             core, local, Setting("host", self.numbers, self.newest), self, channel, self, pauses
         )
@@ -188,6 +189,10 @@ class Cache:
                 pauses.resume()
         raise AssertionError("the sender does not terminate")
 
+    async def fetch(self, inode):
+        """The sender fails to get the append lock, so only its guards protect a merge."""
+        raise TideError(Code.WOULD_BLOCK)
+
     # --- Uploads
 
     @asynccontextmanager
@@ -196,7 +201,10 @@ class Cache:
             theirs = b"" if step.appended_from is None else self.servers.read(step.request.inode)
             return theirs + self.read(step.source)[step.appended_from :]
 
-        yield {step.request.inode: (step.request, data(step)) for step in plan.steps if step.source}
+        uploads = {one.request.inode: (one.request, data(one)) for one in plan.steps if one.source}
+        self.plans += 1
+        self.before_send()
+        yield uploads
 
     async def starts_alike(self, remote, inode, length):
         return self.servers.read(remote.inode)[:length] == self.read(inode)[:length]
