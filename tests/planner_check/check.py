@@ -4,7 +4,7 @@ random FIRST COUNT``. `docs/design/offline-operation.md` lists the properties.""
 import sys
 from collections import Counter
 from functools import cache
-from itertools import product
+from itertools import islice, product
 from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
@@ -228,15 +228,16 @@ async def check(case, choose=list):
     return 1 + len(faults)
 
 
+@cache
+def _possible(length):
+    return [one for one in short_histories(length) if play(Servers(*_start()[:2]), one, "") == one]
+
+
 def short_cases(length, part=0, parts=1):
-    """Each pair of histories whose calls all succeed, with every fault."""
-    possible = [
-        one for one in short_histories(length) if play(Servers(*_start()[:2]), one, "") == one
-    ]
-    return (
-        (Case(*pair, is_stepwise=True), list)
-        for pair in product(possible[1 + part :: parts], possible)
-    )
+    """Each pair of histories whose calls all succeed, with every fault. If ``parts`` has no factor
+    in common with the number of histories, both sides vary within a part."""
+    pairs = product(_possible(length)[1:], _possible(length))
+    return ((Case(*pair, is_stepwise=True), list) for pair in islice(pairs, part, None, parts))
 
 
 def random_cases(first, count):

@@ -9,32 +9,33 @@ from tidefs.client.coda.planner.draft import Draft
 from tidefs.client.coda.planner.permissions import Permissions
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.metaserver.state.operations import reintegrate
-from tidefs.tests.depth import deep
 from tidefs.tests.planner_check.check import Case, check, random_cases, run, short_cases
 from tidefs.tests.planner_check.histories import PATHS, random_history
+from tidefs.tests.tiers import exhaustive, full, seeds
 
+SINGLE_PARTS, PARTS = 16, 173
 WIDENS = pytest.RaisesGroup(pytest.RaisesExc(AssertionError, match="access widens"))
 
 
-async def test_all_pairs_of_single_calls(autojump_clock):
-    assert sum([await check(*case) for case in short_cases(1)]) > 1_000
+@pytest.mark.parametrize("part", [0, *map(full, range(1, SINGLE_PARTS))])
+async def test_all_pairs_of_single_calls(autojump_clock, part):
+    assert sum([await check(*case) for case in short_cases(1, part, SINGLE_PARTS)]) > 50
 
 
-async def test_random_pairs(autojump_clock):
-    for case in random_cases(0, deep(200)):
-        await check(*case)
-
-
-async def test_long_histories_of_one_side(autojump_clock):
-    for seed in range(deep(30)):
-        await run(Case(random_history(Random(seed), PATHS, 15), (), is_stepwise=bool(seed % 2)))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("part", range(16))
+@pytest.mark.parametrize("part", [(exhaustive if at % 30 else full)(at) for at in range(PARTS)])
 async def test_all_pairs_of_up_to_two_calls(autojump_clock, part):
-    for case in short_cases(2, part, 16):
+    assert sum([await check(*case) for case in short_cases(2, part, PARTS)]) > 1_000
+
+
+@pytest.mark.parametrize("part", seeds(20, quick=1))
+async def test_random_pairs(autojump_clock, part):
+    for case in random_cases(20 * part, 20):
         await check(*case)
+
+
+@pytest.mark.parametrize("seed", seeds(30, quick=4))
+async def test_long_histories_of_one_side(autojump_clock, seed):
+    await run(Case(random_history(Random(seed), PATHS, 15), (), is_stepwise=bool(seed % 2)))
 
 
 async def forgets(*arguments):
@@ -42,23 +43,23 @@ async def forgets(*arguments):
 
 
 @pytest.mark.parametrize(
-    ("owner", "name", "defect", "message"),
+    ("target", "defect", "calls", "message"),
     [
-        (Draft, "is_changed", lambda *_: False, "a version vanishes"),
-        (Draft, "is_changed", lambda *_: True, "one side conflicts"),
-        (Permissions, "exceeds", lambda *_: False, "access widens"),
-        (privacy, "_has_left", lambda *_: False, "access widens"),
-        (Channel, "_probe", forgets, "a restart changes|an append is repeated"),
+        ((Draft, "is_changed"), lambda *_: False, ("write a", "write a"), "a version vanishes"),
+        ((Draft, "is_changed"), lambda *_: True, ("write a",), "one side conflicts"),
+        ((Permissions, "exceeds"), lambda *_: False, ("write d/c", "chmod d 755"), "access widens"),
+        ((privacy, "_has_left"), lambda *_: False, ("write d/c", "mv d/c a"), "access widens"),
+        ((Channel, "_probe"), forgets, ("append a",), "an append is repeated"),
     ],
 )
-async def test_a_seeded_defect_is_found(autojump_clock, monkeypatch, owner, name, defect, message):
-    async def check_all():
-        for case in short_cases(1):
-            await check(*case)
-
-    monkeypatch.setattr(owner, name, defect)
+async def test_a_seeded_defect_is_found(
+    autojump_clock, monkeypatch, target, defect, calls, message
+):
+    case = Case(calls[:1], calls[1:])
+    await check(case)
+    monkeypatch.setattr(*target, defect)
     with pytest.raises(AssertionError, match=message):
-        await check_all()
+        await check(case)
 
 
 @pytest.mark.parametrize(
@@ -133,6 +134,7 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
     assert {path: " ".join(tree.get(path, [[]])[0]) for path in contents} == contents
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_atomic", [True, False])
 @pytest.mark.parametrize(
     ("local", "remote"),
