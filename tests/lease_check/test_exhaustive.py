@@ -1,5 +1,7 @@
 """The lease protocol is correct in all interleavings, and the check finds seeded defects."""
 
+from itertools import combinations
+
 import pytest
 from tidefs.client import leases
 from tidefs.client.leases import Generations, LeaseTable
@@ -8,6 +10,7 @@ from tidefs.metaserver.sessions.leases import NO_SESSION, CountedMarks
 from tidefs.metaserver.sessions.session_manager import SessionConnections
 
 from ..sim.mutation import nothing, patching
+from ..tiers import full
 from .search import Bounds, ViolationError, explore
 
 ANY = "read claim change lock"
@@ -15,6 +18,7 @@ WRITER, READER, CHANGER, LOCKER = ("claim", 1), ("read", 1), ("change", 1), ("lo
 OF_MESSAGES = ("late-reply", "overtaking", "repetition")
 
 CONFIGURATIONS = {
+    "no-fault": Bounds((WRITER, (ANY, 1))),
     "small": Bounds((WRITER, (ANY, 1)), 1, 1),
     "any-calls": Bounds(((ANY, 2), (ANY, 1))),
     "cached-lock": Bounds((("claim lock", 2), LOCKER), 1, 1),
@@ -26,14 +30,34 @@ CONFIGURATIONS = {
     "three-clients": Bounds((WRITER, WRITER, READER), 1, 1),
     "failover": Bounds((WRITER, LOCKER), 1, 3, ("failover", "expiry", "snapshot")),
 }
+SAMPLES = {
+    "cached-lock": ["late-reply", "expiry"],
+    "two-faults": ["late-reply+disconnection", "expiry+failover"],
+    "two-inodes": ["eviction"],
+    "three-clients": ["late-reply", "disconnection"],
+    "failover": [],
+}
+"""The large configurations, each with the parts that ``make test-full`` runs."""
 
 
-@pytest.mark.parametrize(
-    "name",
-    [pytest.param(one, marks=() if one == "small" else pytest.mark.slow) for one in CONFIGURATIONS],
-)
-def test_no_interleaving_violates_an_invariant(name):
-    explore(CONFIGURATIONS[name])
+def parts():
+    """A large configuration has a part for each choice of faults."""
+    for name, bounds in CONFIGURATIONS.items():
+        if name not in SAMPLES:
+            yield pytest.param(
+                bounds, id=name, marks=() if name == "no-fault" else pytest.mark.full
+            )
+            continue
+        for faults in combinations(bounds.faults, bounds.fault_count):
+            part = "+".join(faults)
+            tier = pytest.mark.full if part in SAMPLES[name] else pytest.mark.exhaustive
+            yield pytest.param(bounds._replace(faults=faults), id=f"{name}-{part}", marks=tier)
+
+
+@pytest.mark.timeout(1_800)
+@pytest.mark.parametrize("bounds", list(parts()))
+def test_no_interleaving_violates_an_invariant(bounds):
+    explore(bounds)
 
 
 def returning(result):
@@ -99,9 +123,10 @@ DEFECTS = {
         "deadlock",
     ),
 }
+QUICK_DEFECTS = "accepts a grant after its recall", "lets a change wait for its own session"
 
 
-@pytest.mark.parametrize("name", DEFECTS)
+@pytest.mark.parametrize("name", [one if one in QUICK_DEFECTS else full(one) for one in DEFECTS])
 def test_a_seeded_defect_is_found(name):
     """The run without the defect is the control."""
     defect, bounds, violation = DEFECTS[name]
