@@ -16,7 +16,18 @@ from tidefs.tests.tiers import full
 
 pytestmark = [pytest.mark.mount, pytest.mark.smoke]
 
-WHOLE_FILES = "afs", "coda", "traveller"
+SITES = (
+    "strict",
+    "strict+strict",
+    "nfs",
+    "uncached",
+    "uncached+uncached",
+    "afs",
+    "coda",
+    "traveller",
+)
+PARTS = 20
+"""It has no factor in common with the number of calls, so each part has each call at each place."""
 
 
 def repeated(text, count=5):
@@ -60,12 +71,16 @@ def test_a_commit_does_not_change_the_times(sites, site):
     sites.check(site, [program(text) for text in texts])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
-    "site", ["strict", "strict+strict", "nfs", "uncached", "uncached+uncached", *WHOLE_FILES]
+    ("site", "part"),
+    [
+        pytest.param(site, part, marks=pytest.mark.full if part == at else pytest.mark.exhaustive)
+        for at, site in enumerate(SITES)
+        for part in range(PARTS)
+    ],
 )
-def test_all_sequences_of_four_calls(sites, site):
-    sites.check(site, all_sequences(["disconnect"] * (site == "traveller")))
+def test_all_sequences_of_four_calls(sites, site, part):
+    sites.check(site, all_sequences(["disconnect"] * (site == "traveller"))[part::PARTS])
 
 
 @pytest.mark.parametrize("flags", ["O_RDWR", "O_RDWR|O_APPEND", "O_RDONLY", "O_RDONLY|O_DIRECT"])
