@@ -2,7 +2,9 @@
 
 The C library waits 5 s for each dead name server (resolv.conf(5)), which is longer than an attempt
 to connect. So a lookup is a separate task, which outlives its callers and serves all of them. An
-answer stays in use until a name server replaces it or denies that the name exists.
+answer stays in use until a name server replaces it. No error ends its use: glibc returns the
+result of the last source (nsswitch.conf(5)), so with ``hosts: dns files`` a dead name server gives
+EAI_NONAME.
 """
 
 import math
@@ -49,8 +51,6 @@ class _Name:
             self._found = await _look_up(host)
         except OSError as error:
             self._error = socket.gaierror(*error.args)
-            if error.errno in (socket.EAI_NONAME, socket.EAI_NODATA):
-                self._found = []
         except Exception as error:  # a malformed name, or no thread; a system task must not raise
             self._error = socket.gaierror(socket.EAI_FAIL, str(error))
         self._pending = None

@@ -66,7 +66,7 @@ async def test_a_lookup_outlives_its_caller(autojump_clock):
     assert (trio.current_time(), server.queries) == (5, 1)
 
 
-async def test_the_last_answer_serves_until_it_is_replaced_or_denied(autojump_clock):
+async def test_the_last_answer_serves_until_it_is_replaced(autojump_clock):
     server = NameServer(0)
     await address()
     server.answer = socket.EAI_AGAIN
@@ -77,9 +77,8 @@ async def test_the_last_answer_serves_until_it_is_replaced_or_denied(autojump_cl
     await trio.sleep(5)
     server.delay_s, server.answer = 0, socket.EAI_AGAIN
     assert await address() == "127.0.0.2"
-    server.answer = socket.EAI_NONAME
-    with pytest.raises(socket.gaierror):
-        await address()
+    for server.answer in socket.EAI_NONAME, socket.EAI_NODATA:
+        assert await address() == "127.0.0.2"
 
 
 async def test_status_names_a_dead_name_server(autojump_clock, nursery):
