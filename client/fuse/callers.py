@@ -179,6 +179,24 @@ def is_thread_of(thread: int, process: int) -> bool:
     return _tgkill(process, thread, 0) == 0 or ctypes.get_errno() != errno.ESRCH
 
 
+def current_process_of(thread: int) -> int:
+    """Like ``process_of``, but correct even if the id of the thread was reused."""
+    if _tgkill is not None and processes_directory() == "/proc":
+        process = process_of(thread)
+        if process and (_tgkill(process, thread, 0) == 0 or ctypes.get_errno() != errno.ESRCH):
+            return process
+        process_of.cache_clear()
+    return next(lineage(thread), 0)
+
+
+def threads_of(process: int) -> list[int]:
+    """The threads of a process, as far as they can be inspected."""
+    try:
+        return list(map(int, os.listdir(f"{directory_of(process)}/task")))
+    except OSError:
+        return [process]
+
+
 def exists(thread: int) -> bool:
     """Whether a thread is known not to have ended."""
     return os.access(directory_of(thread), os.F_OK)
@@ -206,8 +224,8 @@ def lineage(thread: int) -> Iterator[int]:
             yield process
 
 
-def has_open(thread: int, st_ino: int) -> bool | None:
-    """Whether a thread has a descriptor of a file with this number; None if that is unknown. Unlike
+def open_files(thread: int) -> set[int] | None:
+    """The st_ino of each file of which a thread has a descriptor; None if that is unknown. Unlike
     stat(2) of the descriptors, reading fdinfo sends no request to this mount."""
     numbers: list[bytes] = []
     try:
@@ -216,7 +234,7 @@ def has_open(thread: int, st_ino: int) -> bool | None:
                 numbers += re.findall(rb"\nino:\s*(\d+)", descriptor.read_bytes())
     except OSError:
         return None
-    return b"%d" % st_ino in numbers if numbers else None
+    return set(map(int, numbers)) or None
 
 
 # --- the scheduling state of a thread ------------------------------------------------------------

@@ -4,6 +4,8 @@ The table of operations has this check only while there are such processes
 (`client/locks/processes.py`). A lock request names a process (fs/fuse/file.c, ``fuse_setlk``), but
 all other requests name a thread. Both are 0 outside the pid namespace of the mount, so all such
 callers count as one process.
+
+The search starts at the caller and its ancestors, so the locks of other processes cost nothing.
 """
 
 from __future__ import annotations
@@ -13,10 +15,16 @@ import os
 from functools import lru_cache, partial
 from typing import Any
 
-from ...fs.messages.locks import LockKind
 from ..locks.processes import Acquired, LockingProcesses, Process
 from ..servers.session import fenced
-from .callers import exists, has_open, is_thread_of, lineage
+from .callers import (
+    current_process_of,
+    exists,
+    is_thread_of,
+    lineage,
+    open_files,
+    threads_of,
+)
 from .dispatch import Call, Dispatcher
 from .protocol.opcodes import NAMES, WRITE_CACHE, Opcode
 from .protocol.requests import NODEID, OPCODE, PID, UNIQUE, Arguments, Header
@@ -46,7 +54,7 @@ class Fencing:
             opcode: one._replace(call=partial(self._check, one.call))
             for opcode, one in self._plain.items()
         }
-        self._inherited = lru_cache(maxsize=256)(self._inherited_by)
+        self._inherited = lru_cache(maxsize=1_024)(self._inherited_by)
         processes.listen(self._locks_changed)
         self._locks_changed()
 
@@ -99,43 +107,48 @@ class Fencing:
 
     def _of(self, thread: int) -> list[tuple[Process, bool]]:
         """The processes whose locks a thread has, each with whether one of those locks is lost."""
-        found = []
-        for process in self._processes.by_pid.values():
-            lost = process.lost
-            if not is_thread_of(thread, process.pid):
-                inherited = self._inherited(thread, process)
-                if not inherited:
-                    continue
-                lost = lost & inherited
-            found.append((process, any(self._may_have(thread, lock) for lock in lost)))
-        return found
+        by_pid = self._processes.by_pid
+        inherited = self._inherited(thread) if self._processes.flocks else {}
+        lost = {pid: locks & by_pid[pid].lost for pid, locks in inherited.items()}
+        own = current_process_of(thread)
+        if thread and not own:  # /proc hides the thread (`hidepid` in proc(5))
+            own = next((pid for pid in by_pid if is_thread_of(thread, pid)), thread)
+        if own in by_pid:
+            lost[own] = by_pid[own].lost
+        return [(by_pid[pid], bool(self._open_in(thread, locks))) for pid, locks in lost.items()]
 
     def _of_mapping(self, handle: int) -> list[tuple[Process, bool]]:
         """The pages of a mapping have no caller, and count as a change by the thread that opened
         the file. If that thread has ended, any process may have the mapping."""
-        opener = self._served.openers.get(handle, (0, 0))[1]
+        opener = self._served.openers.thread_of(handle)
         if not opener or exists(opener):
             return self._of(opener)
         return [(process, bool(process.lost)) for process in self._processes.by_pid.values()]
 
-    def _inherited_by(self, thread: int, process: Process) -> set[Acquired]:
-        """The flock(2) locks of another process that a thread has through fork(2), as with
-        flock(1). Its descriptor is taken to be from its nearest ancestor that opened the file."""
-        locks = [one for one in process.held | process.lost if one.holder.kind is LockKind.WHOLE]
-        unresolved = {lock.holder.inode for lock in locks}
-        openers = {key: one for key, one in self._served.openers.items() if one[0] in unresolved}
-        handles: set[int] = set()
-        for ancestor in lineage(thread) if openers else ():
-            opened = {
-                handle: inode
-                for handle, (inode, opener) in openers.items()
-                if inode in unresolved and is_thread_of(opener, ancestor)
-            }
-            handles.update(opened)
-            unresolved.difference_update(opened.values())
-        return {one for one in locks if one.handle in handles and self._may_have(thread, one)}
+    def _inherited_by(self, thread: int) -> dict[int, set[Acquired]]:
+        """By process, the flock(2) locks of other processes that a thread has through fork(2), as
+        with flock(1). Its descriptor is taken to be from its nearest ancestor that opened the
+        file."""
+        own = current_process_of(thread)
+        if self._processes.by_pid.keys() == {own}:
+            return {}
+        locks: set[Acquired] = set()
+        resolved: set[int] = set()
+        for ancestor in lineage(thread):
+            files = self._served.openers.files_of(threads_of(ancestor))
+            for handle, inode in files.items():
+                if inode not in resolved:
+                    locks.update(self._processes.flocks.get(handle, ()))
+            resolved.update(files.values())
+        found: dict[int, set[Acquired]] = {}
+        for lock in self._open_in(thread, {one for one in locks if one.pid != own}):
+            found.setdefault(lock.pid, set()).add(lock)
+        return found
 
-    def _may_have(self, thread: int, lock: Acquired) -> bool:
-        """False if the thread has no descriptor of a locked file. The lock of an open file outlasts
-        the descriptor of its process, and even the process, whose id is then reused."""
-        return has_open(thread, self._served.numbering(lock.holder.inode)) is not False
+    def _open_in(self, thread: int, locks: set[Acquired]) -> set[Acquired]:
+        """The locks, without those on files of which the thread has no descriptor. The lock of an
+        open file outlasts the descriptor of its process, and even the process, whose id is then
+        reused."""
+        if not locks or (numbers := open_files(thread)) is None:
+            return locks
+        return {one for one in locks if self._served.numbering(one.holder.inode) in numbers}

@@ -18,6 +18,7 @@ from .mappings import Mappings
 from .moved_directories import MovedDirectories
 from .nodeids import INODE_MASK, mode_of, node_in
 from .notifications import KernelNotifier
+from .openers import Openers
 from .owners import Owners
 from .passthrough import Passthrough
 from .protocol.opcodes import ROOT_NODE
@@ -85,8 +86,7 @@ class ServedMode:
         self.numbering = numbering
         self.passthrough = passthrough
         self.mappings = Mappings(caches)
-        self.openers: dict[int, tuple[int, int]] = {}
-        """For each handle of a file, its inode and the thread that opened it."""
+        self.openers = Openers()
         self.timed: TimedCaches | None = None
         self.owners = Owners(vfs)
         self.callers = callers or Callers()

@@ -95,7 +95,7 @@ def export(driver: KernelDriver) -> DriverRecord:
                 served.caches.nodes.export(),
                 {inode: numbers[outer] for inode, outer in served.named_by.items()},
                 [] if served.directories is None else [*served.directories.attributes.values()],
-                served.openers,
+                served.openers.by_handle,
                 [] if served.timed is None else served.timed.export(),
             )
             for name, served in driver.modes.by_name.items()
@@ -128,7 +128,8 @@ def inherit(
         served.mappings.inherit(mode.mappings)
         if served.timed is not None:
             served.timed.add(mode.timed)
-        served.openers.update(mode.openers or mode.mappings.handles)
+        for handle, (inode, thread) in mode.openers.items():
+            served.openers.opened(handle, inode, thread)
         served.caches.nodes.inherit(mode.variants)
         for inode, number in mode.named_by.items():
             if (outer := modes.by_number[number].coherence) is not None:

@@ -7,11 +7,13 @@ a later session. `client/fuse/fencing.py` reports the calls of these processes.
 
 from collections import Counter
 from collections.abc import Callable, Container, Iterable
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from ...fs.messages.locks import LockKind
 from ..takeover_record import LocksRecord, ProcessRecord
 from .table import Holder, holder_of
+
+T = TypeVar("T")
 
 CheckUse = Callable[[Callable[[], set[int]], int, bytes | None], None]
 """Raises TideError if a process must not use this file (None), or this name in this directory. The
@@ -50,6 +52,8 @@ class LockingProcesses:
         """``is_open``: whether an inode is open as a file. ``discard`` drops the uncommitted data
         of an inode, and reports the loss. ``check_use``: None except in mode ``coda``."""
         self.by_pid: dict[int, Process] = {}
+        self.flocks: dict[int, set[Acquired]] = {}
+        """The held and the lost locks of flock(2), by handle."""
         self.bound: Counter[int] = Counter()
         """The inodes whose changes are now bound to the session."""
         self._listeners: list[Callable[[], None]] = []
@@ -57,6 +61,10 @@ class LockingProcesses:
         self.check_use = check_use
         self._is_open = is_open
         self._held: dict[int, set[Acquired]] = {}
+        self._lost: dict[int, set[Acquired]] = {}
+        """By handle, whereas ``_held`` is by inode."""
+        self._writers: dict[int, set[Process]] = {}
+        """By inode, the processes that have it in ``files``."""
 
     def listen(self, changed: Callable[[], None]) -> None:
         """Call ``changed`` whenever the locks of a process have changed."""
@@ -69,8 +77,7 @@ class LockingProcesses:
         if lock not in process.held:
             process.held.add(lock)
             self._held.setdefault(lock.holder.inode, set()).add(lock)
-            for changed in self._listeners:
-                changed()
+            self._changed(lock)
 
     def unlocked(self, inode: int, holds: Callable[[Holder], bool]) -> None:
         """Remove the locks on a file that have ended."""
@@ -79,7 +86,7 @@ class LockingProcesses:
                 self._held.setdefault(inode, set()).add(lock)
             else:
                 self.by_pid[lock.pid].held.remove(lock)
-                self._changed(self.by_pid[lock.pid])
+                self._changed(lock)
 
     def lose(self, inodes: Iterable[int], open_handles: Container[int]) -> None:
         """Fence the holders of locks on these files: fail their calls, and drop their data."""
@@ -92,26 +99,29 @@ class LockingProcesses:
                 self.discard(inode)
             for fail in list(process.calls):
                 fail()
-            self._changed(process)
+            self._changed(lock)
 
     def closed(self, handle: int, owner: int | None) -> None:
         """End the fence for the locks that a close(2) by ``owner`` would have released. None: the
         last close of the open file."""
-        for process in [one for one in self.by_pid.values() if one.lost]:
-            process.lost -= {
-                lock
-                for lock in process.lost
-                if lock.handle == handle and owner in (None, lock.holder.owner)
-            }
-            self._changed(process)
+        for lock in list(self._lost.get(handle, ())):
+            if owner in (None, lock.holder.owner):
+                self.by_pid[lock.pid].lost.remove(lock)
+                self._changed(lock)
 
     def _process(self, pid: int) -> Process:
         return self.by_pid.get(pid) or self.by_pid.setdefault(pid, Process(pid))
 
-    def _changed(self, process: Process) -> None:
+    def _changed(self, lock: Acquired) -> None:
+        """Update the table after a lock has entered or left ``held`` or ``lost``."""
+        process = self.by_pid[lock.pid]
+        is_lost = lock in process.lost
+        _index(self._lost, lock.handle, lock, is_member=is_lost)
+        if lock.holder.kind is LockKind.WHOLE:
+            _index(self.flocks, lock.handle, lock, is_member=is_lost or lock in process.held)
         if not process.held:
-            while process.files:
-                self._unbind(process.files.pop())
+            for inode in list(process.files):
+                self._remove_file(process, inode)
             if not process.lost:
                 del self.by_pid[process.pid]
         for changed in self._listeners:
@@ -126,7 +136,7 @@ class LockingProcesses:
     def end_call(self, process: Process, fail: Callable[[], None]) -> None:
         inode = process.calls.pop(fail)
         if process.held and inode not in process.files and self._is_open(inode):
-            process.files.add(inode)
+            self._add_file(process, inode)
         else:
             self._unbind(inode)
         if process.lost and not process.held:  # a failed call runs until it would have to wait
@@ -140,10 +150,17 @@ class LockingProcesses:
     def file_closed(self, inode: int) -> None:
         """Record that a file is not open any more. Its data is committed, or in the write-back
         log."""
-        for process in self.by_pid.values():
-            if inode in process.files:
-                process.files.remove(inode)
-                self._unbind(inode)
+        for process in list(self._writers.get(inode, ())):
+            self._remove_file(process, inode)
+
+    def _add_file(self, process: Process, inode: int) -> None:
+        process.files.add(inode)
+        _index(self._writers, inode, process, is_member=True)
+
+    def _remove_file(self, process: Process, inode: int) -> None:
+        process.files.remove(inode)
+        _index(self._writers, inode, process, is_member=False)
+        self._unbind(inode)
 
     def _unbind(self, inode: int) -> None:
         self.bound[inode] -= 1
@@ -165,9 +182,21 @@ class LockingProcesses:
             for handle in held.handles:
                 self.acquired(Acquired(holder_of(held), handle, pids[holder_of(held)]))
         for record in records:
-            process = self._process(record.pid)
             for inode, kind, owner, handle in record.lost:
-                process.lost.add(Acquired(Holder(inode, LockKind(kind), owner), handle, record.pid))
-            process.files.update(record.files)
-            self.bound.update(record.files)
-            self._changed(process)
+                lock = Acquired(Holder(inode, LockKind(kind), owner), handle, record.pid)
+                self._process(record.pid).lost.add(lock)
+                self._changed(lock)
+            if (process := self.by_pid.get(record.pid)) and process.held:
+                self.bound.update(record.files)
+                for inode in record.files:
+                    self._add_file(process, inode)
+
+
+def _index(index: dict[int, set[T]], key: int, value: T, *, is_member: bool) -> None:
+    """Add a value or remove it. The index retains no empty set."""
+    if is_member:
+        index.setdefault(key, set()).add(value)
+    elif key in index:
+        index[key].discard(value)
+        if not index[key]:
+            del index[key]

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -73,6 +74,32 @@ def test_a_former_holder_changes_nothing(make_cluster, new_locker, mode):  # noq
     holder.must("os.unlink('victim')")
     holder.end()
     assert [(two / name).read_bytes() for name in ("journal", "mapped")] == [b"next"] * 2
+
+
+@pytest.mark.smoke
+def test_idle_holders_add_no_inspections_to_a_write(standing):
+    """The client's read calls (proc_pid_io(5)) include those on /proc."""
+    here, _ = standing.pair("-o", "inotify=off")
+    counters = Path(f"/proc/{client_pid(standing.cluster, here.parent)}/io")
+
+    def reads():
+        return int(counters.read_text().partition("syscr:")[2].split()[0])
+
+    with ExitStack() as stack:
+        file = stack.enter_context(open(here / "data", "wb", 0))
+        costs = []
+        for names in range(1), range(1, 40):
+            for name in names:
+                command = ["flock", here / str(name), "sh", "-c", "echo; read line"]
+                holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+                stack.enter_context(holder).stdout.readline()
+            before = reads()
+            for _ in range(20):
+                fcntl.flock(file, fcntl.LOCK_EX)  # the client forgets what it has inspected
+                file.write(b"x")
+                fcntl.flock(file, fcntl.LOCK_UN)
+            costs.append(reads() - before)
+    assert costs[1] < 3 * costs[0]
 
 
 @pytest.mark.parametrize("how", ["lookup", "listing", "creation"])

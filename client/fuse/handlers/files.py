@@ -56,7 +56,7 @@ class FileHandlers:
                 opened = self._passthrough.opened(header, opened)
             except TideError as error:
                 return after(self._vfs.release(opened.handle), _raise, error)
-        self._served.openers[opened.handle] = header[NODEID], header[PID]
+        self._served.openers.opened(opened.handle, header[NODEID], header[PID])
         return self._mappings.opened(header[NODEID], opened, flags, header[PID])
 
     def create(self, header: Header, arguments: Arguments) -> MaybeAwaitable[tuple[Known, Opened]]:
@@ -82,7 +82,7 @@ class FileHandlers:
     ) -> tuple[Known, Opened]:
         flags, name, thread = arguments[0], arguments[4], header[PID]
         known, opened = both if self._passthrough is None else self._passthrough.created(both)
-        self._served.openers[opened.handle] = known.attributes.inode, thread
+        self._served.openers.opened(opened.handle, known.attributes.inode, thread)
         self._served.owners.sent((known.attributes,))
         if recorder.is_on:
             recorder.record_name(known.attributes.inode, header[NODEID], name)
@@ -191,7 +191,7 @@ class FileHandlers:
         handle, _, flags, owner = arguments
         if handle == NO_HANDLE:  # opened by the replayer (`client/notify/gate.py`)
             return None
-        self._served.openers.pop(handle, None)
+        self._served.openers.closed(handle)
         if self._mappings.files:
             self._mappings.released(handle)
         if self._passthrough is not None:
