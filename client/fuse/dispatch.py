@@ -114,6 +114,8 @@ Reply: TypeAlias = bytes | list[Buffer]
 Call: TypeAlias = Callable[[Header, Arguments], MaybeAwaitable[Any]]
 Encode: TypeAlias = Callable[[int, Any], Reply]
 """Encodes the request's unique id and the result of the handler as a message for the kernel."""
+WaitQueued: TypeAlias = Callable[[], Awaitable[None]]
+"""Returns when a request waits for a conflicting lock."""
 
 
 class Operation(NamedTuple):
@@ -122,8 +124,8 @@ class Operation(NamedTuple):
     call: Call
     encode: Encode | None
     """None: the kernel expects no reply."""
-    waits_for_lock: Callable[[Arguments], bool] | None = None
-    """Whether a request with these arguments waits for a lock, so that any signal ends it."""
+    lock_wait: Callable[[Arguments], WaitQueued | None] | None = None
+    """Returns None unless a request with these arguments may wait for a lock."""
     keeps_buffer: bool = False
     """Whether the arguments are views of the request buffer."""
     outlives: bool = False
@@ -145,18 +147,20 @@ class _Waiting(msgspec.Struct, eq=False):
     operation: Operation
     buffer: memoryview
     began_s: float
-    for_lock: bool
-    """Whether the request waits for a lock, so that any signal ends it."""
+    for_lock: WaitQueued | None
+    """Set if the request may wait for a lock. Any signal ends that wait."""
     answer: Future[Any] | None = None
     scope: trio.CancelScope | None = None
     request: bytes = b""
     """A copy of a request that waits for a lock, for a successor."""
     cancelled_with: int = errno.EINTR
+    is_signalled: bool = False
 
     @property
     def is_plain_lock_wait(self) -> bool:
         """Whether the request waits for a lock, and was not interrupted."""
-        return self.for_lock and self.scope is not None and not self.scope.cancel_called
+        is_running = self.scope is not None and not self.scope.cancel_called
+        return self.for_lock is not None and is_running and not self.is_signalled
 
 
 class Dispatcher:
@@ -255,7 +259,7 @@ class Dispatcher:
             self._reply(header, operation, answer)
             return False
         self._waited[name] += 1
-        for_lock = operation.waits_for_lock is not None and operation.waits_for_lock(arguments)
+        for_lock = None if operation.lock_wait is None else operation.lock_wait(arguments)
         waiting = _Waiting(header, arguments, operation, buffer, trio.current_time(), for_lock)
         if for_lock:
             waiting.request = bytes(buffer[:length])
@@ -379,10 +383,18 @@ class Dispatcher:
         waiting = self.waiting.get(unique)
         if waiting is None:
             return
+        waiting.is_signalled = True
         if waiting.for_lock:
-            self._cancel(waiting, errno.EINTR)
+            self.nursery.start_soon(self._end_lock_wait, unique, waiting.began_s, waiting.for_lock)
         else:
             self.nursery.start_soon(self._end_with_caller, unique, waiting.began_s)
+
+    async def _end_lock_wait(self, unique: int, began_s: float, wait_queued: WaitQueued) -> None:
+        """Linux checks for signals only after it has found a conflict (fs/locks.c,
+        ``flock_lock_inode_wait``). The timeout lets alarm(2) end a wait for silent servers."""
+        with trio.move_on_at(began_s + INTERRUPT_TIMEOUT_MS / MS_PER_S):
+            await wait_queued()
+        self.fail(unique, errno.EINTR)
 
     async def _end_with_caller(self, unique: int, began_s: float) -> None:
         await trio.sleep_until(began_s + INTERRUPT_TIMEOUT_MS / MS_PER_S)

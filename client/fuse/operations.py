@@ -13,7 +13,7 @@ from ..vfs.interface import Known
 from .dispatch import Operation, Reply, Table
 from .handlers.attributes import AttributeHandlers
 from .handlers.directories import DirectoryHandlers
-from .handlers.files import FileHandlers, acquires_lock
+from .handlers.files import FileHandlers
 from .handlers.names import NameHandlers
 from .handlers.unopened_directories import UnopenedDirectories
 from .handlers.unopened_files import UnopenedFiles
@@ -78,7 +78,7 @@ def table_of(served: ServedMode) -> Table:
         Opcode.COPY_FILE_RANGE_64: Operation(files.copy_file_range, replies.offset),
         Opcode.GETLK: Operation(files.getlk, replies.lock),
         Opcode.SETLK: Operation(files.setlk, done),
-        Opcode.SETLKW: Operation(files.setlk, done, waits_for_lock=acquires_lock),
+        Opcode.SETLKW: Operation(files.setlk, done, lock_wait=files.lock_wait),
         Opcode.OPENDIR: Operation(
             directories.opendir, replies.directory_opened, undo=directories.undo_opendir
         ),

@@ -163,6 +163,7 @@ class LockManager:
         self._timeout_ms = timeout_ms
         self._attempts: dict[_Attempt, None] = {}  # ordered, so that losses are handled in order
         self._tickets: dict[int, _Attempt] = {}
+        self._has_queued = trio.Event()
         self._early: set[int] = set()  # granted before the reply with the ticket was read
         self._mutexes: dict[Holder, _HolderMutex] = {}
         self._polling = False
@@ -268,6 +269,14 @@ class LockManager:
         if isinstance(attempt.outcome, LockAnswer):
             return attempt.waited
         raise attempt.outcome or TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
+
+    async def wait_queued(self, handle: int, owner: int, start: int) -> None:
+        """Return when such a request waits for a conflicting lock, and not just for the servers."""
+        while not any(
+            (one.wanted.handle, one.wanted.holder.owner, one.wanted.start) == (handle, owner, start)
+            for one in self._tickets.values()
+        ):
+            await self._has_queued.wait()
 
     async def release(self, holder: Holder, start: int, end: int) -> None:
         """Release all locks of ``holder`` in a range. Nothing is sent if it holds none.
@@ -524,6 +533,8 @@ class LockManager:
         the attempt was withdrawn in time, or another thread of the process has released the lock.
         None: repeat the request."""
         self._tickets[ticket] = attempt
+        self._has_queued.set()
+        self._has_queued = trio.Event()
         self._start_polling()
         try:
             if ticket not in self._early:

@@ -263,6 +263,10 @@ class FileSystem(Protocol):
         DEADLOCK."""
         ...
 
+    async def wait_lock_queued(self, handle: int, owner: int, start: int) -> None:
+        """Return when a ``setlk`` of the range at ``start`` waits for a conflicting lock."""
+        ...
+
     def unlock(
         self, handle: int, owner: int, start: int, end: int, *, flock: bool
     ) -> MaybeAwaitable[None]:

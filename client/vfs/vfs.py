@@ -76,6 +76,7 @@ class Vfs:
         self.statfs = core.free_space.statfs
         locks = FileLocks(core, contents)
         self.getlk, self.setlk, self.unlock = locks.getlk, locks.setlk, locks.unlock
+        self.wait_lock_queued = core.locks.manager.wait_queued
         files = self.file_operations = FileOperations(core, contents, locks)
         self.open, self.create, self.tmpfile = files.open, files.create, files.tmpfile
         self.read, self.write, self.fsync = files.read, files.write, files.fsync

@@ -322,6 +322,9 @@ class MemoryFileSystem:
             raise self.locks.refuse()
         return self.locks.wait(wanted)
 
+    async def wait_lock_queued(self, handle: int, owner: int, start: int) -> None:
+        """Here a request waits only for a conflicting lock."""
+
     def unlock(self, handle: int, owner: int, start: int, end: int, *, flock: bool) -> None:
         gone = LockRange(False, start, end, 0)
         self.locks.give_back(Held(self.handles[handle].inode, flock, owner, gone))

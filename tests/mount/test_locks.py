@@ -240,6 +240,22 @@ def test_a_signal_ends_the_wait_and_nothing_is_held(
         two.must(wait, give_back)
 
 
+SIGNALLED = """
+import ctypes, fcntl, os, signal
+libc = ctypes.CDLL(None)  # the functions of Python would retry
+signal.signal(signal.SIGALRM, lambda *_: None)
+signal.setitimer(signal.ITIMER_REAL, 0.0005, 0.0005)
+files = [os.open(str(number), os.O_RDWR | os.O_CREAT) for number in range(20)]
+results = [libc.flock(one, fcntl.LOCK_EX) for one in files[:10]]
+results += [libc.lockf(one, os.F_LOCK, ctypes.c_long(0)) for one in files[10:]]
+os._exit(results.count(-1))
+"""
+
+
+def test_a_signal_does_not_interrupt_the_request_for_a_free_lock(standing: Standing) -> None:
+    subprocess.run([sys.executable, "-c", SIGNALLED], cwd=standing.pair()[0], check=True)
+
+
 def test_a_killed_waiter_is_not_granted_the_lock(
     standing: Standing, pair: tuple[Locker, Locker]
 ) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Awaitable
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -16,6 +17,7 @@ from ...servers.future import settled
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Caller, Known, LockRange, NewAttributes, Opened
 from ..callers import has_inherited, is_exiting
+from ..dispatch import WaitQueued
 from ..protocol import opcodes as o
 from ..protocol.opcodes import Opcode
 from ..protocol.replies import NO_HANDLE
@@ -238,16 +240,16 @@ class FileHandlers:
         wait = header[OPCODE] == Opcode.SETLKW
         return self._vfs.setlk(handle, owner, lock, wait=wait, flock=flock)
 
+    def lock_wait(self, arguments: Arguments) -> WaitQueued | None:
+        """None if a SETLKW releases a lock, which is never interrupted on a local disk."""
+        handle, owner, start, _, kind, _, _ = arguments
+        if kind == o.F_UNLCK:
+            return None
+        return partial(self._vfs.wait_lock_queued, handle, owner, start)
+
 
 def _raise(error: TideError, _: None) -> Opened:
     raise error
-
-
-def acquires_lock(arguments: Arguments) -> bool:
-    """Whether a SETLKW acquires a lock. Unlocking uses the same opcode, and is never interrupted on
-    a local disk."""
-    _, _, _, _, kind, _, _ = arguments
-    return bool(kind != o.F_UNLCK)
 
 
 def _lock_range(start: int, last: int, kind: int, pid: int) -> LockRange:

@@ -304,3 +304,18 @@ async def test_answered_requests_leave_nothing_for_the_garbage_collector():
                 await ask(TideError(Code.NO_ENTRY, "one"))
                 await ask(refuse())
         assert left(Future, TideError) == []
+
+
+@pytest.mark.parametrize("is_queued", [True, False], ids=["conflict", "silent servers"])
+async def test_a_signal_takes_effect_when_a_lock_request_has_to_wait(autojump_clock, is_queued):
+    async with served() as kernel:
+        queued = trio.Event()
+        kernel.file_system.wait_lock_queued = lambda *_: queued.wait()
+        wanted = kernel.lock(Opcode.SETLKW, F_WRLCK)
+        kernel.interrupt(wanted)
+        await trio.sleep(TIMEOUT_S / 2)
+        assert kernel.replies() == []
+        if is_queued:
+            queued.set()
+        await trio.sleep(TIMEOUT_S / 4 if is_queued else TIMEOUT_S)
+        assert kernel.replies() == [(wanted, errno.EINTR)]

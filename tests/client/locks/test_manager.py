@@ -405,3 +405,22 @@ async def test_data_that_fails_to_flush_at_unlock_is_not_written_later(autojump_
         assert await refused(first.fsync, one, False) is Code.NO_SPACE, "who looks at an unlock?"
         await first.fsync(one, False)
         assert cluster.content(inode) == b""
+
+
+@pytest.mark.parametrize("lock", [fcntl, flock])
+async def test_only_a_request_with_a_conflict_counts_as_queued(autojump_clock, on, lock):
+    queued = []
+
+    async def watch(mount, handle, owner):
+        await mount.wait_lock_queued(handle, owner, 0)
+        queued.append(owner)
+
+    async with on("nfs", "nfs") as (first, second), trio.open_nursery() as nursery:
+        _, one, two = await open_both(first, second)
+        for watched in (first, one, A), (second, two, B), (second, two, C):
+            nursery.start_soon(watch, *watched)
+        await lock(first, one, A, wait=True)
+        nursery.start_soon(partial(lock, second, two, B, wait=True))
+        await trio.sleep(1)
+        assert queued == [B]
+        nursery.cancel_scope.cancel()
