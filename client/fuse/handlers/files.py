@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Awaitable
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -16,6 +17,7 @@ from ...servers.future import settled
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Caller, Known, LockRange, NewAttributes, Opened
 from ..callers import has_inherited, is_exiting
+from ..dispatch import WaitQueued
 from ..protocol import opcodes as o
 from ..protocol.opcodes import Opcode
 from ..protocol.replies import NO_HANDLE
@@ -56,7 +58,7 @@ class FileHandlers:
                 opened = self._passthrough.opened(header, opened)
             except TideError as error:
                 return after(self._vfs.release(opened.handle), _raise, error)
-        self._served.openers[opened.handle] = header[NODEID], header[PID]
+        self._served.openers.opened(opened.handle, header[NODEID], header[PID])
         return self._mappings.opened(header[NODEID], opened, flags, header[PID])
 
     def create(self, header: Header, arguments: Arguments) -> MaybeAwaitable[tuple[Known, Opened]]:
@@ -82,7 +84,7 @@ class FileHandlers:
     ) -> tuple[Known, Opened]:
         flags, name, thread = arguments[0], arguments[4], header[PID]
         known, opened = both if self._passthrough is None else self._passthrough.created(both)
-        self._served.openers[opened.handle] = known.attributes.inode, thread
+        self._served.openers.opened(opened.handle, known.attributes.inode, thread)
         self._served.owners.sent((known.attributes,))
         if recorder.is_on:
             recorder.record_name(known.attributes.inode, header[NODEID], name)
@@ -191,7 +193,7 @@ class FileHandlers:
         handle, _, flags, owner = arguments
         if handle == NO_HANDLE:  # opened by the replayer (`client/notify/gate.py`)
             return None
-        self._served.openers.pop(handle, None)
+        self._served.openers.closed(handle)
         if self._mappings.files:
             self._mappings.released(handle)
         if self._passthrough is not None:
@@ -238,16 +240,16 @@ class FileHandlers:
         wait = header[OPCODE] == Opcode.SETLKW
         return self._vfs.setlk(handle, owner, lock, wait=wait, flock=flock)
 
+    def lock_wait(self, arguments: Arguments) -> WaitQueued | None:
+        """None if a SETLKW releases a lock, which is never interrupted on a local disk."""
+        handle, owner, start, _, kind, _, _ = arguments
+        if kind == o.F_UNLCK:
+            return None
+        return partial(self._vfs.wait_lock_queued, handle, owner, start)
+
 
 def _raise(error: TideError, _: None) -> Opened:
     raise error
-
-
-def acquires_lock(arguments: Arguments) -> bool:
-    """Whether a SETLKW acquires a lock. Unlocking uses the same opcode, and is never interrupted on
-    a local disk."""
-    _, _, _, _, kind, _, _ = arguments
-    return bool(kind != o.F_UNLCK)
 
 
 def _lock_range(start: int, last: int, kind: int, pid: int) -> LockRange:
