@@ -12,7 +12,7 @@ import pytest
 from tidefs.tests.docs.shell import assert_all_succeeded, run_in_shell
 from tidefs.tests.tidy.packages import ROOT
 
-pytestmark = [pytest.mark.mount, pytest.mark.smoke]
+pytestmark = pytest.mark.mount
 
 TUTORIAL = ROOT / "docs" / "tutorial.md"
 BLOCK = re.compile(

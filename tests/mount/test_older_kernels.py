@@ -24,9 +24,8 @@ from tidefs.tests.mount.test_remote_mappings import (  # noqa: F401
     test_a_clean_page_behind_dirty_ones_follows_a_write,
     test_a_mapping_follows_a_write,
 )
-from tidefs.tests.tiers import full
 
-pytestmark = [pytest.mark.mount, pytest.mark.smoke]
+pytestmark = pytest.mark.mount
 
 SINCE_6_6 = InitFlag.DIRECT_IO_ALLOW_MMAP | InitFlag.PASSTHROUGH
 MISSING = {(5, 15): SINCE_6_6 | InitFlag.HAS_EXPIRE_ONLY | InitFlag.INIT_EXT, (6, 1): SINCE_6_6}
@@ -37,7 +36,7 @@ if "mount" in sys.orig_argv:
 """
 
 
-@pytest.fixture(scope="module", params=[full((5, 15)), (6, 1)], ids="{0[0]}.{0[1]}".format)
+@pytest.fixture(scope="module", params=[(5, 15), (6, 1)], ids="{0[0]}.{0[1]}".format)
 def linux(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("mask")
     (directory / "sitecustomize.py").write_text(MASK.format(MISSING[request.param]))
@@ -57,7 +56,7 @@ def standing(sites):
     return Standing(sites.cluster)
 
 
-@pytest.mark.parametrize("site", [*map(full, MODES), "strict+strict"])
+@pytest.mark.parametrize("site", [*MODES, "strict+strict"])
 def test_random_programs(sites, linux, site):
     sites.check(site, random_programs(deep(30)), linux=linux)
 
