@@ -81,8 +81,8 @@ T = TypeVar("T")
 
 _TCP = "tcp:"
 UPGRADE_FIRST = (
-    "not all metaservers run release 0.3 yet: upgrade them first, or use `tidefs cluster replace"
-    " --address` with a metaserver that joined under another machine name"
+    "not all metaservers run release 0.4 or later: upgrade them first, or use `tidefs cluster"
+    " replace --address` with a metaserver that joined under another machine name"
 )
 LOST_AFTER_MS = 2_000
 """A member counts as running if the leader has received a message from it within this time."""

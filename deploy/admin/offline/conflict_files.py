@@ -17,8 +17,6 @@ from typing import TypeVar
 from ....client.coda.disconnected.backlog import QUARANTINE
 from ....client.coda.disconnected.conflicts import Action
 from ....fs.attributes import Kind
-from ....fs.errors import Code, TideError
-from ....fs.linux import rename_noreplace
 from ....fs.messages.base import Message, Request
 from ....fs.messages.mount import (
     ChangeNames,
@@ -61,8 +59,8 @@ class ConflictFiles:
         """Return the absolute path of a located entry, for system calls."""
         return Path(self.mount_point + os.fsdecode(name.path))
 
-    def list_tree(self, top: Located) -> list[Located] | None:
-        """A directory and everything below it, parents first; None from a mount of release 0.3."""
+    def list_tree(self, top: Located) -> list[Located]:
+        """A directory and everything below it, parents first."""
 
         async def work(mount: MountClient) -> list[Located]:
             found = [top]
@@ -73,12 +71,7 @@ class ConflictFiles:
                     found.extend(page.names)
             return found
 
-        try:
-            return with_mount(self.mount_point, work)
-        except TideError as error:
-            if error.code is not Code.UNKNOWN_METHOD:
-                raise
-            return None
+        return with_mount(self.mount_point, work)
 
     def remove_tree(self, tree: list[Located], unchanged: Sequence[Located]) -> None:
         """Remove the result of ``list_tree``. Stop before anything that has changed or moved."""
@@ -102,17 +95,7 @@ class ConflictFiles:
             return
         for name in (one for change in changes for one in (change.source, change.target) if one):
             self._check_may_change(name)
-        if self.call(ChangeNames(list(changes), tuple(unchanged))).is_applied:
-            return
-        for change in changes:
-            source, target = self.path(change.source), change.target
-            if target is not None:
-                (os.replace if target.inode else rename_noreplace)(source, self.path(target))
-            elif change.source.kind == Kind.DIRECTORY:
-                source.rmdir()
-            else:
-                source.unlink()
-        self.sync_parent(changes[-1].source)
+        self.call(ChangeNames(list(changes), tuple(unchanged)))
 
     def _check_may_change(self, name: Located) -> None:
         path = self.path(name)

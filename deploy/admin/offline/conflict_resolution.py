@@ -169,10 +169,7 @@ class Resolution:
         tree, inspected = self._files.list_tree(top), self._inspected
         del self._state
         self._check_unchanged()
-        if tree is None:
-            shutil.rmtree(self._files.path(top))
-        else:
-            self._files.remove_tree(tree, inspected)
+        self._files.remove_tree(tree, inspected)
 
     def _lost_copy(self) -> Failure:
         return self._unresolved(
