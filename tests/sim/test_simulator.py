@@ -20,9 +20,9 @@ def run(*arguments: str) -> "subprocess.CompletedProcess[str]":
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("count", [2, tiers.full(8)])
-def test_some_seeds_pass_twice_with_the_same_trace(count):
-    seeds = deep(count)
+@pytest.mark.full
+def test_some_seeds_pass_twice_with_the_same_trace():
+    seeds = deep(8)
     done = run("--seeds", str(seeds), "--twice-every", "4")
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
     assert f"{seeds} seeds passed" in done.stdout
@@ -31,11 +31,15 @@ def test_some_seeds_pass_twice_with_the_same_trace(count):
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("count", [1, tiers.full(2)])
-def test_seeds_pass_in_every_mode(mode, count):
-    seeds = deep(count)
-    done = run("--mode", mode, "--seeds", str(seeds), "--jobs", "1", "--twice-every", "0")
+@pytest.mark.smoke
+@pytest.mark.parametrize(
+    "mode", [one if one in ("strict", "coda") else tiers.full(one) for one in MODES]
+)
+@pytest.mark.parametrize("part", [0, tiers.full(1)])
+def test_seeds_pass_in_every_mode(mode, part):
+    seeds = deep(1)
+    chosen = "--first", str(1 + part * seeds), "--seeds", str(seeds)
+    done = run("--mode", mode, *chosen, "--jobs", "1", "--twice-every", "0")
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
     assert f"{seeds} seeds passed" in done.stdout
 
