@@ -62,7 +62,7 @@ test: $(READY_TO_TEST)
 	$(PYTEST) --tier=quick $(STATIC_TESTS:%=--ignore=%)
 
 test-readme: $(READY_TO_TEST)
-	$(BIN)/pytest tests/docs/test_readme.py -k root
+	$(BIN)/pytest 'tests/docs/test_readme.py::test_the_readme[root]'
 
 # Debian's rclone is too old, so the programs of conda-forge come first. Each test that passes
 # deletes its directory at once, because the logs of all clusters would take about 30 GiB.
