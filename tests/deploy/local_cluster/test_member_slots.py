@@ -77,7 +77,7 @@ class TestCreation:
 
     def test_interrupted_during_formatting(self, tmp_path, monkeypatch):
         with monkeypatch.context() as patch:
-            patch.setattr(data_directories, "format_directory", crash)
+            patch.setattr(data_directories.data_directory, "format_directory", crash)
             with pytest.raises(CrashError):
                 open_or_create(tmp_path, THREE)
         assert open_or_create(tmp_path, THREE)[1]
