@@ -2,12 +2,24 @@
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from functools import partial
 from types import ModuleType
 from typing import Any, NamedTuple
+from unittest import mock
 
+from . import cluster
 from .cluster import Lies
+from .options import KIB, Timeout
 
 Patched = Callable[[], AbstractContextManager[object]]
+
+ONE_MEMBER = {
+    "members": 1,
+    "timeout": Timeout(400, 1600),
+    "checkpoint_entries": 1_000,
+    "log_segment_bytes": 64 * KIB,
+}
+"""The options of the cheapest metaserver, for defects outside Raft and its storage."""
 
 
 class Mutation(NamedTuple):
@@ -49,6 +61,16 @@ def all_of(*patches: Patched) -> Patched:
             yield
 
     return patched
+
+
+def constants(module: ModuleType, **values: object) -> Patched:
+    """For ``set_up``: other values for constants, such as the shares of a workload's calls."""
+    return lambda: mock.patch.multiple(module, **values)
+
+
+def latency(most_s: float) -> Patched:
+    """For ``set_up``: a slow network, in which races last longer."""
+    return patching(cluster, "Weather", lambda weather: partial(weather, latency_max_s=most_s))
 
 
 def nothing(_before: Any) -> Any:

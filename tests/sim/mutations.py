@@ -5,25 +5,40 @@ method is replaced for as long as a run lasts.
 """
 
 from typing import Any
+from unittest import mock
 
 from tidefs.chunkserver.storage.journal import Done, Journal
 from tidefs.fs.messages.raft import RequestVote
+from tidefs.metaserver.raft import replication
 from tidefs.metaserver.raft.contract import HardState
 from tidefs.metaserver.raft.election import Election
 from tidefs.metaserver.raft.leadership import Leadership
+from tidefs.metaserver.replication.checkpointer import Checkpointer
 from tidefs.metaserver.replication.driver import Driver
 from tidefs.metaserver.state.keys import SLOT
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.storage.store_memory import MemoryStore
 
+from . import nemesis, nemesis_group
 from .cluster import Lies
-from .mutation import Mutation, patching
+from .fault_scripts import restart_after_lost_replies, scripted, two_leaders_replicate_nothing
+from .mutation import (
+    ONE_MEMBER,
+    Mutation,
+    Patched,
+    all_of,
+    constants,
+    latency,
+    nothing_soon,
+    patching,
+)
 from .mutations_disconnection import BROKEN_DISCONNECTION
-from .mutations_locks import BROKEN_LOCKS
+from .mutations_locks import BROKEN_LOCKS, TWO
 from .mutations_mounts import BROKEN_MOUNTS
 from .mutations_sessions import BROKEN_SESSIONS
 from .mutations_silence import BROKEN_SILENCE
 from .options import Timeout
+from .taste import Taste
 from .watched_disk import NEVER, Lie
 
 
@@ -110,25 +125,57 @@ GROUP = {"members": 3, "callers": 3, "clients": 0, "applications": 0, "rivals": 
     **NO_LOCKS,
 }
 """Nothing but metaservers and who asks them."""
+CALLING = GROUP | ONE_MEMBER | {"calls": 20, "think_max_s": 0.2, "pause_max_s": 1.0}
+ELECTING = CALLING | {"members": 3, "timeout": Timeout(150, 600), "one_stays_down": False}
+FULL_CHECKPOINTS = patching(Checkpointer, "_add_changes", nothing_soon)
+QUICK_RESTARTS = constants(nemesis_group, DOWN_MAX_S=0.5)
+
+
+def _only(*operations: str) -> Patched:
+    weights = dict.fromkeys(operations, 1.0)
+    return lambda: mock.patch.object(Taste, "draw", return_value=Taste(weights))
+
 
 MUTATIONS: dict[str, Mutation] = {
-    "metaserver-replies-early": Mutation(Lies(metaserver=late_below("log/", 0.02))),
-    "metaserver-never-syncs": Mutation(Lies(metaserver=late_below("log/", NEVER))),
+    "metaserver-replies-early": Mutation(
+        Lies(metaserver=late_below("log/", 0.02)),
+        options=CALLING | {"faults": ("crash_after_promise",)},
+        set_up=all_of(QUICK_RESTARTS, constants(nemesis_group, BINDING_MESSAGES=("reply",))),
+    ),
+    "metaserver-never-syncs": Mutation(
+        Lies(metaserver=late_below("log/", NEVER)),
+        options=CALLING | {"faults": ("crash_metaserver",)},
+    ),
     "chunkserver-replies-early": Mutation(
         Lies(chunkserver=late_below("chunks/", 10.0)),
-        options={"members": 1, "callers": 0, "clients": 1, "applications": 2, "rivals": 0}
-        | {"chunkservers": 1, "replicas": 1, "faults": ("crash_chunkserver",), **NO_LOCKS},
+        options={
+            **TWO,
+            "clients": 1,
+            "applications": 2,
+            "steps": 30,
+            "faults": ("crash_chunkserver",),
+            "pause_max_s": 3.0,
+        },
     ),
-    "client-closes-early": Mutation(Lies(close_publishes_late=True)),
+    "client-closes-early": Mutation(
+        Lies(close_publishes_late=True),
+        options={**TWO, "mode": "nfs", "applications": 3, "clients": 1, "steps": 40}
+        | {"faults": ("kill_client",)},
+        set_up=all_of(_only("create", "write", "close"), constants(nemesis, LIVES_MIN_S=(0.3,))),
+    ),
     "votes-twice": Mutation(
         patched=patching(Election, "vote_requested", _votes_twice),
-        options=GROUP | {"faults": ("kill_leader", "crash_metaservers", "weather")},
+        options=ELECTING
+        | {"members": 5, "callers": 1, "calls": 8, "think_max_s": 1.0}
+        | {"faults": ("crash_leader",), "pause_max_s": 4.0},
+        set_up=all_of(latency(0.15), QUICK_RESTARTS),
     ),
     "commits-old-terms": Mutation(
         patched=patching(Leadership, "advance_commit_index", _commits_old_terms),
-        options=GROUP
-        | {"pause_max_s": 0.2, "timeout": Timeout(150, 600)}
-        | {"faults": ("crash_new_leader", "crash_new_leader", "kill_leader")},
+        options=ELECTING | {"callers": 5, "think_max_s": 0.3, "calls": 12},
+        set_up=all_of(
+            constants(replication, LOG_BATCH_MAX_ENTRIES=1), scripted(two_leaders_replicate_nothing)
+        ),
     ),
     "votes-before-sync": Mutation(
         Lies(metaserver=late_below("hard_state", NEVER)),
@@ -138,13 +185,14 @@ MUTATIONS: dict[str, Mutation] = {
     ),
     "reads-without-lease": Mutation(
         patched=patching(Driver, "confirm", _reads_without_lease),
-        options=GROUP | {"faults": ("cut_leader", "split_members", "pause")},
+        options=GROUP
+        | {"faults": ("cut_leader", "split_members")}
+        | {"calls": 30, "think_max_s": 0.1, "pause_max_s": 0.5},
     ),
     "forgets-replies": Mutation(
         patched=patching(MemoryStore, "copy_to", _forgets_replies),
-        options=GROUP
-        | {"checkpoint_entries": 10, "kept_state": False}
-        | {"faults": ("crash_metaserver", "crash_leader", "weather")},
+        options=CALLING | {"callers": 6, "calls": 12, "checkpoint_entries": 3, "kept_state": False},
+        set_up=all_of(FULL_CHECKPOINTS, scripted(restart_after_lost_replies)),
     ),
     **BROKEN_DISCONNECTION,
     **BROKEN_LOCKS,

@@ -16,7 +16,8 @@ from tidefs.client.coda.restart import Leftovers
 from tidefs.client.modlog.log import Record, SentBatch
 from tidefs.client.wholefile.publish import BaseVersions
 
-from .mutation import Mutation, all_of, nothing, nothing_soon, patching
+from . import nemesis_disconnection, travellers
+from .mutation import ONE_MEMBER, Mutation, all_of, constants, nothing, nothing_soon, patching
 from .options import WORKERS
 
 
@@ -78,7 +79,7 @@ def _always_equal(_is_equal: Any) -> Any:
 ALONE = {
     **dict.fromkeys(WORKERS, 0),
     "mode": "coda",
-    "members": 1,
+    **ONE_MEMBER,
     "chunkservers": 1,
     "replicas": 1,
     "clients": 1,
@@ -99,6 +100,8 @@ UNPLUGGED = {
 }
 TOGETHER = {**ALONE, "applications": 0, "clients": 2, "travellers": 2}
 AUTHORS = {**ALONE, "applications": 0, "clients": 2, "authors": 2, "think_max_s": 2.0}
+UPDATES_ONLY = constants(travellers, DOINGS=("update",), NAMES=(b"a",), UNIT_BYTES=(12,))
+LONG_OFFLINE = constants(nemesis_disconnection, CUT_OFF_MAX_S=(40.0,))
 
 BROKEN_DISCONNECTION: dict[str, Mutation] = {
     "answers-before-it-logs": Mutation(
@@ -106,10 +109,17 @@ BROKEN_DISCONNECTION: dict[str, Mutation] = {
         options={**TOGETHER, "faults": ("cut_off", "kill_client")},
     ),
     "syncs-no-log": Mutation(
-        patched=patching(DisconnectableServers, "sync", nothing_soon), options=UNPLUGGED
+        patched=patching(DisconnectableServers, "sync", nothing_soon),
+        options={**UNPLUGGED, "faults": ("cut_off", "crash_client")},
+        set_up=all_of(UPDATES_ONLY, LONG_OFFLINE),
     ),
     "believes-torn-files": Mutation(
-        patched=patching(Leftovers, "_was_unsynced", _never), options=UNPLUGGED
+        patched=patching(Leftovers, "_was_unsynced", _never),
+        options={**UNPLUGGED, "steps": 30, "faults": ("lose_power",)},
+        set_up=all_of(
+            UPDATES_ONLY,
+            constants(nemesis_disconnection, WRITES_MAX=(10,)),
+        ),
     ),
     "takes-lost-requests-for-done": Mutation(
         patched=patching(OfflineLog, "add", _logs_what_was_not_sent), options=ALONE
@@ -122,7 +132,8 @@ BROKEN_DISCONNECTION: dict[str, Mutation] = {
     ),
     "ignores-versions": Mutation(
         patched=patching(Draft, "is_changed", _never),
-        options={**TOGETHER, "clients": 3, "travellers": 3, "think_max_s": 0.3, "steps": 60},
+        options={**TOGETHER, "steps": 20},
+        set_up=all_of(UPDATES_ONLY, LONG_OFFLINE),
     ),
     "takes-all-bytes-for-equal": Mutation(
         patched=patching(Uploads, "starts_alike", _always_equal), options=TOGETHER

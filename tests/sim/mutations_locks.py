@@ -16,7 +16,7 @@ from tidefs.metaserver.sessions.session_leases import SessionLeases
 from tidefs.metaserver.state.locks.wait_queue import Arbiter
 from tidefs.metaserver.state.operations import sessions
 
-from .mutation import Mutation, all_of, nothing, nothing_soon, patching
+from .mutation import ONE_MEMBER, Mutation, all_of, nothing, nothing_soon, patching
 
 FOR_EVER_NS = 1 << 62
 
@@ -72,7 +72,7 @@ def _takes_a_turn_unasked(_ensure_lock: Any) -> Any:
 # --- the runs that reveal each mutation --------------------------------------------------------
 
 TWO: Mapping[str, Any] = {
-    "members": 1,
+    **ONE_MEMBER,
     "callers": 0,
     "lock_callers": 0,
     "clients": 2,

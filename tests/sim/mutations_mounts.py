@@ -28,9 +28,10 @@ from tidefs.metaserver.service.requests import Service
 from tidefs.metaserver.sessions.arbiter import GracePeriod
 from tidefs.metaserver.sessions.coherence import Coherence, PendingChange
 
-from . import cluster
+from . import cluster, home_witness, nemesis, witness, witnesses
 from .cluster import Lies
-from .mutation import Mutation, all_of, nothing, nothing_soon, patching
+from .fault_scripts import restart_without_a_client, scripted
+from .mutation import Mutation, all_of, constants, latency, nothing, nothing_soon, patching
 from .mutations_locks import FOR_EVER_NS, TWO
 
 DRIFT_TOO_FAR = 0.25
@@ -168,17 +169,42 @@ def _takes_its_time(send: Any) -> Any:
 
 # --- the runs that reveal each mutation --------------------------------------------------------
 
+
+def _only_the_first_changes(begin: Any) -> Any:
+    def begin_to_look(self: witness.Witness, *arguments: Any) -> None:
+        begin(self, *arguments)
+        self._only_looks, self._keeps_open = not self._is_first, True
+
+    return begin_to_look
+
+
+def _first_file(shared_files: Any) -> Any:
+    return lambda **named: shared_files(**named)[:1]
+
+
+ONE_FILE = patching(witnesses, "shared_files", _first_file)
+ONE_WRITER = all_of(
+    ONE_FILE,
+    patching(witness.Witness, "__init__", _only_the_first_changes),
+    constants(witness, FORGET_IN=0, SYNC_IN=0),
+)
+"""The other witnesses read from their caches, so they continue without the servers."""
+UNSENT_AT_DEATH = all_of(
+    constants(home_witness, LOOKS_ELSEWHERE_IN=0, STRANGE_IN=0),
+    constants(nemesis, LIVES_MIN_S=(1.0,)),
+)
+
 MOUNTS = {**TWO, "mode": "uncached", "steps": 40, "think_max_s": 0.05}
 BYTES = {**MOUNTS, "byte_witnesses": 4}
 ATTRIBUTES = {**MOUNTS, "attribute_witnesses": 4}
 STRICT = {**MOUNTS, "mode": "strict", "name_witnesses": 3, "byte_witnesses": 3}
 STRICT_BYTES = {**BYTES, "mode": "strict"}
 NFS = {**MOUNTS, "mode": "nfs", "visitors": 4, "think_max_s": 0.3}
-HOMES = {**TWO, "mode": "strict", "home_witnesses": 4, "steps": 120, "think_max_s": 0.3}
+HOMES = {**TWO, "mode": "strict", "home_witnesses": 2, "steps": 40, "think_max_s": 0.3}
 DYING = {**HOMES, "faults": ("kill_client",), "pause_max_s": 6.0}
 MAPPINGS = {**TWO, "mode": "strict", "mappers": 6, "steps": 10, "think_max_s": 0.01}
 CUT_OFF = {"faults": ("strand_client",), "think_max_s": 1.0, "pause_max_s": 2.0}
-LOSING_LEADERS = {"members": 3, "faults": ("kill_leader", "cut_leader"), "think_max_s": 0.3}
+READERS = {**STRICT_BYTES, "clients": 4}
 
 BROKEN_MOUNTS: dict[str, Mutation] = {
     "reads-its-cache": Mutation(
@@ -189,7 +215,8 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
     ),
     "shows-its-own": Mutation(
         patched=patching(Reader, "read_through", _shows_its_own),
-        options={**BYTES, "faults": ("weather", "slow_disk"), "pause_max_s": 0.3},
+        options={**BYTES, "steps": 12, "think_max_s": 0.03},
+        set_up=all_of(ONE_FILE, constants(cluster, DISK_LATENCY_S=0.02)),
     ),
     "believes-attributes": Mutation(
         patched=patching(InodeAttributes, "getattr", _believes_attributes), options=ATTRIBUTES
@@ -211,7 +238,8 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
     ),
     "believes-after-its-lease": Mutation(
         patched=patching(AttributesCache, "__init__", _lease_for_ever),
-        options={**STRICT, **CUT_OFF},
+        options={**READERS, **CUT_OFF},
+        set_up=ONE_WRITER,
     ),
     "clocks-drift-too-far": Mutation(
         patched=patching(cluster, "draw_drift", _drifts_too_far), options={**STRICT, **CUT_OFF}
@@ -228,7 +256,8 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
         patched=all_of(
             patching(Coherence, "is_free", _consents), patching(Coherence, "end", _recalls_late)
         ),
-        options={**STRICT, "faults": ("weather",), "pause_max_s": 0.3, "think_max_s": 0.01},
+        options=READERS,
+        set_up=all_of(ONE_WRITER, latency(0.05)),
     ),
     "forgets-who-goes": Mutation(
         patched=patching(Service, "disconnected", _forgets_who_goes),
@@ -239,14 +268,20 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
             patching(GracePeriod, "others_may_have_leases", _awaits_nobody),
             patching(GracePeriod, "others_may_have_changes", _awaits_nobody),
         ),
-        options={**STRICT, **LOSING_LEADERS},
+        options={**READERS, "clients": 2, "think_max_s": 0.2},
+        set_up=all_of(ONE_WRITER, scripted(restart_without_a_client)),
     ),
-    "syncs-nothing": Mutation(patched=patching(Directories, "_sync", nothing), options=DYING),
+    "syncs-nothing": Mutation(
+        patched=patching(Directories, "_sync", nothing),
+        options=DYING,
+        set_up=all_of(UNSENT_AT_DEATH, constants(witness, SYNC_IN=0.5)),
+    ),
     "tells-bytes-first": Mutation(
         patched=all_of(
             patching(WriteBackLog, "next_batch", _bytes_first),
             patching(WriteBack, "_send", _takes_its_time),
         ),
         options=DYING,
+        set_up=all_of(UNSENT_AT_DEATH, constants(witness, SYNC_IN=0)),
     ),
 }

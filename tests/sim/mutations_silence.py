@@ -16,8 +16,9 @@ from tidefs.fs.messages.meta import Open, SetAttributes
 from tidefs.metaserver.replication.upgrade import Upgrade
 from tidefs.metaserver.sessions.coherence import AppendHolders
 
+from . import mail
 from .admin import Admin
-from .mutation import Mutation, all_of, nothing, nothing_soon, patching
+from .mutation import Mutation, all_of, constants, nothing, nothing_soon, patching
 from .mutations_locks import APPENDING, TWO
 
 
@@ -117,7 +118,8 @@ BROKEN_SILENCE: dict[str, Mutation] = {
     "syncs-folders-without-a-word": Mutation(
         patched=patching(Directories, "fsyncdir", _syncs_what_it_can),
         options={**MAIL, "mode": "strict", "mailers": 2, "think_max_s": 2.0}
-        | {"faults": ("freeze_client",), "pause_max_s": 3.0},
+        | {"faults": ("freeze_client",), "pause_max_s": 3.0, "steps": 12},
+        set_up=constants(mail, DOINGS=("take_numbers",)),
     ),
     "counts-turns-as-openings": Mutation(
         patched=all_of(
@@ -132,6 +134,7 @@ BROKEN_SILENCE: dict[str, Mutation] = {
             patching(Appender, "set_attributes", _truncates_at_once),
             patching(AppendHolders, "excludes", nothing),
         ),
-        options={**APPENDING, "mode": "nfs", "logs_emptied": True, "steps": 30},
+        options={**APPENDING, "mode": "nfs", "logs_emptied": True, "steps": 4}
+        | {"clients": 3, "appenders": 3, "think_max_s": 0.01},
     ),
 }

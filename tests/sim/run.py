@@ -74,7 +74,9 @@ def main(
     if worker:
         tune_memory()
         for line in sys.stdin:
-            click.echo(json.dumps(_run(int(line), how, None).to_plain()))
+            number, _, fields = line.partition(" ")  # fields of How can follow, as JSON
+            outcome = _run(int(number), how._replace(**json.loads(fields or "{}")), None)
+            click.echo(json.dumps(outcome.to_plain()))
         return
     if trace is not None and seed is not None:
         outcome = _run(seed, how, trace)

@@ -99,6 +99,8 @@ class Scenario:
         self._ledger = Ledger(clocks_jump="jump_clock" in options.faults)
         self.excuses = ExcuseLedger()
         self.ended_s = 0.0
+        self.explains = True
+        """Whether to search for a minimal counterexample, which can cost more than the run."""
 
     async def run(self) -> None:
         """Run all phases; raise on a violation."""
@@ -394,6 +396,8 @@ class Scenario:
         if self._ledger.missed:
             raise ViolationError("\n".join(each.text for each in self._ledger.missed))
         if verdict is Verdict.VIOLATION:
+            if not self.explains:
+                raise ViolationError("the history is not linearizable")
             least = lives.least(operations) if may_lose else operations
             shown = least if judge(least) is Verdict.VIOLATION else operations
             why = explain([*taken_apart(shown, self._options), *visits], tree())

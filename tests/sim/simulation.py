@@ -79,6 +79,7 @@ class How(NamedTuple):
     changes: str | None = None
     mutation: str | None = None
     control: bool = False
+    explains: bool = True
 
 
 def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
@@ -94,6 +95,7 @@ def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
     root.addHandler(log)
     watch = GroupWatch(trace)
     scenario = Scenario(seed, options, chance, trace, watch, broken.lies)
+    scenario.explains = how.explains
     violation = ""
     try:
         with observed(watch), broken.set_up(), broken.patched():

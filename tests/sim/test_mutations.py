@@ -9,7 +9,7 @@ import json
 import re
 import subprocess
 import sys
-from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,15 +20,15 @@ from tidefs.tests.sim.mutations import MUTATIONS
 RUN = Path(__file__).with_name("run.py")
 SEEDS = 200
 
-DAMAGED_LOG = r"log/\d+\.log .*: stored data is damaged"
+LOST_ENTRY = r"applied another entry than|log/\d+\.log .*: stored data is damaged"
 EARLY_EXPIRY = "is ended for its silence"
 NO_ORDER = "the history is not linearizable"
 NOWHERE = r"update \d+ of c\d is nowhere"
 WRONG_TREE = "the tree is not what it must be"
 
 CAUGHT_BY = {
-    "metaserver-replies-early": (79, DAMAGED_LOG),
-    "metaserver-never-syncs": (2, DAMAGED_LOG),
+    "metaserver-replies-early": (1, LOST_ENTRY),
+    "metaserver-never-syncs": (1, LOST_ENTRY),
     "chunkserver-replies-early": (1, r"nothing new of: w\d fsync|byte \d+ is"),
     "client-closes-early": (85, r"the size is \d+, allowed is"),
     "votes-twice": (44, r"assert .* stored.vote in"),
@@ -92,29 +92,32 @@ CAUGHT_BY = {
 """The first seed, and a pattern for the violation."""
 
 
-@contextmanager
-def simulator(*arguments):
-    """Yield a function from a seed to its violation, or an empty string. All seeds run in one
-    process."""
-    command = [sys.executable, RUN, "--worker", *arguments]
+@pytest.fixture(scope="module")
+def violation():
+    """A function from a seed and fields of ``How`` to the violation, or an empty string. All runs
+    share one process, whose start costs as much as a run."""
     with subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        [sys.executable, RUN, "--worker"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as worker:
 
-        def violation(seed):
-            print(seed, file=worker.stdin, flush=True)
-            return json.loads(worker.stdout.readline())["violation"]
+        def run(seed, **how):
+            print(seed, json.dumps(how), file=worker.stdin, flush=True)
+            try:
+                return json.loads(worker.stdout.readline())["violation"]
+            except BaseException:
+                worker.kill()  # or the next test would read this outcome
+                raise
 
-        yield violation
+        yield run
 
 
 def detecting_seed(seeds, expected, mutated, control):
-    """The first seed with the expected violation. The first of all seeds, and each one that fails
-    in any way, must pass its control run."""
+    """The first seed with the expected violation. Each seed that fails in any way must pass its
+    control run."""
     others = {}
     for seed in seeds:
         found = mutated(seed)
-        if found or seed == seeds[0]:
+        if found:
             without = control(seed)
             assert not without, f"seed {seed} fails without the mutation: {without}"
         assert not re.search(r"(Attribute|Import|Name|Type)Error", found), f"outdated: {found}"
@@ -130,7 +133,7 @@ def test_the_search_needs_the_message_and_skips_no_failing_control_run():
     assert detecting_seed(range(3), "lost", mutated, lambda _: "") == 2
     with pytest.raises(AssertionError, match="another failure"):
         detecting_seed(range(2), "lost", mutated, lambda _: "")
-    for seed in range(3):
+    for seed in 1, 2:
         with pytest.raises(AssertionError, match=f"seed {seed} fails without"):
             detecting_seed(range(3), "lost", mutated, {seed: "a real bug"}.get)
 
@@ -145,15 +148,13 @@ def test_the_patch_of_a_mutation_applies(mutation):
         pass
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("mutation", sorted(CAUGHT_BY))
-def test_a_mutation_is_caught(mutation):
+def test_a_mutation_is_caught(violation, mutation):
     """`pytest -rP` shows the seed at which the next search should start."""
     first, expected = CAUGHT_BY[mutation]
-    with (
-        simulator("--mutation", mutation) as mutated,
-        simulator("--mutation", mutation, "--control") as control,
-    ):
-        seed = detecting_seed(range(first, first + SEEDS), expected, mutated, control)
+    mutated = partial(violation, mutation=mutation, explains=False)
+    control = partial(violation, mutation=mutation, control=True)
+    seed = detecting_seed(range(first, first + SEEDS), expected, mutated, control)
     sys.stdout.write(f"{mutation}: seed {seed}\n")

@@ -1,0 +1,69 @@
+"""Fixed sequences of faults, for the set-up of mutations that random faults rarely reveal. The
+workloads and the checks are those of any other run."""
+
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
+
+import trio
+
+from .cluster import Cluster, Process
+from .mutation import Patched, patching
+from .nemesis import Nemesis
+from .network import Weather
+
+WARM_UP_S = 1.0
+
+
+def scripted(script: Callable[[Cluster], Awaitable[None]]) -> Patched:
+    """Replace the random faults. A script must undo its faults even if it is cancelled."""
+
+    async def run(nemesis: Nemesis) -> None:
+        await trio.sleep(WARM_UP_S)
+        await script(nemesis._cluster)
+
+    return patching(Nemesis, "run_forever", lambda _: run)
+
+
+@contextmanager
+def _muted(cluster: Cluster, sender: Process, receivers: Iterable[Process]) -> Iterator[None]:
+    links = [(sender.host, one.host) for one in receivers if one is not sender]
+    cluster.trace.note("fault", f"mute {links}")
+    for link in links:
+        cluster.network.block(*link, hold=False)
+    try:
+        yield
+    finally:
+        for link in links:
+            cluster.network.open(*link)
+
+
+async def two_leaders_replicate_nothing(cluster: Cluster) -> None:
+    """Figure 8 of the Raft paper: the first leader returns, and the second has a newer entry."""
+    members, elected = cluster.metaservers, trio.Event()
+    cluster.watch.on_leader = lambda _: elected.set()
+    cluster.network.weather = Weather(scatter=1.0)  # each Append gets its own reply
+    first = cluster.leader()
+    with _muted(cluster, first, members):
+        await elected.wait()
+    second = cluster.leader()
+    with _muted(cluster, second, members), _muted(cluster, first, [second]):
+        await trio.sleep(5.0)
+
+
+async def restart_after_lost_replies(cluster: Cluster) -> None:
+    """The callers repeat requests that the only metaserver has applied before its restart."""
+    (member,) = cluster.metaservers
+    with _muted(cluster, member, cluster.callers):
+        await trio.sleep(2.0)
+        member.stop(machine=False)
+        member.start()
+
+
+async def restart_without_a_client(cluster: Cluster) -> None:
+    """The last client notices nothing of the restart of the only metaserver."""
+    (member,) = cluster.metaservers
+    client = cluster.clients[-1]
+    with _muted(cluster, member, [client]), _muted(cluster, client, [member]):
+        member.stop(machine=True)
+        member.start()
+        await trio.sleep(4.0)
