@@ -3,12 +3,16 @@ workloads and the checks are those of any other run."""
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
+from typing import Any
 
 import trio
+from tidefs.fs.limits import SESSION_LEASE_MS
 
 from .cluster import Cluster, Process
+from .mail import Mailer
 from .mutation import Patched, patching
 from .nemesis import Nemesis
+from .nemesis_base import Faults
 from .network import Weather
 
 WARM_UP_S = 1.0
@@ -67,3 +71,35 @@ async def restart_without_a_client(cluster: Cluster) -> None:
         member.stop(machine=True)
         member.start()
         await trio.sleep(4.0)
+
+
+async def power_loss_soon_offline(cluster: Cluster) -> None:
+    """The only client loses power during its first offline changes of files that the servers
+    have."""
+    (client,) = cluster.clients
+    await trio.sleep(5.0)
+    with _muted(cluster, client, cluster.servers()):
+        servers = cluster.mounts[client.host].disconnection.servers
+        while not servers.emulates:  # noqa: ASYNC110 - the mount tells nobody
+            await trio.sleep(0.1)
+        await trio.sleep(0.9)
+        client.stop(machine=True)
+
+
+def expiring_before_the_sync(wait: Any) -> Any:
+    """For ``Mailer._wait``: the first mount with an unsent name loses its session, and has a new
+    one before the mailer continues."""
+
+    async def wait_through_an_expiry(mailer: Mailer, most_s: float) -> None:
+        cluster = mailer._cluster
+        if cluster.conditions.isolations or not mailer.user.vfs.core.write_back.is_any:
+            await wait(mailer, most_s)
+            return
+        client = cluster.clients[mailer._number]
+        repaired = Faults(cluster, "")._isolating(client.host)
+        with _muted(cluster, client, cluster.metaservers):
+            await trio.sleep(2 * SESSION_LEASE_MS / 1000)
+        repaired()
+        await trio.sleep(SESSION_LEASE_MS / 1000)
+
+    return wait_through_an_expiry

@@ -154,8 +154,9 @@ MUTATIONS: dict[str, Mutation] = {
             "applications": 2,
             "steps": 30,
             "faults": ("crash_chunkserver",),
-            "pause_max_s": 3.0,
+            "pause_max_s": 2.0,
         },
+        set_up=_only("create", "write", "fsync", "close"),
     ),
     "client-closes-early": Mutation(
         Lies(close_publishes_late=True),

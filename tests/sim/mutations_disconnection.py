@@ -17,6 +17,7 @@ from tidefs.client.modlog.log import Record, SentBatch
 from tidefs.client.wholefile.publish import BaseVersions
 
 from . import nemesis_disconnection, travellers
+from .fault_scripts import power_loss_soon_offline, scripted
 from .mutation import ONE_MEMBER, Mutation, all_of, constants, nothing, nothing_soon, patching
 from .options import WORKERS
 
@@ -110,15 +111,20 @@ BROKEN_DISCONNECTION: dict[str, Mutation] = {
     ),
     "syncs-no-log": Mutation(
         patched=patching(DisconnectableServers, "sync", nothing_soon),
-        options={**UNPLUGGED, "faults": ("cut_off", "crash_client")},
-        set_up=all_of(UPDATES_ONLY, LONG_OFFLINE),
+        options={**UNPLUGGED, "steps": 40, "faults": ("cut_off", "crash_client")},
+        set_up=all_of(
+            UPDATES_ONLY,
+            constants(travellers, DOINGS=("update", "replace")),
+            constants(nemesis_disconnection, CUT_OFF_MAX_S=(200.0,)),
+        ),
     ),
     "believes-torn-files": Mutation(
         patched=patching(Leftovers, "_was_unsynced", _never),
-        options={**UNPLUGGED, "steps": 30, "faults": ("lose_power",)},
+        options={**UNPLUGGED, "steps": 40},
         set_up=all_of(
-            UPDATES_ONLY,
-            constants(nemesis_disconnection, WRITES_MAX=(10,)),
+            constants(travellers, DOINGS=("update",), UNIT_BYTES=(12,)),
+            patching(travellers.Traveller, "_sync", nothing_soon),
+            scripted(power_loss_soon_offline),
         ),
     ),
     "takes-lost-requests-for-done": Mutation(

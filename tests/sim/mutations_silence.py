@@ -18,6 +18,7 @@ from tidefs.metaserver.sessions.coherence import AppendHolders
 
 from . import mail
 from .admin import Admin
+from .fault_scripts import expiring_before_the_sync
 from .mutation import Mutation, all_of, constants, nothing, nothing_soon, patching
 from .mutations_locks import APPENDING, TWO
 
@@ -117,9 +118,11 @@ BROKEN_SILENCE: dict[str, Mutation] = {
     ),
     "syncs-folders-without-a-word": Mutation(
         patched=patching(Directories, "fsyncdir", _syncs_what_it_can),
-        options={**MAIL, "mode": "strict", "mailers": 2, "think_max_s": 2.0}
-        | {"faults": ("freeze_client",), "pause_max_s": 3.0, "steps": 12},
-        set_up=constants(mail, DOINGS=("take_numbers",)),
+        options={**MAIL, "mode": "strict", "mailers": 2, "think_max_s": 5.0, "steps": 7},
+        set_up=all_of(
+            constants(mail, DOINGS=("take_numbers",)),
+            patching(mail.Mailer, "_wait", expiring_before_the_sync),
+        ),
     ),
     "counts-turns-as-openings": Mutation(
         patched=all_of(
