@@ -16,8 +16,10 @@ from tidefs.fs.messages.meta import Open, SetAttributes
 from tidefs.metaserver.replication.upgrade import Upgrade
 from tidefs.metaserver.sessions.coherence import AppendHolders
 
+from . import mail
 from .admin import Admin
-from .mutation import Mutation, all_of, nothing, nothing_soon, patching
+from .fault_scripts import expiring_before_the_sync
+from .mutation import Mutation, all_of, constants, nothing, nothing_soon, patching
 from .mutations_locks import APPENDING, TWO
 
 
@@ -116,8 +118,11 @@ BROKEN_SILENCE: dict[str, Mutation] = {
     ),
     "syncs-folders-without-a-word": Mutation(
         patched=patching(Directories, "fsyncdir", _syncs_what_it_can),
-        options={**MAIL, "mode": "strict", "mailers": 2, "think_max_s": 2.0}
-        | {"faults": ("freeze_client",), "pause_max_s": 3.0},
+        options={**MAIL, "mode": "strict", "mailers": 2, "think_max_s": 5.0, "steps": 7},
+        set_up=all_of(
+            constants(mail, DOINGS=("take_numbers",)),
+            patching(mail.Mailer, "_wait", expiring_before_the_sync),
+        ),
     ),
     "counts-turns-as-openings": Mutation(
         patched=all_of(
@@ -132,6 +137,7 @@ BROKEN_SILENCE: dict[str, Mutation] = {
             patching(Appender, "set_attributes", _truncates_at_once),
             patching(AppendHolders, "excludes", nothing),
         ),
-        options={**APPENDING, "mode": "nfs", "logs_emptied": True, "steps": 30},
+        options={**APPENDING, "mode": "nfs", "logs_emptied": True, "steps": 4}
+        | {"clients": 3, "appenders": 3, "think_max_s": 0.01},
     ),
 }

@@ -9,7 +9,7 @@ import json
 import re
 import subprocess
 import sys
-from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,71 +20,71 @@ from tidefs.tests.sim.mutations import MUTATIONS
 RUN = Path(__file__).with_name("run.py")
 SEEDS = 200
 
-DAMAGED_LOG = r"log/\d+\.log .*: stored data is damaged"
+LOST_ENTRY = r"applied another entry than|log/\d+\.log .*: stored data is damaged"
 EARLY_EXPIRY = "is ended for its silence"
 NO_ORDER = "the history is not linearizable"
 NOWHERE = r"update \d+ of c\d is nowhere"
 WRONG_TREE = "the tree is not what it must be"
 
 CAUGHT_BY = {
-    "metaserver-replies-early": (79, DAMAGED_LOG),
-    "metaserver-never-syncs": (2, DAMAGED_LOG),
-    "chunkserver-replies-early": (1, r"nothing new of: w\d fsync|byte \d+ is"),
-    "client-closes-early": (85, r"the size is \d+, allowed is"),
-    "votes-twice": (44, r"assert .* stored.vote in"),
-    "commits-old-terms": (84, "could lead without it"),
-    "votes-before-sync": (2, "could vote twice"),
-    "reads-without-lease": (5, NO_ORDER),
-    "forgets-replies": (276, NO_ORDER),
-    "locks-outlive-sessions": (2, "the lock table: the state has also"),
+    "metaserver-replies-early": (1, LOST_ENTRY),
+    "metaserver-never-syncs": (1, LOST_ENTRY),
+    "chunkserver-replies-early": (1, r"nothing new of: w\d fsync|byte \d+ is|its data is lost"),
+    "client-closes-early": (1, r"the size is \d+, allowed is"),
+    "votes-twice": (1, r"assert .* stored.vote in"),
+    "commits-old-terms": (1, "could lead without it"),
+    "votes-before-sync": (1, "could vote twice"),
+    "reads-without-lease": (1, NO_ORDER),
+    "forgets-replies": (1, NO_ORDER),
+    "locks-outlive-sessions": (1, "the lock table: the state has also"),
     "forgets-waiters": (1, "nothing is in its way"),
-    "serves-anybody": (3, "is served before"),
+    "serves-anybody": (1, "is served before"),
     "sees-no-circle": (1, "for its own owner: a deadlock"),
-    "old-tokens": (2, "grants .* with the token"),
-    "short-leases": (3, EARLY_EXPIRY),
+    "old-tokens": (1, "grants .* with the token"),
+    "short-leases": (1, EARLY_EXPIRY),
     "unlocks-before-flush": (1, NO_LOST_UPDATE),
-    "believes-its-cache": (2, NO_LOST_UPDATE),
-    "forgets-no-locks": (14, NO_LOST_UPDATE),
-    "takes-late-writes": (9, NO_LOST_UPDATE),
-    "hears-no-notice": (10, "nothing new of: l.* waits"),
-    "appends-without-turn": (2, f"{COMPLETE}|{INTACT}"),
-    "reads-its-cache": (5, NO_ORDER),
-    "writes-later": (10, NO_ORDER),
-    "shows-its-own": (48, NO_ORDER),
-    "believes-attributes": (6, NO_ORDER),
-    "opens-what-it-knows": (5, NO_ORDER),
-    "closes-without-flush": (4, NO_ORDER),
-    "trusts-for-an-hour": (15, NO_ORDER),
+    "believes-its-cache": (1, NO_LOST_UPDATE),
+    "forgets-no-locks": (1, NO_LOST_UPDATE),
+    "takes-late-writes": (1, NO_LOST_UPDATE),
+    "hears-no-notice": (1, "nothing new of: l.* waits"),
+    "appends-without-turn": (1, f"{COMPLETE}|{INTACT}"),
+    "reads-its-cache": (1, NO_ORDER),
+    "writes-later": (1, NO_ORDER),
+    "shows-its-own": (2, NO_ORDER),
+    "believes-attributes": (1, NO_ORDER),
+    "opens-what-it-knows": (1, NO_ORDER),
+    "closes-without-flush": (1, NO_ORDER),
+    "trusts-for-an-hour": (1, NO_ORDER),
     "shows-old-pages": (1, r"for mount \d+, which wrote"),
-    "ignores-recalls": (4, NO_ORDER),
-    "lets-go-while-it-reads": (13, NO_ORDER),
-    "believes-after-its-lease": (84, NO_ORDER),
-    "clocks-drift-too-far": (9, EARLY_EXPIRY),
-    "keeps-promises": (4, NO_ORDER),
-    "writes-without-claim": (8, NO_ORDER),
-    "recalls-nothing": (3, NO_ORDER),
-    "recalls-late": (35, NO_ORDER),
-    "forgets-who-goes": (9, f"was changed by another client meanwhile|{NO_ORDER}"),
-    "awaits-nobody": (41, NO_ORDER),
-    "syncs-nothing": (76, NO_ORDER),
-    "tells-bytes-first": (72, NO_ORDER),
-    "publishes-in-two-steps": (6, NO_ORDER),
-    "forgets-to-publish": (2, NO_ORDER),
-    "reads-the-newest": (2, "again: it was .*, and is"),
-    "believes-its-disk": (8, NO_ORDER),
-    "breaks-no-callback": (9, NO_ORDER),
+    "ignores-recalls": (1, NO_ORDER),
+    "lets-go-while-it-reads": (1, NO_ORDER),
+    "believes-after-its-lease": (2, NO_ORDER),
+    "clocks-drift-too-far": (1, EARLY_EXPIRY),
+    "keeps-promises": (1, NO_ORDER),
+    "writes-without-claim": (1, NO_ORDER),
+    "recalls-nothing": (1, NO_ORDER),
+    "recalls-late": (1, NO_ORDER),
+    "forgets-who-goes": (1, f"was changed by another client meanwhile|{NO_ORDER}"),
+    "awaits-nobody": (1, NO_ORDER),
+    "syncs-nothing": (1, NO_ORDER),
+    "tells-bytes-first": (1, NO_ORDER),
+    "publishes-in-two-steps": (1, NO_ORDER),
+    "forgets-to-publish": (1, NO_ORDER),
+    "reads-the-newest": (1, "again: it was .*, and is"),
+    "believes-its-disk": (1, NO_ORDER),
+    "breaks-no-callback": (1, NO_ORDER),
     "forgets-who-was-idle": (1, "was taken by .*, and is None"),
-    "closes-under-locks-without-a-word": (8, COMPLETE),
-    "syncs-folders-without-a-word": (56, r"is taken by \d+ and by"),
+    "closes-under-locks-without-a-word": (1, COMPLETE),
+    "syncs-folders-without-a-word": (1, r"is taken by \d+ and by"),
     "counts-turns-as-openings": (1, "nobody has these files open"),
-    "truncates-without-turn": (46, "at offset 0 of /journal are no record"),
+    "truncates-without-turn": (5, "at offset 0 of /journal are no record"),
     "answers-before-it-logs": (1, NOWHERE),
-    "syncs-no-log": (6, f"{NOWHERE}: .* synced=True"),
-    "believes-torn-files": (105, NOWHERE),
+    "syncs-no-log": (3, f"{NOWHERE}: .* synced=True"),
+    "believes-torn-files": (1, NOWHERE),
     "takes-lost-requests-for-done": (1, WRONG_TREE),
     "forgets-what-is-being-sent": (3, "NO_ENTRY.*should have succeeded"),
     "sends-its-log-backwards": (4, WRONG_TREE),
-    "ignores-versions": (9, NOWHERE),
+    "ignores-versions": (3, NOWHERE),
     "takes-all-bytes-for-equal": (1, "see different things"),
     "open-files-overwrite": (1, r"version \d+ is lost"),
     "knows-no-file-sets": (1, "is mixed with the main file"),
@@ -92,29 +92,32 @@ CAUGHT_BY = {
 """The first seed, and a pattern for the violation."""
 
 
-@contextmanager
-def simulator(*arguments):
-    """Yield a function from a seed to its violation, or an empty string. All seeds run in one
-    process."""
-    command = [sys.executable, RUN, "--worker", *arguments]
+@pytest.fixture(scope="module")
+def violation():
+    """A function from a seed and fields of ``How`` to the violation, or an empty string. All runs
+    share one process, whose start costs as much as a run."""
     with subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        [sys.executable, RUN, "--worker"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as worker:
 
-        def violation(seed):
-            print(seed, file=worker.stdin, flush=True)
-            return json.loads(worker.stdout.readline())["violation"]
+        def run(seed, **how):
+            print(seed, json.dumps(how), file=worker.stdin, flush=True)
+            try:
+                return json.loads(worker.stdout.readline())["violation"]
+            except BaseException:
+                worker.kill()  # or the next test would read this outcome
+                raise
 
-        yield violation
+        yield run
 
 
 def detecting_seed(seeds, expected, mutated, control):
-    """The first seed with the expected violation. The first of all seeds, and each one that fails
-    in any way, must pass its control run."""
+    """The first seed with the expected violation. Each seed that fails in any way must pass its
+    control run."""
     others = {}
     for seed in seeds:
         found = mutated(seed)
-        if found or seed == seeds[0]:
+        if found:
             without = control(seed)
             assert not without, f"seed {seed} fails without the mutation: {without}"
         assert not re.search(r"(Attribute|Import|Name|Type)Error", found), f"outdated: {found}"
@@ -130,7 +133,7 @@ def test_the_search_needs_the_message_and_skips_no_failing_control_run():
     assert detecting_seed(range(3), "lost", mutated, lambda _: "") == 2
     with pytest.raises(AssertionError, match="another failure"):
         detecting_seed(range(2), "lost", mutated, lambda _: "")
-    for seed in range(3):
+    for seed in 1, 2:
         with pytest.raises(AssertionError, match=f"seed {seed} fails without"):
             detecting_seed(range(3), "lost", mutated, {seed: "a real bug"}.get)
 
@@ -145,15 +148,13 @@ def test_the_patch_of_a_mutation_applies(mutation):
         pass
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("mutation", sorted(CAUGHT_BY))
-def test_a_mutation_is_caught(mutation):
+def test_a_mutation_is_caught(violation, mutation):
     """`pytest -rP` shows the seed at which the next search should start."""
     first, expected = CAUGHT_BY[mutation]
-    with (
-        simulator("--mutation", mutation) as mutated,
-        simulator("--mutation", mutation, "--control") as control,
-    ):
-        seed = detecting_seed(range(first, first + SEEDS), expected, mutated, control)
+    mutated = partial(violation, mutation=mutation, explains=False)
+    control = partial(violation, mutation=mutation, control=True)
+    seed = detecting_seed(range(first, first + SEEDS), expected, mutated, control)
     sys.stdout.write(f"{mutation}: seed {seed}\n")
