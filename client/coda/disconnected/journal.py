@@ -33,9 +33,10 @@ from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file, temporary_path
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from . import records
+from .backlog import QUARANTINE
 from .conflicts import Conflict
 from .frames import FIRST_LINE, START, FrameFile, Mark, Writes, chain
-from .salvage import QUARANTINE, quarantine_path, written_from
+from .salvage import quarantine_path, written_from
 
 log = logging.getLogger(__name__)
 

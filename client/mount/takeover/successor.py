@@ -23,19 +23,20 @@ from ....fs.messages.access import OWNER
 from ....fs.messages.meta import KeepAlive
 from ....fs.ports import Ports
 from ....fs.process.identity import LOCK
-from ...client import OFFLINE_AFTER_MS, Identity, new_meta
+from ...client import Identity, new_meta
 from ...fuse import mountinfo
 from ...fuse import takeover as driver_takeover
 from ...fuse.callers import can_inspect_all, pid_namespace, use_processes_in
 from ...fuse.kernel_driver import KernelDriver
 from ...fuse.logged_device import AccessSink
 from ...modes import mode_named
-from ...options import DriverName
+from ...options import OFFLINE_AFTER_MS, DriverName
 from ...takeover_record import InotifyRecord, MountRecord
 from ...wholefile.cache_dir import LockedDirectory, directory_of
 from ...wholefile.takeover import sessions_of
 from .. import sd_notify, status_file
 from ..clients import Clients
+from ..point import own_mount_on
 from ..request import MountRequest, TakenOver, Takeover
 from . import clients as clients_takeover
 from .channel import (
@@ -257,22 +258,6 @@ async def contact(request: MountRequest, takeover: Takeover, closing: ExitStack)
 def _close_all(descriptors: dict[str, int]) -> None:
     for descriptor in descriptors.values():
         os.close(descriptor)
-
-
-def own_mount_on(path: str) -> mountinfo.Mount:
-    """The mount on ``path``. TideError unless it is a TideFS mount of this user."""
-    point, mount = mountinfo.find(path)
-    if mount is None:
-        raise TideError(Code.INVALID, "nothing is mounted there: mount without --takeover")
-    if not mount.is_tidefs:
-        raise TideError(Code.INVALID, f"{point} is a mount of {mount.type}, not of TideFS")
-    if mount.owner != os.geteuid():
-        raise TideError(
-            Code.NOT_PERMITTED,
-            f"user {mount.owner} has mounted it: run the takeover as that user, whose credentials"
-            " and cache the mount uses",
-        )
-    return mount
 
 
 def _sockets_of(mount: mountinfo.Mount) -> list[Path]:
