@@ -35,7 +35,6 @@ class Case(NamedTuple):
     remote: tuple
     fault: str = ""
     at: int = 0
-    is_atomic: bool = True
     is_stepwise: bool = False
 
 
@@ -109,7 +108,6 @@ async def run(case):
     servers = Servers(pairs, session)
     laptop = Cache(servers, journal)
     local, remote = Side("local", laptop, case), Side("remote", servers, case)
-    servers.cluster_version -= not case.is_atomic
     servers.kill_at = case.fault.startswith("killed") and (case.at, case.fault.endswith("after"))
 
     def call_late():
@@ -178,7 +176,7 @@ def _refusing(case, servers):
     steps, refused = [], []
 
     def refusing(tables, request, payload):
-        if code and not (case.is_atomic and tables is servers.tables):  # else it was rehearsed
+        if code and tables is not servers.tables:  # else it was rehearsed
             steps.append((type(request), getattr(request, "name", bytes(payload))))
             if len(steps) >= case.at and steps[-1] == steps[case.at - 1] and len(refused) < 2:
                 refused.append(request)
@@ -219,7 +217,7 @@ async def check(case, choose=list):
         for fault, at in faults:
             case = case._replace(fault=fault, at=at)
             again, *_ = await run(case)
-            if "killed" in fault and case.is_atomic:
+            if "killed" in fault:
                 assert again == result, f"a restart changes the result: {result}, {again}"
     except Exception as error:
         error.case = case
@@ -250,7 +248,6 @@ def random_cases(first, count):
             remote * (random.random() > 0.1),
             "",
             0,
-            random.random() > 0.2,
             random.random() < 0.5,
         )
         yield case, lambda faults, random=random: random.sample(faults, min(1, len(faults)))

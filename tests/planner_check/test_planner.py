@@ -135,7 +135,6 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("is_atomic", [True, False])
 @pytest.mark.parametrize(
     ("local", "remote"),
     [
@@ -178,6 +177,6 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
         ("mv d/c a; chmod a 700; rm a; write a", ""),
     ],
 )
-async def test_rare_pairs(autojump_clock, local, remote, is_atomic):
+async def test_rare_pairs(autojump_clock, local, remote):
     histories = (tuple(filter(None, one.split("; "))) for one in (local, remote))
-    await check(Case(*histories, is_atomic=is_atomic, is_stepwise=True))
+    await check(Case(*histories, is_stepwise=True))

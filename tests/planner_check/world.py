@@ -31,7 +31,6 @@ from tidefs.metaserver.state.entries import Entry
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.read_requests import READS
-from tidefs.metaserver.state.versions import NEWEST
 
 ROUNDS_MAX = 200
 
@@ -57,7 +56,6 @@ class Servers:
     def __init__(self, pairs, session):
         self.state, self.session = State(MemoryKeyValue(pairs)), session
         self.tables, self.clock = self.state.tables, Clock(2 * 10**18)
-        self.cluster_version = NEWEST
         self.batches = self.steps = 0
         self.kill_at = None
         """The batch at which the mount is killed, and whether that batch arrives."""
@@ -94,13 +92,6 @@ class Servers:
                     self.do(request, b"".join(payload))
                 raise Killed
         return self.do(request, b"".join(payload))
-
-    # Write leases are granted at once, because no other client runs while they are held.
-    send = call
-
-    @asynccontextmanager
-    async def on(self, inodes):
-        yield
 
 
 class Journal(MemoryKeyValue):
@@ -172,9 +163,7 @@ class Cache:
 
     async def _send(self, on_pause):
         local, queries, pauses = self.local, Queries(self.servers), Pauses(self.local)
-        channel = Channel(
-            queries, self.servers, local, Ledger(queries, local, self, self, self.corrected)
-        )
+        channel = Channel(queries, local, Ledger(queries, local, self, self, self.corrected))
         core = SimpleNamespace(meta=self.servers, clock=self.clock, files={}, metadata=self)
         sender = Sender(
             core, local, Setting("host", self.numbers, self.newest), self, channel, self, pauses

@@ -50,7 +50,6 @@ from ..planner.plan import Plan
 from ..resolution.digests import with_versions
 from .queries import Queries
 from .upload import Prepared, RefusedError
-from .write_leases import WriteLeases
 
 _CONTENTS = ("data_version", "size", "stored_bytes", "mtime_ns")
 _PERMISSIONS = ("mode", "uid", "gid")
@@ -276,11 +275,8 @@ def _as_based(base: Attributes, now: Attributes | None, *, is_exact: bool) -> At
 class Channel:
     """The transactions of one session."""
 
-    def __init__(
-        self, queries: Queries, write_leases: WriteLeases, local: Local, ledger: Ledger
-    ) -> None:
+    def __init__(self, queries: Queries, local: Local, ledger: Ledger) -> None:
         self._queries = queries
-        self._write_leases = write_leases
         self._log, self._journal = local.log, local.journal
         self._ledger = ledger
         self._batches = BatchSender(queries.meta)
@@ -343,7 +339,7 @@ class Channel:
         done = [number for one in effects for number in one.changes]
         self._log.note_channel(batch=request.batch, changes=done, effects=pack(effects))
         await self._journal.sync()
-        reply = await self._write_leases.send(request, [data for _, data in complete if data])
+        reply = await self._queries.meta.call(request, [data for _, data in complete if data])
         self._batches.answered(request.log, request.batch)
         if reply.refused:
             self._log.sent()

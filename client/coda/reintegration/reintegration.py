@@ -45,7 +45,6 @@ from .resuming import Uploader
 from .sender import Sender
 from .survey import Survey
 from .upload import Uploads
-from .write_leases import WriteLeases
 
 log = logging.getLogger(__name__)
 
@@ -140,7 +139,7 @@ class Reintegration:
     async def _run_session(self, core: Core) -> None:
         local, queries = self._local, Queries(core.meta)
         ledger = Ledger(queries, local, self._servers, self._containers, self._metadata.forget)
-        channel = Channel(queries, WriteLeases(core.meta), local, ledger)
+        channel = Channel(queries, local, ledger)
         git = GitReferences(core, self._servers, self._containers, local, ledger, self._host)
         setting = Setting(self._host, self._servers.numbers, self._containers.newest)
         sender = Sender(
