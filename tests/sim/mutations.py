@@ -192,7 +192,7 @@ MUTATIONS: dict[str, Mutation] = {
     ),
     "forgets-replies": Mutation(
         patched=patching(MemoryStore, "copy_to", _forgets_replies),
-        options=CALLING | {"callers": 6, "calls": 12, "checkpoint_entries": 3, "kept_state": False},
+        options=CALLING | {"callers": 6, "checkpoint_entries": 3, "kept_state": False},
         set_up=all_of(FULL_CHECKPOINTS, scripted(restart_after_lost_replies)),
     ),
     **BROKEN_DISCONNECTION,

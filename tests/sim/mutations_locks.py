@@ -16,7 +16,8 @@ from tidefs.metaserver.sessions.session_leases import SessionLeases
 from tidefs.metaserver.state.locks.wait_queue import Arbiter
 from tidefs.metaserver.state.operations import sessions
 
-from .mutation import ONE_MEMBER, Mutation, all_of, nothing, nothing_soon, patching
+from . import nemesis_locks
+from .mutation import ONE_MEMBER, Mutation, all_of, constants, nothing, nothing_soon, patching
 
 FOR_EVER_NS = 1 << 62
 
@@ -91,7 +92,8 @@ TWO: Mapping[str, Any] = {
 }
 LOCKING = {**TWO, "lockers": 4}
 COUNTING = {**TWO, "counters": 2}
-LOSING = {**COUNTING, "steps": 40, "faults": ("strand_writer", "strand_client", "freeze_client")}
+LOSING = {**COUNTING, "mode": "nfs", "steps": 12, "faults": ("strand_writer",), "pause_max_s": 0.2}
+LATE_WRITES = constants(nemesis_locks, LOST_FOR_MAX_S=50, WORK=("WriteChunk",))
 APPENDING = {**TWO, "appenders": 2}
 
 BROKEN_LOCKS: dict[str, Mutation] = {
@@ -127,6 +129,7 @@ BROKEN_LOCKS: dict[str, Mutation] = {
             patching(SessionLocks, "_changed", nothing),
         ),
         options=LOSING,
+        set_up=LATE_WRITES,
     ),
     "takes-late-writes": Mutation(
         patched=all_of(
@@ -136,6 +139,7 @@ BROKEN_LOCKS: dict[str, Mutation] = {
             patching(Grants, "forget_session", nothing),
         ),
         options=LOSING,
+        set_up=LATE_WRITES,
     ),
     "hears-no-notice": Mutation(
         patched=all_of(
