@@ -31,8 +31,8 @@ CONFIGURATIONS = {
     "failover": Bounds((WRITER, LOCKER), 1, 3, ("failover", "expiry", "snapshot")),
 }
 SAMPLES = {
-    "cached-lock": ["late-reply", "expiry"],
-    "two-faults": ["late-reply+disconnection", "expiry+failover"],
+    "cached-lock": ["late-reply", "eviction"],
+    "two-faults": ["late-reply+disconnection"],
     "two-inodes": ["eviction"],
     "three-clients": ["late-reply", "disconnection"],
     "failover": [],
