@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import click
+from msgspec.structs import replace
 
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
@@ -36,9 +37,9 @@ from ..admin.volumes import named
 from ..console import confirm, count, echo, on_one_line, table
 from ..exits import Exit, Failure
 from ..local_cluster import access as files
-from ..local_cluster.cluster import Cluster, open_cluster
+from ..local_cluster.cluster import Cluster, free_ports, open_cluster
 from ..local_cluster.cluster_directory import locked
-from ..local_cluster.cluster_file import new_server_id
+from ..local_cluster.cluster_file import ClusterFile, new_server_id
 from .common import print_lines, source_argument
 
 _CODE = re.compile(rf"([a-z]+)-([0-9a-f]{{16}})-([0-9a-f]{{{2 * KEY_ID_BYTES}}})")
@@ -184,10 +185,11 @@ def enable(directory: Path, address: str) -> None:
                 f"other machines reach {directory} at {cluster.file.address}: `tidefs cluster"
                 f" readdress {directory} {wanted}` changes that",
             )
-        if cluster.file.secured and wanted == cluster.file.address:
+        file = _with_ports(cluster.file) if address else cluster.file
+        if file == cluster.file and file.secured and wanted == file.address:
             click.echo(f"{directory}: already secured; only enrolled machines can connect")
         else:
-            changed = files.secure(directory, cluster.file, wanted)
+            changed = files.secure(directory, file, wanted)
             _start_again(cluster, Cluster(directory, changed))
             click.echo(f"{directory}: secured; only enrolled machines can connect")
     if wanted:
@@ -197,6 +199,14 @@ def enable(directory: Path, address: str) -> None:
             f"make it reachable from other machines:  tidefs access enable {directory} --address"
             " HOST"
         )
+
+
+def _with_ports(file: ClusterFile) -> ClusterFile:
+    """The servers of a cluster that `tidefs mount` has created have only Unix sockets."""
+    if any(one.port for one in file.members):
+        return file
+    members = zip(file.members, free_ports(len(file.members)), strict=True)
+    return replace(file, members=[replace(one, port=port) for one, port in members])
 
 
 def _start_again(before: Cluster, after: Cluster) -> None:

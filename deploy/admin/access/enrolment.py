@@ -125,7 +125,8 @@ def public_source(target: Target) -> str:
     found = [one for one in target.metaserver_addresses() if one.startswith(_TCP)]
     if not found:
         raise Failure(
-            Exit.FAILURE, f"{target.name} has no ports: create a cluster with `tidefs up`"
+            Exit.FAILURE,
+            f"{target.name} has no ports: run `tidefs access enable {target.name} --address HOST`",
         )
     return ",".join(address.removeprefix(_TCP) for address in found)
 

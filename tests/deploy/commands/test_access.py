@@ -64,12 +64,15 @@ def test_invalid_arguments_are_refused_with_a_message(directory, words, code, sa
     assert "no other machine" in run("list", directory)
 
 
-def test_a_cluster_without_ports_cannot_enrol_machines(tmp_path):
+def test_a_cluster_without_ports_enrols_machines_once_it_has_an_address(tmp_path):
     directory = make_directory(tmp_path / "cluster")
     open_or_create(directory, EMBEDDED)
     run("enable", directory)
     assert "has no ports" in run("add", directory, "laptop", code=Exit.FAILURE)
     assert "no other machine" in run("list", directory)
+    run("enable", directory, "--address", "127.0.0.5")
+    assert all(member.port for member in read(directory).members)
+    assert "@127.0.0.5:" in run("add", directory, "laptop")
 
 
 def test_a_directory_without_a_cluster_is_refused(tmp_path):
