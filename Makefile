@@ -37,7 +37,7 @@ mount: mounted
 	@echo
 	@echo 'Try next:  . $(BIN)/activate   # put `tidefs` on the PATH of this shell'
 	@echo '           cp -a README.md docs $(MNT)/ && ls -l $(MNT)'
-	@echo '           make umount'
+	@echo '           make umount$(if $(filter-out ./mnt,$(MNT)), MNT=$(MNT))'
 	@echo '           tidefs semantics $(DIR) --report modes.html'
 
 mounted: $(READY)

@@ -112,8 +112,8 @@ class Commands(click.Group):
         if args[0] not in COMMANDS and not ctx.resilient_parsing:
             from difflib import get_close_matches  # noqa: PLC0415 - only this error needs it
 
-            for name in get_close_matches(args[0], COMMANDS, n=1):
-                ctx.fail(f"No such command {args[0]!r}. Did you mean {name!r}?")
+            if names := " or ".join(map(repr, get_close_matches(args[0], COMMANDS, n=2))):
+                ctx.fail(f"No such command {args[0]!r}. Did you mean {names}?")
         options = [word.partition("=")[0] for word in args[1:]]
         if args[0] == SERVER[0] and "--config" in options:
             return args[0], _command(*SERVER), args[1:]
@@ -170,6 +170,7 @@ def tidefs() -> None:
     """TideFS is a distributed file system that you mount with one command.
 
     \b
+    mkdir ./mnt
     tidefs mount ./tide ./mnt     create a file system in ./tide and mount it
     tidefs umount ./mnt           unmount it
 

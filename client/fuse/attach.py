@@ -228,7 +228,9 @@ def detach(point: str, *, lazy: bool) -> None:
         return
     if number == errno.EBUSY:
         raise TideError(
-            Code.BUSY, f"{point} is in use{_users(point)}; close the files that are open in it"
+            Code.BUSY,
+            f"{point} is in use{_users(point)}; close the files that are open in it, and leave its"
+            " directories",
         )
     code = Code.NOT_PERMITTED if number == errno.EPERM else Code.DEVICE_ERROR
     raise TideError(code, f"{point} cannot be unmounted: {reason}")

@@ -147,6 +147,9 @@ def semantics(
     """Run the tests. Arguments are validated before anything is mounted."""
     tests = [CATALOGUE[name] for name in selected("--only", "test", only, CATALOGUE)]
     wanted = _checked(Selection(tests, selected("--modes", "mode", modes, MODES), rounds, as_if))
+    for test in tests if only else ():
+        if not any(test in wanted.tests_in(mode) for mode in wanted.modes):
+            echo(f"{test.name} is left out: it needs mode {' or '.join(test.guarantees)}")
     target = Target(source)
     if kill_leader and target.cluster is None:
         raise Failure(

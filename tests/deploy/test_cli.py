@@ -282,11 +282,18 @@ def test_commands_are_click_commands():
         assert isinstance(command, click.Command)
 
 
-@pytest.mark.parametrize(("given", "meant"), [("unmount", "umount"), ("snapshots", "snapshot")])
+@pytest.mark.parametrize(
+    ("given", "meant"),
+    [
+        ("unmount", "'umount' or 'mount'"),
+        ("stauts", "'stats' or 'status'"),
+        ("snapshots", "'snapshot'"),
+    ],
+)
 def test_a_mistyped_command_gets_a_suggestion(given, meant):
     result = run(given)
     assert result.exit_code == Exit.USAGE
-    assert f"Did you mean '{meant}'?" in result.output
+    assert f"Did you mean {meant}?" in result.output
 
 
 def test_an_unreadable_cluster_file_has_a_remedy(tmp_path):

@@ -19,7 +19,8 @@ async def list_locks(leader: RequestSender, path: str | None) -> list[results.Lo
         inode = 0 if path is None else await inode_at(leader, path)
     except TideError as error:
         if error.code in NO_SUCH_PATH:
-            raise Failure(Exit.FAILURE, str(error), code=error.code) from None
+            remedy = "give the path from the root of the file system, without the mount point"
+            raise Failure(Exit.FAILURE, f"{error}; {remedy}", code=error.code) from None
         raise
     found: list[Lock] = []
     after, end = 0, False

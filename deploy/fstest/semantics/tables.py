@@ -45,7 +45,9 @@ def summary(results: Sequence[Result]) -> Iterator[str]:
     yield ""
     for result in wrong:
         yield from textwrap.wrap(f"FORBIDDEN: {complaint(result)}", WIDTH)
-    if not wrong:
+    if all(result.skipped for result in results):
+        yield "no test has run"
+    elif not wrong:
         yield "every outcome that was seen is allowed"
 
 

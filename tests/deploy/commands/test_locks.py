@@ -196,3 +196,5 @@ def test_a_file_as_the_source_gets_the_right_command(make_cluster, tidefs_comman
     file.touch()
     command = tidefs_command("locks", file, check=False).stderr.split("`")[1]
     assert tidefs_command(*shlex.split(command)[1:]).stdout == "no locks\n"
+    refusal = tidefs_command("locks", file.parent, file, check=False).stderr
+    assert "without the mount point" in refusal

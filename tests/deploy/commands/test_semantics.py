@@ -278,3 +278,12 @@ def test_unreachable_servers(tmp_path, monkeypatch):
     sentence = refused(Exit.UNREACHABLE, "127.0.0.1:1", *only("own-write"))
     assert "tcp:127.0.0.1:1" in sentence
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.mount
+def test_tests_that_cannot_run_are_named(make_cluster):
+    cluster = make_cluster()
+    chosen = "--only=leader-dies,cut-off-lock", "--modes=strict"
+    done = cluster.call("semantics", cluster.directory, *chosen)
+    assert "cut-off-lock is left out: it needs mode coda" in done.stderr
+    assert done.stdout.endswith("no test has run\n")
