@@ -180,7 +180,8 @@ def test_data_that_release_0_3_has_quarantined_is_restored(stage):
 
     site.upgrade()
     site.limit("set", "none")
-    site.mount(None).come_back()
+    desk = site.mount(None)
+    desk.come_back()
     desk.resolve("all", "ours")
     desk.check({"v/old": LARGE, "v/new": LARGE})
 
