@@ -17,7 +17,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.commands.status import build_report, json_of
-from tidefs.deploy.local_cluster import cluster_file
+from tidefs.deploy.local_cluster import cluster_file, processes
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.fs.process.process import tune_memory
 from tidefs.tests import (
@@ -320,6 +320,8 @@ def _mounts_are_watched(request, tmp_path_factory):
 def _processes_are_forked():
     with fork_server.start():
         yield
+        for process in processes._spawned:  # by commands that ran in this process
+            process.poll()
 
 
 @pytest.fixture

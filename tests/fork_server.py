@@ -223,10 +223,11 @@ def _become(caller):
 
 def _show_in_proc(words, variables):
     """Overwrite the memory that ``cmdline`` and ``environ`` show: fields 48 to 51 of
-    proc_pid_stat(5)."""
+    proc_pid_stat(5). The rest becomes one blank word, because readers examine every word."""
     bounds = list(map(int, Path("/proc/self/stat").read_text().rpartition(")")[2].split()[45:49]))
     for texts, (first, end) in ((words, bounds[:2]), (variables, bounds[2:])):
-        ctypes.memmove(first, os.fsencode("\0".join(texts)).ljust(end - first, b"\0"), end - first)
+        shown = os.fsencode("\0".join([*texts, ""])).ljust(end - first - 1) + b"\0"
+        ctypes.memmove(first, shown, end - first)
 
 
 def _reopen_streams():

@@ -25,7 +25,7 @@ from tidefs.tests.mount.test_remote_mappings import (  # noqa: F401
     test_a_mapping_follows_a_write,
 )
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.mount, pytest.mark.full]
 
 SINCE_6_6 = InitFlag.DIRECT_IO_ALLOW_MMAP | InitFlag.PASSTHROUGH
 MISSING = {(5, 15): SINCE_6_6 | InitFlag.HAS_EXPIRE_ONLY | InitFlag.INIT_EXT, (6, 1): SINCE_6_6}
