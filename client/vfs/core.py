@@ -30,6 +30,7 @@ from ..modlog.log import LoggedCloses, Record, Stage, WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.write_back import WriteBack
 from ..options import AccessTimes
+from ..salvage import Salvage
 from ..servers.chunkserver import ChunkClient
 from ..servers.interface import MetaServers
 from .attributes import InodeAttributes
@@ -87,6 +88,7 @@ class Environment(NamedTuple):
     fsync_publishes: bool = False
     write_back: bool = True
     """Whether the write-back log is used, in modes with leases."""
+    salvage: Salvage = lambda change: None
 
 
 class Core:
