@@ -369,6 +369,13 @@ LEADER_UNRESPONSIVE_MAX_MS = 1_500
 another metaserver confirms that leader."""
 LEADER_REFRESH_MS = 4_000
 """The interval at which clients and chunkservers request the list of members from the leader."""
+SILENT_SESSION_MS = 24 * 3_600_000
+"""How long a session retains its locks, open files and replies after its lease has ended."""
+SILENT_SESSIONS_MAX = 1_024
+"""The maximum number of silent sessions. The one that has been silent longest ends first."""
+SILENT_OPEN_FILES_MAX = 10_000
+"""The maximum number of open files that a silent session retains across a failover. Files without
+a name come first."""
 RESUME_ITEMS_MAX = 10_000
 """The maximum number of inodes, and of chunks, in one ResumeSession request. A client with more
 sends several requests."""

@@ -49,6 +49,7 @@ LIMITED_CLIENT_REQUESTS = frozenset(
         *(meta.GetXattr, meta.GetSpace, meta.Open, meta.GetContent, meta.Release, meta.GetLayout),
         *(meta.ReportFailure, meta.GetStatus, meta.Compound, meta.GetExtents),
         *(meta.ReturnGrants, chunk.GetReceipts, meta.GetReply, meta.CheckHistory),
+        locks.ReclaimSession,
         *(meta.OpenSession, meta.ResumeSession, meta.KeepAlive, meta.CloseSession),
         *(meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.Link, meta.Unlink),
         *(meta.RemoveDirectory, meta.Rename, meta.SetAttributes, meta.SetXattr, meta.RemoveXattr),

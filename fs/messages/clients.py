@@ -1,6 +1,6 @@
 """Requests about client sessions, from commands to the leader (method numbers 0x0c1., 0x0cc.)."""
 
-from .base import Done, Message, Request, method
+from .base import Done, Message, Request, Since2, method
 
 CLIENTS_LISTED_MAX = 200
 """The most sessions in one reply, which then fits a frame and takes a few milliseconds to build."""
@@ -13,6 +13,9 @@ class ClientSession(Message):
     ``address`` is empty while the session has no connection. ``idle_ms``: since its last keepalive
     or change, or since this leader was elected. ``caches``: it accepts leases on inodes. ``locks``:
     held and waiting ones. ``ending``: it is refused, and ends within ``lease_left_ms``.
+
+    ``silent``: its lease has ended, and it ends within ``lease_left_ms`` unless its client returns.
+    ``held_bytes``: the data of the deleted files that a silent session has open.
     """
 
     session: int
@@ -28,6 +31,8 @@ class ClientSession(Message):
     open_files: int
     ending: bool
     lease_left_ms: int
+    silent: Since2[bool] = False
+    held_bytes: Since2[int] = 0
 
 
 class ClientSessions(Message):

@@ -123,6 +123,7 @@ class Lock(Message):
     host: str  # the host of the session
     token: int
     ticket: int
+    is_silent: Since2[bool] = False  # the lock ends as soon as another session needs it
 
 
 class LockList(Message):
@@ -153,3 +154,19 @@ class ListLocks(Request[LockList]):
     inode: int
     after: int
     count_max: int
+
+
+RECLAIM_VERSION = 5
+"""The cluster version from which sessions become silent."""
+
+
+@method(0x0128)
+class ReclaimSession(Request[SessionLocks]):
+    """Give a new ``session`` the remaining locks and open files of a ``silent`` session of the same
+    machine, which ends. The reply has the locks of the new session, also if the other has ended.
+
+    If the other session is live, its lease ends. The error is BUSY until then.
+    """
+
+    session: int
+    silent: int

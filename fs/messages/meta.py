@@ -450,6 +450,7 @@ class OpenSession(Request[SessionOpened]):
 
     ``leases``: the client accepts leases and answers each ``Recall``.
     ``retains_replies``: the last reply in each slot outlives the session, for ``GetReply``.
+    ``reclaims``: the session becomes silent when its lease ends, for ``ReclaimSession``.
     """
 
     nonce: bytes
@@ -457,6 +458,7 @@ class OpenSession(Request[SessionOpened]):
     pid: int
     leases: bool = False
     retains_replies: Since2[bool] = False
+    reclaims: Since2[bool] = False
 
 
 @method(0x0121)
@@ -473,6 +475,8 @@ class ResumeSession(Request[Alive]):
     more: bool = False
     claims: list[int] = msgspec.field(default_factory=list)
     """The write leases to reclaim (see `leases.py`): those on inodes that are being written."""
+    reclaims: Since2[bool] = False
+    """As in ``OpenSession``. A leader that has not been told assumes True."""
 
 
 @method(0x0122)
@@ -492,10 +496,11 @@ class CloseSession(Request[Done]):
 
 class StoredReply(Message):
     """The outcome of a mutation, if it ``is_known``. ``fields``: its reply; None: it was refused or
-    has not arrived, and will never be applied."""
+    has not arrived, and will never be applied. ``code``: of a refusal that was logged."""
 
     is_known: bool
     fields: list[object] | None = None
+    code: Since2[int] = 0
 
 
 GET_REPLY_VERSION = 4
@@ -504,7 +509,8 @@ GET_REPLY_VERSION = 4
 
 @method(0x0124)
 class GetReply(Request[StoredReply]):
-    """The outcome of a mutation in a session of this machine that ``retains_replies``.
+    """The outcome of a mutation in a session of this machine that ``retains_replies`` or
+    ``reclaims``.
 
     If the mutation could still be applied, that session expires. The error is BUSY until then.
     """

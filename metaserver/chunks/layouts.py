@@ -45,10 +45,10 @@ class Layouts:
         chunks: ChunkManager,
         capabilities: Capabilities,
         check_alive: Callable[[int], None],
-        frees_space: Callable[[], bool],
+        frees_space: Callable[[int], bool],
     ) -> None:
         """``check_alive`` raises SESSION_EXPIRED if a session has ended. ``frees_space`` returns
-        whether deleted files are about to release space."""
+        whether deleted files are about to release space for an inode."""
         self._state = state
         self._chunks = chunks
         self._capabilities = capabilities
@@ -255,7 +255,7 @@ class Layouts:
         try:
             self._state.check_space(inode)
         except TideError:
-            if not self._frees_space():
+            if not self._frees_space(inode):
                 raise
 
     def _granted(self, reservation: Reservation) -> Grant | None:

@@ -38,7 +38,7 @@ from .validation import validate
 
 _SESSIONS = (
     *(meta.ResumeSession, meta.KeepAlive, meta.CloseSession),
-    *(locks.GetSessionLocks, locks.TestLock),
+    *(locks.GetSessionLocks, locks.TestLock, locks.ReclaimSession),
 )
 
 
@@ -122,6 +122,11 @@ class Authorization:
         if (access := self.limits(peer)) is not None:
             self._paths.resuming(access, request)
 
+    def reclaiming(self, peer: Peer, request: locks.ReclaimSession) -> None:
+        """Check the open files that a session is about to get from a silent one."""
+        if (access := self.limits(peer)) is not None and access.is_limited_by_path:
+            self._paths.reclaiming(request.session, request.silent)
+
     def replying(self, peer: Peer, reply: Message) -> bool:
         """Record a reply that is about to be sent. Return whether it may grant leases."""
         access = None if peer.principal is None else self._known.get(peer.principal.number)
@@ -193,7 +198,7 @@ class Authorization:
     # --- ownership ---------------------------------------------------------------------------
 
     def _has_ended(self, session: int) -> bool:
-        return self._state.tables.sessions.get(session) is None
+        return self._state.tables.sessions.holder(session) is None
 
     def _check_session(self, access: Access, session: int) -> None:
         if self._state.tables.sessions.machine(session) != access.number:
@@ -300,11 +305,19 @@ class PathAuthorization:
         named = [*request.open_inodes, *request.claims]
         verified = {*filter(is_verified, named[:VERIFIED_MAX])}
         earlier = self._unverified.get(session, ())
-        is_alive = self._sessions.session_leases.is_alive
-        self._unverified = {one: of for one, of in self._unverified.items() if is_alive(one)}
+        exists = self._state.tables.sessions.holder
+        self._unverified = {one: of for one, of in self._unverified.items() if exists(one)}
         self._unverified[session] = {*named} - verified | {
             inode for inode in earlier if self._has_lease(session, inode)
         }
+
+    def reclaiming(self, session: int, silent: int) -> None:
+        """An open file that was not verified stays so in the next session."""
+        unverified = self._unverified.setdefault(session, set())
+        unverified.update(self._unverified.get(silent, ()))
+        if silent in self._sessions.silence.of_earlier_terms:
+            opened = self._sessions.open_files.of(silent)
+            unverified.update(one for one in opened if not self._state.is_orphan(one))
 
     def note_reply(self, access: Access, reply: Message) -> None:
         """Remember where the machine has found inodes with more links than a check examines."""

@@ -7,10 +7,14 @@ moments. A client of any release shows that it has learned of the eviction: when
 connection.
 """
 
+import heapq
 import logging
 from itertools import islice
 
+from msgspec.structs import replace
+
 from ...fs.errors import Code, ErrorData, TideError
+from ...fs.limits import SILENT_SESSION_MS
 from ...fs.messages.base import Done
 from ...fs.messages.clients import (
     CLIENTS_LISTED_MAX,
@@ -22,7 +26,7 @@ from ...fs.messages.clients import (
     ListClients,
     ListFileClients,
 )
-from ...fs.messages.meta import CheckHistory, GetReply, HistoryChecked, Position, StoredReply
+from ...fs.messages.meta import CheckHistory, HistoryChecked, Position
 from ...fs.replicated_limits import NAME_MAX_BYTES
 from ...fs.rpc.peer import Peer
 from ..sessions.leases import NO_SESSION
@@ -54,7 +58,8 @@ class ClientAdministration:
     def list_all(self, request: ListClients) -> Answer:
         """Answer a ``ListClients``."""
         count = max(1, min(request.count, CLIENTS_LISTED_MAX))
-        records = self._leader.state.tables.sessions.all(min(request.after, NUMBER_MAX))
+        table, after = self._leader.state.tables.sessions, min(request.after, NUMBER_MAX)
+        records = heapq.merge(table.all(after), (one.record for one in table.silent.all(after)))
         found = list(islice(records, count + 1))
         described = [self._described(record) for record in found[:count]]
         return Answer(ClientSessions(described, end=len(found) <= count))
@@ -72,7 +77,7 @@ class ClientAdministration:
         found = sorted(one for one in leased | opened if one > request.after)
         clients = []
         for session in found[:CLIENTS_LISTED_MAX]:
-            record, recall = state.session(session), recalled.get(session)
+            record, recall = state.tables.sessions.holder(session), recalled.get(session)
             is_exclusive = recall is not None and inode in recall.exclusive
             clients.append(
                 FileClient(
@@ -90,7 +95,7 @@ class ClientAdministration:
     def evict(self, request: EvictClient) -> Answer:
         """Answer an ``EvictClient``."""
         session = request.session
-        record = self._leader.state.session(session)
+        record = self._leader.state.tables.sessions.holder(session)
         if record is not None:
             if session not in self._evicted:
                 log.warning(
@@ -100,6 +105,7 @@ class ClientAdministration:
                 if len(self._evicted) > EVICTIONS_REMEMBERED:
                     del self._evicted[next(iter(self._evicted))]
             self._leader.sessions.session_leases.revoke(session)
+            self._leader.sessions.silence.exclude(session)
             if peer := self._leader.connections.peer_of(session):
                 peer.close(_sentence(session))
         return Answer(Done())
@@ -131,7 +137,7 @@ class ClientAdministration:
         principal = None if peer is None else peer.principal
         number = tables.sessions.machine(session) if principal is None else principal.number
         access = leader.state.access(number) if number else None
-        return ClientSession(
+        described = ClientSession(
             session=session,
             host=record.host,
             pid=record.pid,
@@ -146,6 +152,17 @@ class ClientAdministration:
             ending=not sessions.session_leases.is_alive(session),
             lease_left_ms=sessions.session_leases.left_ns(session, now_ns) // _MS,
         )
+        if session not in tables.sessions.silent:
+            return described
+        silent_ms, is_ending = sessions.silence.age_ms(session), sessions.silence.is_ending(session)
+        return replace(
+            described,
+            idle_ms=described.idle_ms + silent_ms,
+            ending=is_ending,
+            lease_left_ms=0 if is_ending else max(0, SILENT_SESSION_MS - silent_ms),
+            silent=True,
+            held_bytes=sum(one.stored_bytes for one in sessions.silence.held_files(session)),
+        )
 
 
 def _sentence(session: int) -> str:
@@ -153,21 +170,6 @@ def _sentence(session: int) -> str:
 
 
 NAME_BYTES = 16
-
-
-def get_reply(leader: Leader, request: GetReply, machine: int) -> Answer:
-    """Answer ``GetReply``. ``machine``: the caller, if its access is limited; else 0."""
-    sessions = leader.state.tables.sessions
-    if sessions.retained_for(request.session) != machine:
-        return Answer(StoredReply(is_known=False))
-    last = sessions.slot(request.session, request.slot)
-    if last is not None and last.sequence >= request.sequence:
-        is_known = last.sequence == request.sequence
-        return Answer(StoredReply(is_known, last.fields if is_known else None))
-    if sessions.get(request.session) is not None:
-        leader.sessions.expire_now(request.session)
-        raise TideError(Code.BUSY, f"session {request.session} is being ended")
-    return Answer(StoredReply(is_known=True))
 
 
 async def check_history(leader: Leader, request: CheckHistory) -> Answer:

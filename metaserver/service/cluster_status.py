@@ -57,8 +57,14 @@ def space(leader: Leader, request: GetSpace) -> Space:
             free_bytes, by_quota = left, True
     if volume.inodes_max:
         free_inodes = max(0, volume.inodes_max - volume.inodes)
-    grows_soon = request.was_refused and leader.trash.frees_space
+    grows_soon = request.was_refused and _makes_space(leader)
     return Space(total_bytes, free_bytes, volume.inodes, free_inodes, by_quota, grows_soon)
+
+
+def _makes_space(leader: Leader) -> bool:
+    """Whether full disks are about to have space. The trash gives it up before silent sessions."""
+    is_full = leader.trash.is_disk_full
+    return leader.trash.frees_space or (is_full() and leader.sessions.silence.release_disk_space())
 
 
 def status(leader: Leader, *, limited: bool) -> Status:

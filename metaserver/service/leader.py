@@ -34,9 +34,12 @@ from ..state.effects import (
     FeedsChanged,
     GrownPastTruncation,
     LocksGranted,
+    LocksRevoked,
     Orphaned,
     SessionEnded,
+    SessionSilenced,
     SessionStarted,
+    SilenceEnded,
 )
 from ..state.entries import FormatCluster
 from .feeds import FeedKeeper
@@ -161,7 +164,7 @@ class Leader:
         self.chunks.resume(session, reserved)
         self.sessions.resume(session, open_inodes)
 
-    def follow(self, effects: Sequence[Effect]) -> None:  # noqa: C901 (one branch per effect)
+    def follow(self, effects: Sequence[Effect]) -> None:
         """Perform the effects of an applied entry, before its proposer gets the reply."""
         for effect in effects:
             if isinstance(effect, Orphaned):
@@ -173,10 +176,6 @@ class Leader:
                 self.writers.wake()
             elif isinstance(effect, GrownPastTruncation):
                 self.chunks.truncations.examine(effect.handle, self.state.chunk(effect.handle))
-            elif isinstance(effect, SessionStarted):
-                self.sessions.started(effect.session)
-            elif isinstance(effect, SessionEnded):
-                self._end_session(effect.session, expired=effect.expired)
             elif isinstance(effect, AccessChanged):
                 self.capabilities.access_changed()
             elif isinstance(effect, ChunkserversChanged):
@@ -185,10 +184,30 @@ class Leader:
                 self.feeds.grown(effect.volume)
             elif isinstance(effect, FeedsChanged):
                 self.feeds.changed()
-            elif isinstance(effect, LocksGranted):
-                # A client that misses the notification polls.
-                notice = locks.LocksGranted(effect.session, effect.grants)
-                self.connections.notify(effect.session, notice)
+            else:
+                self._follow_session(effect)
+
+    def _follow_session(self, effect: Effect) -> None:
+        if isinstance(effect, SessionStarted):
+            self.sessions.started(effect.session)
+        elif isinstance(effect, SessionEnded):
+            self._end_session(effect.session, expired=effect.expired)
+        elif isinstance(effect, SessionSilenced):
+            self._end_session(effect.session, expired=True)
+        elif isinstance(effect, SilenceEnded):
+            recorder.record(NO_INODE, "silence ended", session=effect.session, heir=effect.heir)
+            if effect.heir:
+                log.info("session %d continues as session %d", effect.session, effect.heir)
+            else:
+                self.sessions.orphans.expect_space()
+            self.sessions.close_files(effect.session, effect.heir)
+        elif isinstance(effect, LocksRevoked):
+            recorder.record(effect.inode, "locks revoked", session=effect.session)
+            log.warning("silent session %d loses its locks on inode %d", *effect)
+        elif isinstance(effect, LocksGranted):
+            # A client that misses the notification polls.
+            notice = locks.LocksGranted(effect.session, effect.grants)
+            self.connections.notify(effect.session, notice)
 
     def _end_session(self, session: int, *, expired: bool) -> None:
         """Remove a session from all tables. Changes that wait for it are woken last."""

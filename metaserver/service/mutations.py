@@ -225,14 +225,18 @@ class Mutations:
         except ReservedError as error:
             raise self._budgets.recall_budgets(error) from None
         except TideError as error:
-            if error.code is Code.OVER_QUOTA and self._may_fit_soon(mutation):
+            if error.code is Code.OVER_QUOTA and self._may_fit_soon(mutation, request):
                 raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS) from None
             raise
         check_files(self._state, request)
 
-    def _may_fit_soon(self, mutation: Mutation) -> bool:
+    def _may_fit_soon(self, mutation: Mutation, request: Change[Any]) -> bool:
         """Whether recently deleted files are about to release space, which a local file system does
         immediately. A mutation waits for that only once, and briefly."""
+        inode = getattr(request, "parent", 0) or getattr(request, "inode", 0)
+        owners = getattr(request, "uid", None), getattr(request, "gid", None)
+        if self._sessions.silence.release_quota(inode, *owners):
+            return True
         now_ns, slot = self._clock.now_ns(), (mutation.session, mutation.slot)
         sequence, since_ns = self._over_quota.get(slot, (0, 0))
         if sequence != mutation.sequence:

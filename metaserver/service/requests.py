@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -30,6 +31,7 @@ from ...fs.messages.disks import ChangeDisk, ListDisks, ReportDisks
 from ...fs.messages.feed import OpenFeed, ReadFeed
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.leases import Claim, Claimed, ClaimFree, Confirm, GetContents, Nodes
+from ...fs.messages.locks import ReclaimSession, TestLock
 from ...fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
 from ...fs.messages.prefetch import GetLayouts, ReadTree
 from ...fs.messages.quotas import ListQuotas
@@ -47,7 +49,7 @@ from ..state.read_requests import READS, Answer, content
 from ..state.tables.sessions import nonce_of
 from .authorization import Authorization
 from .chunkservers import ChunkserverAdministration, DiskRequests
-from .clients import ClientAdministration, check_history, get_reply
+from .clients import ClientAdministration, check_history
 from .cluster_status import answer_space, status
 from .compound import Execution, parse
 from .incidents import Incident
@@ -56,6 +58,7 @@ from .maintenance_mode import MaintenanceMode
 from .own_trash import is_in_virtual_trash, redirected
 from .prefetch import Prefetches
 from .replica_count import set_replica_count
+from .silent_sessions import SilentRequests
 from .snapshot_owners import SnapshotOwners
 from .validation import check_files, validate
 from .watchers import Watchers
@@ -99,7 +102,9 @@ class Service:
             leader.chunks,
             leader.capabilities,
             self._check_alive,
-            lambda: leader.sessions.orphans.frees_space,
+            lambda inode: (
+                leader.sessions.orphans.frees_space or leader.sessions.silence.release_quota(inode)
+            ),
         )
         self._write_only = WriteOnlyFiles(leader)
         self._authorization = Authorization(leader.state, leader.sessions)
@@ -109,6 +114,7 @@ class Service:
         administration = ChunkserverAdministration(leader)
         maintenance = MaintenanceMode(leader)
         self._clients = ClientAdministration(leader)
+        self._silent = silent = SilentRequests(leader, self._authorization)
         disks = DiskRequests(leader)
         prefetches = Prefetches(leader, self._authorization, self._layouts)
         watchers = Watchers(leader, self._authorization)
@@ -155,7 +161,8 @@ class Service:
             meta.ResumeSession: self._resume_session,
             meta.KeepAlive: self._keep_alive,
             meta.CloseSession: self._close_session,
-            meta.GetReply: self._get_reply,
+            meta.GetReply: lambda request, caller: silent.get_reply(request, caller.peer),
+            ReclaimSession: lambda request, caller: silent.reclaim(request, caller.peer),
             meta.CheckHistory: lambda request, caller: check_history(leader, request),
             ListClients: lambda request, caller: self._clients.list_all(request),
             ListFileClients: lambda request, caller: self._clients.list_for_file(request),
@@ -190,7 +197,7 @@ class Service:
         if type(request) is meta.Lookup and request.pin:
             return self._respond(incoming, self._pin(request, Caller(incoming.peer, None)))
         read = READS.get(type(request))
-        if read is not None and self._coherence.is_state_current:
+        if read is not None and self._coherence.is_state_current and type(request) is not TestLock:
             self._reply(incoming, read(self._state, request))
             return None
         if isinstance(request, meta.Change) and type(request) is not CreateSnapshot:
@@ -269,6 +276,9 @@ class Service:
         return self._authorization.admitted(access, request, session, caller.mutation)
 
     def _answer(self, request: Request[Any], caller: Caller) -> Answered:
+        if type(request) is TestLock:
+            again = partial(self._answer, request, caller)
+            return self._read(request, caller, partial(self._silent.test_lock, request, again))
         read = READS.get(type(request))
         if read is not None:
             return self._read(request, caller, lambda: read(self._state, request))
@@ -468,15 +478,17 @@ class Service:
         assert isinstance(opened, meta.SessionOpened)
         self._connections.check_not_superseded(opened.session, caller.peer)
         self._sessions.opened(opened.session)
-        self._bind(caller.peer, opened.session)
+        self._bind(caller.peer, opened.session, reclaims=request.reclaims)
         lease_ms = self._sessions.session_leases.lease_ms
         recovery = self._state.tables.recoveries.last
         history = 0 if recovery is None else recovery.term
         version = self._state.totals.version
         return Answer(meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history, version))
 
-    def _bind(self, peer: Peer, session: int) -> None:
+    def _bind(self, peer: Peer, session: int, *, reclaims: bool) -> None:
         """Bind the session to this connection."""
+        if not reclaims and self._state.session(session) is not None:
+            self._sessions.silence.exclude(session)
         self._leader.feeds.connected(peer)
         if self._connections.bind(session, peer):
             self._mutations.moved(session)
@@ -508,7 +520,7 @@ class Service:
             reserved = [one for one in reserved if one[2] in self._chunks.reservations]
         self._authorization.resuming(caller.peer, request)
         self._leader.resume(request.session, request.open_inodes, reserved)
-        self._bind(caller.peer, request.session)
+        self._bind(caller.peer, request.session, reclaims=request.reclaims)
         for inode in request.claims:
             if not self._sessions.leases.reclaim(request.session, inode):
                 self._sessions.session_leases.revoke(request.session)
@@ -530,10 +542,6 @@ class Service:
         await self._leader.writers.before_close(request.session)
         await self._driver.perform(EndSession(request.session, expired=False))
         return Answer(Done())
-
-    def _get_reply(self, request: meta.GetReply, caller: Caller) -> Answer:
-        access = self._authorization.limits(caller.peer)
-        return get_reply(self._leader, request, 0 if access is None else access.number)
 
     # --- write leases ------------------------------------------------------------------------
 

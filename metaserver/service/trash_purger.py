@@ -97,7 +97,7 @@ class TrashPurger:
 
     async def _end_pins(self) -> None:
         live = self._state.tables.pins.live
-        if live and self._has_data() and self._is_disk_full() and not self._is_purging():
+        if live and self._has_data() and self.is_disk_full() and not self._is_purging():
             await self._driver.perform(EndPins(live[-1].index, FOR_SPACE))
             self._purged_s = trio.current_time()
         elif live and self._state.totals.time_ns - live[0].created_ns >= self._pin_ns:
@@ -137,7 +137,7 @@ class TrashPurger:
             isinstance(purge, PurgeHour)
             and self._state.totals.version >= PROTOCOL_2_FIELDS
             and 2 * oldest.age_ns < (tables.trash.retention_s(oldest.volume) or 0) * 10**9
-            and (self._is_over_quota(oldest.volume) or self._is_disk_full())
+            and (self._is_over_quota(oldest.volume) or self.is_disk_full())
         ):
             await self._driver.perform(purge)
             return
@@ -189,7 +189,7 @@ class TrashPurger:
         for one in oldest:
             if self._is_over_quota(one.volume):
                 due[one] = "is purged early: it does not fit into the quota"
-        if self._is_disk_full():
+        if self.is_disk_full():
             largest = max(oldest, key=lambda one: trash.of(one.volume).stored_bytes)
             due[largest] = "is purged early: a disk is nearly full"
         fullest = max(oldest, key=lambda one: trash.of(one.volume).inodes)
@@ -219,7 +219,7 @@ class TrashPurger:
             or (trash.inodes and 0 < volume.inodes_max < volume.inodes)
         )
 
-    def _is_disk_full(self) -> bool:
+    def is_disk_full(self) -> bool:
         """Whether a chunkserver's disk is full, or this member's disk, which stores the small
         files."""
         space = None if self._driver.space is None else self._driver.space.space()

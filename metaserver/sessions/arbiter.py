@@ -50,6 +50,9 @@ class GracePeriod:
         self._with_leases.discard(session)
         self._with_logs.discard(session)
 
+    def is_missing(self, session: int) -> bool:
+        return session in self._all
+
     @property
     def is_active(self) -> bool:
         """Whether any session is missing."""

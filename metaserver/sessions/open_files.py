@@ -33,6 +33,10 @@ class OpenFiles:
         """The sessions that have the inode open."""
         return sorted(self._holders.get(inode, ()))
 
+    def of(self, session: int) -> list[int]:
+        """The inodes that the session has open."""
+        return sorted(self._inodes.get(session, ()))
+
     def count_of(self, session: int) -> int:
         """The number of inodes that the session has open."""
         return len(self._inodes.get(session, ()))

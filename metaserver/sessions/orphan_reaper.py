@@ -58,8 +58,12 @@ class OrphanReaper:
 
     def orphaned(self, inode: int) -> None:
         """Handle an inode that has just lost its last name."""
-        self._orphaned_ns = self._now_ns()
+        self.expect_space()
         self.reap([inode])
+
+    def expect_space(self) -> None:
+        """Record that an orphan is about to be deleted: see ``frees_space``."""
+        self._orphaned_ns = self._now_ns()
 
     def reap(self, inodes: Iterable[int]) -> None:
         """Queue for deletion those of the inodes that are orphans and not in use."""

@@ -17,13 +17,14 @@ from ...fs.messages.health import InternalErrors
 from ...fs.rpc.peer import Peer
 from ..replication.driver import Driver, perform_with_retry
 from ..replication.pause_aware_clock import PauseAwareClock
-from ..state.entries import EndSession, SetSessionLease
+from ..state.entries import SetSessionLease
 from ..state.machine import State
 from .arbiter import GracePeriod
 from .leases import Leases
 from .open_files import OpenFiles
 from .orphan_reaper import OrphanReaper
 from .session_leases import SessionLeases
+from .silence import Silence
 
 RETRY_MS = 1_000
 
@@ -44,6 +45,7 @@ class SessionManager:
             state.sessions(), state.sessions_with_logs(), self.leases, state.totals.next_inode
         )
         self.open_files = OpenFiles(self.grace_period)
+        self.silence = Silence(state, driver, self.open_files, clock.now_ns)
         self.session_leases = self._new_session_leases(lease_ms)
         self.orphans = OrphanReaper(state, driver, self.open_files, self.leases, clock.now_ns)
         self.internal_errors: dict[int, InternalErrors | None] = {}
@@ -57,11 +59,12 @@ class SessionManager:
         self.orphans.sweep()
 
     async def run(self, before_expiry: Callable[[int], Awaitable[None]]) -> None:
-        """End silent sessions and delete unused orphans, until cancelled."""
+        """Expire sessions and delete unused orphans, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_expiring, before_expiry)
             nursery.start_soon(self._forget_longer_lease)
             nursery.start_soon(self.orphans.run)
+            nursery.start_soon(self.silence.run)
 
     # --- session life cycle ------------------------------------------------------------------
 
@@ -91,12 +94,23 @@ class SessionManager:
         self.orphans.sweep()
 
     def end(self, session: int) -> None:
-        """Clean up a session that was removed from the state. ``Recalls.end`` ends its leases."""
+        """Clean up a session that has ended or become silent. ``Recalls.end`` ends its leases."""
         self.session_leases.end(session)
         self.internal_errors.pop(session, None)
         self.grace_period.reclaimed(session)
-        self.orphans.reap(self.open_files.end(session))
+        if session in self._state.tables.sessions.silent:
+            self.silence.began(session)
+        else:
+            self.close_files(session)
         self.orphans.sweep()
+
+    def close_files(self, session: int, heir: int = 0) -> None:
+        """Close the files of an ended session, or pass them to the session that has reclaimed
+        it."""
+        self.silence.ended(session)
+        for inode in self.open_files.of(session) if heir else ():
+            self.open_files.open(heir, inode)
+        self.orphans.reap(self.open_files.end(session))
 
     # --- expiry ------------------------------------------------------------------------------
 
@@ -112,7 +126,9 @@ class SessionManager:
             for session in self.session_leases.expired():
                 try:
                     await before_expiry(session)
-                    await self._driver.perform(EndSession(session, expired=True))
+                    has_resumed = not self.grace_period.is_missing(session)
+                    entry = self.silence.entry_for(session, has_resumed=has_resumed)
+                    await self._driver.perform(entry)
                 except TideError as error:
                     if error.code is Code.NOT_LEADER:
                         raise

@@ -53,6 +53,26 @@ class SessionEnded(NamedTuple):
     expired: bool
 
 
+class SessionSilenced(NamedTuple):
+    """A session has lost its leases and reservations, and accepts no more requests."""
+
+    session: int
+
+
+class SilenceEnded(NamedTuple):
+    """A silent session has ended. ``heir``: the session that has reclaimed it; 0: none."""
+
+    session: int
+    heir: int
+
+
+class LocksRevoked(NamedTuple):
+    """A silent session has lost its locks on a file to another session."""
+
+    session: int
+    inode: int
+
+
 class LocksGranted(NamedTuple):
     """Waiting locks of this session were granted: (ticket, token) of each."""
 
@@ -85,6 +105,9 @@ Effect: TypeAlias = (
     | Orphaned
     | SessionStarted
     | SessionEnded
+    | SessionSilenced
+    | SilenceEnded
+    | LocksRevoked
     | LocksGranted
     | AccessChanged
     | ChunkserversChanged

@@ -85,10 +85,34 @@ class NameTerm(Request[Done]):
 
 @method(0x0303)
 class EndSession(Request[Done]):
-    """Delete a session and its slots. No effect if the session has already ended."""
+    """Delete a live or silent session and its slots. No effect if the session has already ended."""
 
     session: int
     expired: bool
+
+
+@method(0x03A0)
+class SilenceSession(Request[Done]):
+    """Make a live session silent. It may have these files open."""
+
+    session: int
+    open_inodes: list[int]
+
+
+@method(0x03A1)
+class InheritSession(Request[Done]):
+    """Give the locks of a ``silent`` session to a live one of the same machine, and end it."""
+
+    session: int
+    silent: int
+
+
+@method(0x03A2)
+class RevokeLocks(Request[Done]):
+    """Remove the locks on a file of those of these sessions that are still silent."""
+
+    inode: int
+    sessions: list[int]
 
 
 @method(0x0304)

@@ -70,6 +70,13 @@ From cluster version 4 on:
 | 0xd0                            | the pins of backups: see ``tables/recovery.py``     |
 | 0xd1 index of a pin, handle     | the length of a chunk that only this pin holds      |
 
+From cluster version 5 on:
+
+| key                             | value (codec.pack)                                  |
+|---------------------------------|-----------------------------------------------------|
+| 0xd4 session                    | SilentSession: see ``tables/silent_sessions.py``    |
+| 0xd5 session                    | the inodes that this silent session may have open   |
+
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes plus 19 other bytes; LMDB allows 511.
 """
@@ -157,6 +164,9 @@ REWRITTEN = b"\xca"
 
 BACKUP_PINS = b"\xd0"
 BACKUP_CHUNK = b"\xd1"
+
+SILENT = b"\xd4"
+SILENT_FILES = b"\xd5"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

@@ -171,6 +171,8 @@ def _end_sessions(state: State, progress: Callable[[], None]) -> None:
             _apply(state, DoubtChunks(list(state.handles_of(inode))))
         _apply(state, EndSession(record.session, expired=True))
         progress()
+    for silent in list(state.tables.sessions.silent.all()):
+        _apply(state, EndSession(silent.record.session, expired=True))
     for log in list(state.tables.write_back_logs.all()):
         state.tables.write_back_logs.drop(log.number)
 

@@ -211,6 +211,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     locks.Withdraw: _of_inode(Need.VISIBLE),
     locks.TestLock: _of_inode(Need.VISIBLE),
     locks.GetSessionLocks: _nothing,
+    locks.ReclaimSession: _nothing,
     leases.Claim: _of_inode(Need.VISIBLE),  # renaming a file needs a write lease on it
     leases.ClaimFree: _of_inodes(Need.VISIBLE),
     leases.Confirm: _of_inodes(Need.VISIBLE),

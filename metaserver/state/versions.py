@@ -8,10 +8,10 @@ rules (``upgrade.py``). etcd has a cluster version for the same purpose.
 | version | rules in force |
 |---|---|
 | 0 | those of release 0.1 |
-| 1 to 4 | in addition, the rules below that have this number |
+| 1 to 5 | in addition, the rules below that have this number |
 """
 
-NEWEST = 4
+NEWEST = 5
 """The newest version that this release supports."""
 
 WALL_TIMES = 1
@@ -81,3 +81,7 @@ TRANSACTIONS = 4
 """A batch with guards applies all of its changes or none, and a log can be durable."""
 BACKUP_PINS = 4
 """A metadata backup pins its chunks (``tables/recovery.py``)."""
+
+SILENT_SESSIONS = 5
+"""The locks, open files and replies of a session can outlast its lease
+(``tables/silent_sessions.py``)."""

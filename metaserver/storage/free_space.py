@@ -28,12 +28,15 @@ from ..state.entries import (
     EndPins,
     EndSession,
     GrantChunk,
+    InheritSession,
     NameTerm,
     Noop,
     PurgeHour,
     Reap,
     ReleaseBudgets,
     ReserveHandles,
+    RevokeLocks,
+    SilenceSession,
     StartSession,
     TrimFeed,
 )
@@ -48,6 +51,7 @@ _ESSENTIAL = (
     *(RemoveVolume, Reap, ReleaseBudgets, EmptyBin, EndPins, PurgeHour, TrimFeed),
     # A leader begins its term, and clients come and go.
     *(NameTerm, Noop, ReserveHandles, AdmitServer, StartSession, EndSession),
+    *(SilenceSession, InheritSession, RevokeLocks),
     # Readers wait until the chunks of failed writers and of truncations are settled.
     *(AddWriter, DropWriter, DoubtChunks, CutTail, GrantChunk, CopyOnWrite),
 )

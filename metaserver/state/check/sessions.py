@@ -21,7 +21,7 @@ def check_sessions(tables: Tables) -> Iterator[Finding]:
     if nonces != dict(tables.sessions.all_nonces()):
         yield found("sessions", "the index of nonces does not match them")
     for session in set(tables.sessions.all_slots()) - set(nonces.values()):
-        if tables.sessions.retained_for(session) is None:
+        if tables.sessions.replies_for(session) is None:
             yield found(f"slots of session {session}", "the session has ended")
     for session in set(tables.quotas.budgets.sessions()) - set(nonces.values()):
         yield found(f"budgets of session {session}", "the session has ended")
@@ -59,6 +59,8 @@ def lock_findings(tables: Tables) -> Iterator[str]:
     for lock in waiting:
         if arbiter.may_be_granted(lock):
             yield f"{_describe(lock)}: nothing blocks it, but it still waits"
+        if any(one.session in tables.sessions.silent for one in (lock, *arbiter.blockers(lock))):
+            yield f"{_describe(lock)}: it waits in or for a silent session"
     for inode in tables.locks.all_lost():
         if tables.inodes.get(inode) is None:
             yield f"an exclusive lock expired on inode {inode}, which is missing"
@@ -68,7 +70,7 @@ def lock_findings(tables: Tables) -> Iterator[str]:
 def _check_lock(tables: Tables, lock: LockRecord) -> Iterator[str]:
     if tables.inodes.get(lock.inode) is None:
         yield f"{_describe(lock)}: the inode is missing"
-    if tables.sessions.get(lock.session) is None:
+    if tables.sessions.holder(lock.session) is None:
         yield f"{_describe(lock)}: the session has ended"
     if not 0 <= lock.start < lock.end <= LOCK_END:
         yield f"{_describe(lock)}: the range is invalid"

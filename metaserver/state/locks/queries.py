@@ -8,6 +8,7 @@ from ..keys import NUMBER_MAX
 from ..operations.checks import check_lock
 from ..tables.catalog import Tables
 from .ranges import LockRecord, by_start, extent
+from .session_end import silent_blockers
 from .wait_queue import Arbiter, resource_of
 
 
@@ -25,12 +26,16 @@ def session_locks(tables: Tables, session: int) -> SessionLocks:
     return SessionLocks(sorted(lock.ticket for lock in tables.locks.waits_in(session)), tokens)
 
 
-def blocking_lock(tables: Tables, request: TestLock) -> LockList:
-    """Return the first held lock that conflicts with the request, merged with its neighbours of the
-    same mode. STALE_HANDLE if the inode was deleted."""
+def silent_holders(tables: Tables, request: TestLock) -> list[int]:
+    """The silent sessions whose locks must be revoked before a test is answered."""
+    wanted = _tested(tables, request)
+    return silent_blockers(tables.locks, tables.sessions.silent, wanted, waits=False)
+
+
+def _tested(tables: Tables, request: TestLock) -> LockRecord:
     check_lock(request, request.session)
     tables.inodes.require(request.inode)
-    wanted = LockRecord(
+    return LockRecord(
         request.inode,
         request.kind,
         request.exclusive,
@@ -40,7 +45,13 @@ def blocking_lock(tables: Tables, request: TestLock) -> LockList:
         request.owner,
         pid=0,
     )
-    first = min(Arbiter(tables.locks).blockers(wanted), key=by_start, default=None)
+
+
+def blocking_lock(tables: Tables, request: TestLock) -> LockList:
+    """Return the first held lock that conflicts with the request, merged with its neighbours of the
+    same mode. STALE_HANDLE if the inode was deleted."""
+    blockers = Arbiter(tables.locks).blockers(_tested(tables, request))
+    first = min(blockers, key=by_start, default=None)
     if first is None:
         return LockList([], end=True)
     own = [
@@ -82,7 +93,7 @@ def _held_on(tables: Tables, inode: int) -> list[LockRecord]:
 
 def _described(tables: Tables, lock: LockRecord, hosts: dict[int, str]) -> Lock:
     if lock.session not in hosts:
-        session = tables.sessions.get(lock.session)
+        session = tables.sessions.holder(lock.session)
         assert session is not None, lock
         hosts[lock.session] = session.host
     return Lock(
@@ -97,4 +108,5 @@ def _described(tables: Tables, lock: LockRecord, hosts: dict[int, str]) -> Lock:
         host=hosts[lock.session],
         token=lock.token,
         ticket=0 if lock.token else lock.ticket,
+        is_silent=lock.session in tables.sessions.silent,
     )

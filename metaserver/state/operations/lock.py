@@ -12,6 +12,7 @@ from ....fs.replicated_limits import (
 )
 from ..effects import Context
 from ..locks.ranges import LockRecord, carve, cover, replace
+from ..locks.session_end import revoke_locks, silent_blockers
 from ..locks.wait_queue import NEWEST, Arbiter, resource_of
 from ..tables.catalog import Tables
 from ..tables.inode import Inode
@@ -31,13 +32,29 @@ def set_lock(tables: Tables, request: SetLock, session: int) -> Perform:
         inode = tables.inodes.file(request.inode)
     else:
         inode = tables.inodes.require(request.inode)
-    wanted, wait = _wanted(request, session), request.wait
+    wanted = _wanted(request, session)
+    silent = silent_blockers(tables.locks, tables.sessions.silent, wanted, waits=request.wait)
+    if not silent:
+        return _decide(tables, inode, wanted, wait=request.wait)
+
+    def revoke_first(context: Context) -> Message | TideError:
+        context.effects.extend(revoke_locks(tables.locks, silent, request.inode))
+        try:
+            perform = _decide(tables, inode, wanted, wait=request.wait)
+        except TideError as error:
+            return error
+        return perform(context)
+
+    return revoke_first
+
+
+def _decide(tables: Tables, inode: Inode, wanted: LockRecord, *, wait: bool) -> Perform:
     arbiter = Arbiter(tables.locks)
     own = arbiter.own(wanted)
     held = cover(own, wanted)
     if held is not None:
         return lambda context: _answer(inode, held)
-    if request.kind is LockKind.WHOLE and own:
+    if wanted.kind is LockKind.WHOLE and own:
         return _with_effects(
             arbiter, lambda context: _convert(arbiter, inode, wanted, context, wait=wait)
         )
@@ -46,7 +63,7 @@ def set_lock(tables: Tables, request: SetLock, session: int) -> Perform:
         return _with_effects(arbiter, lambda context: _grant(arbiter, inode, wanted, context))
     if not wait:
         raise _would_block(arbiter, wanted)
-    if request.kind is LockKind.RANGE and arbiter.would_deadlock(wanted):
+    if wanted.kind is LockKind.RANGE and arbiter.would_deadlock(wanted):
         raise TideError(Code.DEADLOCK, _describe(wanted))
     _check_limits(tables, arbiter, wanted, waiting=1)
     return _with_effects(arbiter, lambda context: _wait(arbiter, inode, wanted, context))

@@ -1,4 +1,4 @@
-"""Operations on sessions: StartSession and EndSession."""
+"""Operations that start a session, make it silent, and end it."""
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
@@ -6,12 +6,13 @@ from ....fs.limits import SESSION_LEASE_MS
 from ....fs.messages.base import Message
 from ....fs.messages.meta import SessionOpened
 from ....fs.replicated_limits import SESSION_SLOTS
-from ..effects import Context, SessionEnded, SessionStarted
-from ..entries import EndSession, StartSession
-from ..locks.wait_queue import end_locks
+from ..effects import Context, SessionEnded, SessionSilenced, SessionStarted, SilenceEnded
+from ..entries import EndSession, InheritSession, RevokeLocks, SilenceSession, StartSession
+from ..locks.session_end import end_locks, move_locks, revoke_locks, silence_locks
 from ..records import SessionRecord
 from ..tables.catalog import Tables
 from ..tables.sessions import MACHINE_BYTES, NONCE_BYTES, check_nonce
+from ..tables.silent_sessions import SilentSession
 from .registry import Perform, operation, unconditional
 
 HOST_MAX_BYTES = 255
@@ -50,15 +51,53 @@ def start_session(tables: Tables, request: StartSession, payload: Buffer) -> Per
 @unconditional(EndSession)
 def end_session(tables: Tables, request: EndSession, context: Context) -> None:
     """End a session. An ended session is not an error, because a repetition must not fail."""
-    record = tables.sessions.get(request.session)
-    if record is not None:
-        granted = end_locks(
-            tables.locks, record.session, expired=request.expired, token=context.log_index
-        )
-        tables.sessions.drop(record, context.log_index)
-        for _, handle in () if request.expired else tables.writers.some(record.session):
-            tables.writers.drop(handle, record.session)
-        tables.quotas.budgets.release(record.session)
-        tables.write_back_logs.end(record.session, context.cluster_ns, expired=request.expired)
-        context.effects.append(SessionEnded(record.session, request.expired))
-        context.effects.extend(granted)
+    session, expired = request.session, request.expired
+    if (record := tables.sessions.get(session)) is not None:
+        granted = end_locks(tables.locks, session, expired=expired, token=context.log_index)
+        _drop(tables, record, context, expired=expired)
+        context.effects.extend((SessionEnded(session, expired), *granted))
+    elif session in tables.sessions.silent:
+        granted = end_locks(tables.locks, session, expired=True, token=context.log_index)
+        tables.sessions.drop_silent(session)
+        context.effects.extend((SilenceEnded(session, heir=0), *granted))
+
+
+@unconditional(SilenceSession)
+def silence_session(tables: Tables, request: SilenceSession, context: Context) -> None:
+    """End all of a session that its client can acquire again, or that others wait for."""
+    session, sessions = request.session, tables.sessions
+    if (record := sessions.get(session)) is not None:
+        silent = SilentSession(record, context.cluster_ns)
+        sessions.silent.add(silent, request.open_inodes)
+        granted = silence_locks(tables.locks, session, context.log_index)
+        _drop(tables, record, context, expired=True)
+        context.effects.extend((SessionSilenced(session), *granted))
+
+
+def _drop(tables: Tables, record: SessionRecord, context: Context, *, expired: bool) -> None:
+    tables.sessions.drop(record, context.log_index)
+    for _, handle in () if expired else tables.writers.some(record.session):
+        tables.writers.drop(handle, record.session)
+    tables.quotas.budgets.release(record.session)
+    tables.write_back_logs.end(record.session, context.cluster_ns, expired=expired)
+
+
+@unconditional(InheritSession)
+def inherit_session(tables: Tables, request: InheritSession, context: Context) -> None:
+    """The heir gets no locks if it has its own, so that it stays within the limit."""
+    sessions, heir = tables.sessions, request.session
+    if request.silent not in sessions.silent or sessions.get(heir) is None:
+        return
+    if tables.locks.count(heir):
+        end_locks(tables.locks, request.silent, expired=True, token=context.log_index)
+    else:
+        move_locks(tables.locks, request.silent, heir)
+    sessions.drop_silent(request.silent)
+    context.effects.append(SilenceEnded(request.silent, heir))
+
+
+@unconditional(RevokeLocks)
+def revoke(tables: Tables, request: RevokeLocks, context: Context) -> None:
+    """Revoke the locks that another session has tested."""
+    silent = [one for one in request.sessions if one in tables.sessions.silent]
+    context.effects.extend(revoke_locks(tables.locks, silent, request.inode))

@@ -3,7 +3,8 @@
 Slots are those of NFSv4.1 (RFC 8881 section 2.10.6): one request at a time, whose reply is cached.
 A retransmission is detected in ``service/mutations.py``, and again in ``state/machine.py``.
 
-The slots of a *retained* session outlive it, so that its client can ask for a lost reply.
+The slots of a silent or a *retained* session outlive it, so that its client can ask for a lost
+reply.
 """
 
 from collections.abc import Iterator
@@ -20,6 +21,7 @@ from .. import keys
 from ..kv import KeyValue
 from ..records import SessionRecord, SlotRecord
 from ..versions import ERROR_CODES_ONLY, PROTOCOL_2_FIELDS
+from .silent_sessions import SilentSessions
 
 CachedReply = tuple[object, ...] | TideError
 """The fields of a reply, or an error."""
@@ -62,6 +64,7 @@ class Sessions:
 
     def __init__(self, kv: KeyValue) -> None:
         self._kv = kv
+        self.silent = SilentSessions(kv)
 
     def get(self, session: int) -> SessionRecord | None:
         """The session, or None when it has ended or never existed."""
@@ -72,7 +75,7 @@ class Sessions:
 
     def machine(self, session: int) -> int:
         """The number of the machine of a session, if its access is limited; else 0."""
-        found = self.get(session)
+        found = self.holder(session)
         return 0 if found is None else int.from_bytes(found.nonce[NONCE_BYTES:])
 
     def find(self, nonce: bytes) -> int:
@@ -112,7 +115,25 @@ class Sessions:
             self._kv.delete(oldest)
             self._drop_slots(keys.last_number(oldest))
 
+    def drop_silent(self, session: int) -> None:
+        """Delete a silent session, and its slots unless they are retained."""
+        self.silent.drop(session)
+        self._drop_slots(session)
+
+    def replies_for(self, session: int) -> int | None:
+        """The ``machine`` of a silent or retained session; None for other sessions."""
+        return self.machine(session) if session in self.silent else self.retained_for(session)
+
+    def holder(self, session: int) -> SessionRecord | None:
+        """A live or silent session."""
+        if (live := self.get(session)) is not None:
+            return live
+        silent = self.silent.get(session)
+        return None if silent is None else silent.record
+
     def _drop_slots(self, session: int) -> None:
+        if self.replies_for(session) is not None:
+            return
         for key, _ in list(self._kv.scan(keys.numbered(keys.SLOT, session))):
             self._kv.delete(key)
 
