@@ -233,6 +233,7 @@ def new_meta(
         leases,
         options.mode.sessions,
         known_history,
+        reclaims=not (options.mode.disconnects or write_leases),
     )
     return MetaClient(
         ports, identity.addresses, owner, identity.readdress, counters, identity.memory

@@ -82,6 +82,11 @@ def ctime_after_write(before_ns: int, written_ns: int | None, now_ns: int) -> in
     return written_ns if before_ns > now_ns + limit_ns else max(written_ns, before_ns + 1)
 
 
+def was_rewritten(before: Attributes, now: Attributes) -> bool:
+    """Whether a client has changed the contents of a file between these versions."""
+    return now.data_version != before.data_version and not was_only_invalidated(before, now)
+
+
 def was_only_invalidated(before: Attributes, now: Attributes) -> bool:
     """Whether a file has a new version although it was not changed.
 

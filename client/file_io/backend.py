@@ -1,19 +1,24 @@
 """The services of the mount that file I/O uses, and queries for layouts and extents."""
 
-from collections.abc import Container
-from typing import NamedTuple, Protocol
+from collections.abc import Awaitable, Callable, Container
+from typing import NamedTuple, Protocol, TypeVar
 
 import trio
 
 from ...fs.attributes import Attributes
+from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.meta import Extents, GetExtents, GetLayout, Layout
 from ...fs.ports.clock import Clock
 from ..modlog.write_back import WriteBack
+from ..salvage import Salvage
 from ..servers.chunkserver import ChunkClient
+from ..servers.inflight import UnansweredError
 from ..servers.interface import MetaServers
 from ..servers.retry import Retry
 from .file import File
+
+T = TypeVar("T")
 
 
 class Absorb(Protocol):
@@ -41,6 +46,7 @@ class Backend(NamedTuple):
     ``timeout_ms``."""
     bound: Container[int]
     """See ``LockingProcesses.bound``."""
+    salvage: Salvage
 
     def session_for(self, file: File) -> int | None:
         """The only session in which the changes of a file may be applied; None: any."""
@@ -51,6 +57,22 @@ class Backend(NamedTuple):
     def retry(self) -> Retry:
         """Create the retry state for an operation that starts now."""
         return Retry(self.clock, self.offline_timeout_ms or self.timeout_ms)
+
+
+async def under_locks(file: File, send: Callable[..., Awaitable[T]]) -> T:
+    """Call ``send`` with the ``session`` that holds the locks on a file, and again if the locks
+    have moved to a new session before the request was executed."""
+    losses = file.lock_losses
+    while True:
+        session = file.locks.session
+        try:
+            return await send(session=session)
+        except UnansweredError:
+            raise
+        except TideError as error:
+            has_moved = file.locks.session != session and file.lock_losses == losses
+            if error.code is not Code.SESSION_EXPIRED or not has_moved:
+                raise
 
 
 async def fetch_layout(

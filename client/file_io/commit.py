@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 import trio
@@ -24,7 +26,8 @@ from ...fs.messages.meta import (
 )
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
 from ..modlog.log import Staged
-from .backend import Backend
+from ..servers.inflight import UnansweredError
+from .backend import Backend, under_locks
 from .file import File
 from .push import Pusher, release_reservation
 from .write_state import Written
@@ -63,13 +66,25 @@ class Committer:
             is_unlocked = file.locks.session is None
             reply = self._backend.write_back.do(request, payload) if is_unlocked else None
             if reply is None:
-                reply = await self._send(request, payload, session=self._backend.session_for(file))
+                reply = await self._send_changes(file, request, payload)
         except BaseException:
             self._not_patched(file)
             raise
         self._done(file, attempt, reply)
         if file.version == reply.attributes.data_version:
             file.inline = True
+
+    async def _send_changes(
+        self, file: File, request: Commit, payload: Sequence[Buffer] = ()
+    ) -> Node:
+        """Send a Commit, but not in a later session than its data."""
+        file.check_not_late()
+        try:
+            return await self._send(request, payload, session=self._backend.meta.session)
+        except (TideError, trio.Cancelled) as error:
+            if isinstance(error, UnansweredError | trio.Cancelled) or error.data.is_soft_timeout:
+                file.writes.doubt_commit()
+            raise
 
     def _patches(self, file: File) -> tuple[_Attempt, Commit, list[Buffer]]:
         patches: list[Patch] = []
@@ -104,7 +119,7 @@ class Committer:
         )
         attempt, request = self._chunks(file)
         try:
-            reply = await self._send(request, session=self._backend.session_for(file))
+            reply = await self._send_changes(file, request)
         except BaseException as error:
             file.writes.commit_failed(attempt.written)
             if getattr(error, "code", None) is Code.OVER_QUOTA and self._backend.buffers:
@@ -125,6 +140,7 @@ class Committer:
         """Build the Commit for the pushed data of a file under a write lease, for the write-back
         log."""
         attempt, request = self._chunks(file)
+        session = self._backend.meta.session
         # The record in the log has the time of the write.
         request = replace(request, inline_base=inline_base, data_changed=True, written_ns=None)
 
@@ -133,7 +149,7 @@ class Committer:
                 file.writes.commit_failed(attempt.written)
             else:
                 size = max(attributes.size, request.size)
-                file.writes.hold_in(self._backend.meta.session)
+                file.writes.hold_in(session)
                 self._stored(file, attempt, request, Node(replace(attributes, size=size)))
 
         def done_again(attributes: Attributes | None) -> None:
@@ -188,7 +204,7 @@ class Committer:
                 return
             chunks = [chunk for chunk in request.chunks if chunk.index * CHUNK_BYTES < size]
             front = replace(request, size=size, chunks=chunks)
-            reply = await self._send(front, session=self._backend.session_for(file))
+            reply = await self._send_changes(file, front)
             self._backend.absorb(reply.attributes)
 
     def _unfinished(self, file: File, attempt: _Attempt) -> list[NewChunk]:
@@ -268,7 +284,7 @@ class Committer:
         """Like ``invalidate_others``, for a write that succeeds only if this does."""
         request = Commit(file.inode, 0, mtime_ns, [], [], 0, data_changed=True)
         try:
-            reply = await self._send(request, session=file.locks.session)
+            reply = await under_locks(file, partial(self._send, request))
         except TideError as error:
             if error.code is not Code.LAYOUT_CHANGED:  # otherwise the data was truncated
                 raise
@@ -276,7 +292,7 @@ class Committer:
             self._backend.absorb(reply.attributes)
 
     def _done(self, file: File, attempt: _Attempt, reply: Node) -> None:
-        file.writes.committed()
+        file.writes.committed(reply.attributes)
         file.see_own(reply.attributes, attempt.base)
         self._backend.absorb(reply.attributes, own=True)
         for start, end in attempt.ranges:

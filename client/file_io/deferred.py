@@ -5,25 +5,18 @@ Other data is pushed to chunkservers in the background or, for a new file, befor
 creates the file is sent; ``stage`` builds its Commit.
 """
 
-import logging
 from collections.abc import Awaitable, Callable
 
-from ...fs.attributes import Attributes, ctime_after_write, was_only_invalidated
+from ...fs.attributes import Attributes, ctime_after_write
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import INLINE_MAX_BYTES
-from ...fs.messages.leases import Claim
 from ...fs.messages.meta import Commit, Patch
-from ..leases import LeaseTable
 from ..modlog.log import Staged
 from .backend import Backend
 from .file import File
 from .write_state import Quiesced
 from .writer import Writer
-
-log = logging.getLogger(__name__)
-
-LEASE_ATTEMPTS_MAX = 2
 
 SCATTERED_COST_BYTES = 16 << 10
 """The cost of a random write in the write-back log. It loads the chunkservers about as much as a
@@ -41,11 +34,9 @@ class DeferredWrites:
         self,
         backend: Backend,
         writer: Writer,
-        leases: LeaseTable,
         park: Callable[[File, TideError], object],
     ) -> None:
         """``park`` retains data for which the chunkservers have no space."""
-        self._leases = leases
         self._backend = backend
         self._write_back = backend.write_back
         self._writer = writer
@@ -140,21 +131,21 @@ class DeferredWrites:
             file.writes.end_hand_over()
 
     async def stage(
-        self, file: File, before: Attributes, *, alone: bool, again: bool
-    ) -> Staged | None:
-        """Push all deferred data of a file and return the Commit for it.
+        self, file: File, before: Attributes, *, session: int, again: bool
+    ) -> Staged | TideError | None:
+        """Push all deferred data of a file and return the Commit for it, or the error with which
+        the data is lost, or None if it is parked.
 
-        Returns None if the data was parked, or discarded with a report, as when another
-        client changed the file. ``alone`` rules that out: the write lease was held throughout. With
-        ``again``, all data is pushed once more. Raises INVALID if the servers do not know the log.
+        ``session`` holds the write lease. With ``again``, all data is pushed once more. Raises
+        INVALID if the servers do not know the log.
         """
         if file.lost is not None:
             await file.lost.over.wait()
         if file.parked is not None:
             return None
+        if not self._write_back.is_new(file.inode):
+            file.writes.hold_in(session)
         try:
-            if not alone:
-                await self._reacquire_write_lease(file, before)
             return await self._stage(file, before.data_version, again)
         except TideError as error:
             if error.code is Code.STALE_HANDLE and self._write_back.is_new(file.inode):
@@ -164,13 +155,9 @@ class DeferredWrites:
             if error.code is Code.NO_SPACE:
                 self._park(file, error)
                 return None
-            if error.code not in FINAL_ERRORS:
+            if error.code not in FINAL_ERRORS and file.lost is None:
                 raise
-            is_missed = file.openings or error.code is not Code.STALE_HANDLE
-            if not file.openings and is_missed:
-                log.warning("the last writes to inode %d are lost: %s", file.inode, error)
-            self._writer.lose(file, error, reported=not is_missed)
-            return None
+            return error
 
     async def _stage(self, file: File, inline_base: int, again: bool) -> Staged:
         if again:
@@ -188,23 +175,3 @@ class DeferredWrites:
                     file.writes.end_staging()
                 if file.writes.changes.redone == before:
                     return self._writer.committer.stage(file, inline_base)
-
-    async def _reacquire_write_lease(self, file: File, before: Attributes) -> None:
-        """Reacquire the write lease on the file. Raises STALE_VERSION if another client has changed
-        the data or is about to: its change may be waiting for this write-back."""
-        session = self._backend.meta.session
-        for _ in range(LEASE_ATTEMPTS_MAX):
-            connection = self._leases.connection
-            reply = await self._backend.meta.call(Claim(file.inode), session=session)
-            if reply.leased:
-                break
-        now = reply.attributes
-        is_same = now.data_version == file.version or was_only_invalidated(before, now)
-        if not (reply.leased and is_same):
-            detail = f"inode {file.inode} was changed by another client meanwhile"
-            raise TideError(Code.STALE_VERSION, detail)
-        if connection == self._leases.connection:
-            # The lease only finishes these changes: its recall may already wait for them.
-            self._leases.granted_write(file.inode, reply.leased)
-            self._leases.recalled(file.inode)
-        file.writes.hold_in(session)

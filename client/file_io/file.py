@@ -19,7 +19,7 @@ import msgspec
 
 from ...fs.attributes import Attributes, was_only_invalidated
 from ...fs.codec import Buffer
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import recorder
 from ...fs.limits import CACHE_BLOCK_BYTES, INLINE_MAX_BYTES
 from ..cache.blocks import BlockCache
@@ -60,6 +60,8 @@ class File:
     """One file. ``size`` is what applications on this mount see; ``server_size`` is committed."""
 
     parked: Parked | None = None
+    lock_losses = 0
+    """Counts the lost locks under which the file was being changed."""
     is_longer_in_kernel = False
     """Whether another mount has truncated the file, and no append has shown since that the kernel
     has the new size."""
@@ -174,7 +176,10 @@ class File:
 
     @property
     def needs_write_lease(self) -> bool:
-        """Whether there are uncommitted changes, or a sync is writing lost data again."""
+        """Whether there are uncommitted changes, or a sync is writing lost data again. Late data
+        needs no lease yet: it may wait for the append lock, whose holder needs the lease."""
+        if self._writes is None or self._writes.expiries:
+            return False
         return self.modified or (self.is_busy and bool(self.writes.unsynced.lost))
 
     @property
@@ -212,6 +217,11 @@ class File:
         """Raise TideError if the changes must not be sent."""
         if self._writes is not None and self._writes.lost is not None:
             raise self._writes.lost.error
+
+    def check_not_late(self) -> None:
+        """Raise SESSION_EXPIRED if the changes must first be prepared for a new session."""
+        if self._writes is not None and self._writes.expiries:
+            raise TideError(Code.SESSION_EXPIRED, f"inode {self.inode} has late data")
 
     def report_loss(self, error: TideError) -> None:
         """Report to every open file that changes were dropped. Parked data is never dropped for
@@ -350,6 +360,8 @@ class File:
     def write(self, offset: int, data: Buffer, now_ns: int) -> None:
         """Apply an application's write. The caller has checked that the cache has space."""
         end = offset + len(data)
+        if not self.writes.changes:
+            self.writes.begin_changes(self.seen)
         self.data.write(offset, data, pinned=True)
         self.writes.wrote(offset, end, now_ns)
         self.size = max(self.size, end)
@@ -402,6 +414,14 @@ class File:
     def pinned_ranges(self, start: int = 0, end: int = END_OF_FILE_MAX) -> IntervalSet:
         """The changed bytes of a range."""
         return self.writes.changes.pinned_ranges(start, end) if self.has_changes else IntervalSet()
+
+    def changed_data(self, start: int = 0) -> list[tuple[int, bytes]]:
+        """A copy of the changed bytes from ``start`` on, each piece with its offset."""
+        return [(at, bytes(self.data.get(at, end))) for at, end in self.pinned_ranges(start)]
+
+    def overwrites(self, size: int) -> bool:
+        """Whether data below this size is changed."""
+        return self.pinned_ranges().intersects(0, size)
 
     def drop_promoted(self) -> None:
         """Discard the inline data that was moved to chunk 0, because it is outdated."""

@@ -6,12 +6,13 @@ between the two steps, each byte is either unchanged or zero.
 
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES, WRITE_BEHIND_BYTES
 from ...fs.messages.meta import Punch
 from ..cache.intervals import IntervalSet, Range
-from .backend import Backend, extents
+from .backend import Backend, extents, under_locks
 from .file import File
 from .writer import Writer
 
@@ -66,7 +67,7 @@ class Holes:
             file.check_not_lost()
             base = file.version
             request = Punch(file.inode, start, end, size)
-            reply = await self._backend.write_back.bypass(request, session=file.locks.session)
+            reply = await under_locks(file, partial(self._backend.write_back.bypass, request))
             attributes = reply.attributes
             file.forget_layout()
             file.punch(start, end)

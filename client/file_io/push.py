@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import TypeVar
 
@@ -46,7 +47,7 @@ from ..servers.chunkserver import Rest
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import Retry
-from .backend import Backend, chunk_runs, fetch_layout
+from .backend import Backend, chunk_runs, fetch_layout, under_locks
 from .dirty_ranges import only_batch, write_batches, write_offsets
 from .file import File
 from .layout import PLACEMENT_ERRORS, Slot
@@ -245,6 +246,7 @@ class Pusher:
     def _check_held(self, file: File) -> None:
         """Raise SESSION_EXPIRED if another client may have written to the file meanwhile, since its
         data must not be overwritten."""
+        file.check_not_late()
         if file.is_in_doubt(self._backend.meta.session):
             raise TideError(
                 Code.SESSION_EXPIRED, f"another session held the lease on inode {file.inode}"
@@ -381,7 +383,7 @@ class Pusher:
         that is outside that grant and lacks the chunk would create a fresh one at the old version.
         """
         index, once = slot.location.index, file.writes.once
-        identity = 0 if once is None else await once.begin(slot, ranges)
+        identity = 0 if once is None else await once.begin(slot, ranges, self._backend.meta.session)
         if slot.creating is not None:
             async with slot.creating:
                 if slot.location.fresh:
@@ -420,6 +422,8 @@ class Pusher:
             if is_bound and self._backend.clock.monotonic_ns() >= meta.lease_until_ns:
                 await meta.renew(meta.session)  # the writer may have lost its lock unnoticed
             file.check_not_lost()
+            self._check_held(file)
+            file.writes.note_push()
             loan = loan or file.data.lend(ranges)
             await self._backend.chunks.write(
                 location,
@@ -440,11 +444,8 @@ class Pusher:
             try:
                 await self.grants.before_request(file)
                 for first, count in await chunk_runs(self._backend, file):
-                    reply = await fetch_layout(
-                        *(self._backend, file.inode, first, count),
-                        write=True,
-                        session=file.locks.session,
-                    )
+                    chunks = self._backend, file.inode, first, count
+                    reply = await under_locks(file, partial(fetch_layout, *chunks, write=True))
                     file.layout.put(first, count, reply.chunks, granted=True)
             except TideError as error:
                 if error.code not in PLACEMENT_ERRORS:

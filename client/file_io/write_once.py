@@ -25,6 +25,7 @@ from .layout import Slot
 
 class _Request(NamedTuple):
     identity: int
+    session: int
     slot: Slot
     visible: list[Range]
 
@@ -45,7 +46,7 @@ class WriteOnce:
         self.needs_commit = False
         """Whether applied data has left the cache without a Commit."""
 
-    async def begin(self, slot: Slot, ranges: Sequence[Range]) -> int:
+    async def begin(self, slot: Slot, ranges: Sequence[Range], session: int) -> int:
         """Return the identity for a request; 0: it needs none. Raises LAYOUT_CHANGED if the last
         request for the chunk turns out to be applied, so that the flush begins again."""
         location = slot.location
@@ -60,7 +61,7 @@ class WriteOnce:
         if not visible:
             return 0
         self._chunks.sequence += 1
-        self.unanswered[location.index] = _Request(self._chunks.sequence, slot, visible)
+        self.unanswered[location.index] = _Request(self._chunks.sequence, session, slot, visible)
         return self._chunks.sequence
 
     def confirm(self, index: int) -> None:
@@ -76,9 +77,9 @@ class WriteOnce:
             return location.handle != before.handle
         if location.handle != before.handle:  # it was replaced, or copied for a snapshot
             with suppress(TideError):
-                if all(await self._chunks.have_applied(before, last.identity)):
+                if all(await self._chunks.have_applied(before, last.identity, last.session)):
                     return True
-        answers = await self._chunks.have_applied(location, last.identity)
+        answers = await self._chunks.have_applied(location, last.identity, last.session)
         if set(answers) == {None}:
             detail = f"a write to chunk {location.handle:x} was interrupted on every replica"
             raise TideError(Code.DEVICE_ERROR, detail)

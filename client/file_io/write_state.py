@@ -8,10 +8,12 @@ from typing import NamedTuple, Protocol
 
 import trio
 
+from ...fs.attributes import Attributes
 from ...fs.errors import TideError
 from ...fs.messages.locations import ChunkLocation
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
+from ..locks.processes import LockOwner
 from .dirty_ranges import Account, Changes, Unsynced
 from .write_once import WriteOnce
 
@@ -42,6 +44,23 @@ class Reservation(NamedTuple):
     session: int  # the reservation is void once this session has expired
 
 
+class AppendLock(Protocol):
+    """The lock under which data was appended: see `client/vfs/append.py`."""
+
+    async def reacquire(self) -> None:
+        """Acquire the lock again after its session has expired, and with it the current size."""
+
+    def moved(self, start: int, to: int) -> None:
+        """Record that the data from ``start`` on has another offset."""
+
+
+class Appended(NamedTuple):
+    """The uncommitted data from ``start`` on belongs at the end of the file."""
+
+    start: int
+    lock: AppendLock
+
+
 class Parked(Protocol):
     """Deferred data that waits for free space: see `client/vfs/parked_data.py`."""
 
@@ -49,6 +68,8 @@ class Parked(Protocol):
     size: int
     """The size of the file with the data."""
     over: trio.Event
+    owners: frozenset[LockOwner]
+    """See ``Record.owners``."""
     is_reported: bool
     """Whether fsync(2) has failed for the data."""
 
@@ -60,17 +81,16 @@ class Parked(Protocol):
 
 
 class Loss:
-    """Changes from ``start`` on that must not be sent, for example because they were made under a
+    """Changes that must not be sent, for example because they were made under a
     lost lock that another client may now hold.
 
     ``reported``: the error reaches all open files by another route.
     """
 
-    __slots__ = ("error", "over", "reported", "start")
+    __slots__ = ("error", "over", "reported")
 
-    def __init__(self, error: TideError, start: int, reported: bool) -> None:
+    def __init__(self, error: TideError, reported: bool) -> None:
         self.error = error
-        self.start = start
         self.reported = reported
         self.over = trio.Event()
 
@@ -94,6 +114,15 @@ class WriteState:
     """The session that held the write lease when the deferred data was written. The data is sent
     only in that session, since another client may have changed the file afterwards. 0: any session,
     because no server knows the file yet."""
+    base: Attributes | None = None
+    """The version on which the uncommitted changes were made."""
+    expiries = 0
+    """The sessions that have expired since the changes were made or prepared: see `resend.py`."""
+    appended: Appended | None = None
+    was_pushed = False
+    """Whether a chunkserver may have a part of the changes."""
+    is_commit_in_doubt = False
+    """Whether a Commit of the changes has ended without a known outcome."""
     is_staging = False
     """Whether the deferred data is being sent. Data that is overwritten meanwhile is sent later."""
     is_stored_elsewhere = False
@@ -132,24 +161,42 @@ class WriteState:
         self.mtime_ns = self.written_ns = now_ns
         self.error_reported = False
 
+    def begin_changes(self, base: Attributes) -> None:
+        """Call before a write to a file without changes."""
+        self._reset_if_clean()
+        self.base = base
+
+    def note_append(self, start: int, lock: AppendLock) -> None:
+        """Record that the write at ``start`` was an append."""
+        self.appended = self.appended or Appended(start, lock)
+
+    def _reset_if_clean(self) -> None:
+        if not self.changes:
+            self.mtime_ns = self.written_ns = self.appended = None
+            self.was_pushed = self.is_commit_in_doubt = False
+            self.expiries = 0
+        elif self.appended is not None and self.changes.end <= self.appended.start:
+            self.appended = None
+
     def set_mtime(self, mtime_ns: int) -> None:
         """Set the mtime that the next Commit carries."""
         self.mtime_ns = mtime_ns
 
-    def committed(self) -> None:
+    def committed(self, result: Attributes) -> None:
         """Record that the Commit in flight was applied."""
+        if self.appended is not None and self.appended.start < self.changes.committing.end:
+            self.appended = Appended(self.changes.committing.end, self.appended.lock)
+        self.base, self.is_commit_in_doubt = result, False
         self.changes.commit_done()
         self.is_tail_cut = self.unsynced.was_resent = False
-        if not self.changes:
-            self.mtime_ns = self.written_ns = None
+        self._reset_if_clean()
 
     def truncate(self, size: int) -> None:
         """Stop tracking everything from ``size`` on."""
         self.changes.drop(size)
         self.unsynced.drop(size, END_OF_FILE_MAX)
         self.promoted.remove(size, END_OF_FILE_MAX)
-        if not self.changes:
-            self.mtime_ns = self.written_ns = None
+        self._reset_if_clean()
 
     def drop(self, start: int) -> None:
         """Drop unwritable changes from ``start`` on."""
@@ -158,7 +205,7 @@ class WriteState:
         if not self.changes:
             self.end_promotion()
             self.written.clear()
-            self.mtime_ns = self.written_ns = None
+        self._reset_if_clean()
 
     def promote(self, ranges: list[Range], version: int) -> None:
         """Record that these changed ranges are the inline data of this data version."""
@@ -244,6 +291,20 @@ class WriteState:
     def end_loss(self) -> None:
         assert self.lost is not None
         self.lost = None
+
+    # --- across sessions
+
+    def make_late(self) -> None:
+        self.expiries += 1
+
+    def end_lateness(self) -> None:
+        self.expiries = 0
+
+    def note_push(self) -> None:
+        self.was_pushed = True
+
+    def doubt_commit(self) -> None:
+        self.is_commit_in_doubt = True
 
     # --- deferred writes
 

@@ -19,20 +19,23 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
+from functools import partial
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import DIRTY_MAX_BYTES, WRITE_BEHIND_AGE_MS, WRITE_BEHIND_BYTES
 from ...fs.messages.meta import RETURN_GRANTS_VERSION, Node, SetAttributes
-from ..cache.intervals import END_OF_FILE_MAX, Range
+from ..cache.intervals import Range
+from ..salvage import LostChange
 from ..servers.retry import Retry
-from .backend import Backend
+from .backend import Backend, under_locks
 from .commit import Committer
 from .dirty_ranges import split_range, write_batches
 from .file import File
 from .file_table import FileTable
 from .push import Pusher
+from .resend import Resender
 from .sync import Syncer
 from .write_once import WriteOnce
 from .write_state import Loss, Quiesced
@@ -61,6 +64,7 @@ class Writer:
         self.pusher = Pusher(backend)
         self._syncer = Syncer(backend, self.pusher, acquire_write_lease)
         self.committer = Committer(backend, self.pusher)
+        self._resender = Resender(backend, self.pusher, self.committer, acquire_write_lease)
         self._busy = 0  # pushes and commits in the background
         self._pushes: dict[File, set[trio.CancelScope]] = {}
         """The cancel scopes of each file's background pushes."""
@@ -286,15 +290,15 @@ class Writer:
                 reason = error
             await retry.pause(reason)
             file.check_not_lost()
-            await self._acquire_write_lease(
-                file
-            )  # other sessions may have been granted leases meanwhile
+            await self._acquire_write_lease(file)  # others may have been granted leases meanwhile
             await self.committer.drop_applied(file)
 
     async def _flush_once(self, file: File, retry: Retry, *, sync: bool) -> None:
         """Make one attempt to flush. It is incomplete if data became dirty again
         (``changes.redone``)."""
         file.check_not_lost()
+        if file.writes.expiries:
+            await self._resender.prepare(file)
         if file.modified and self.committer.fits_inline(file):
             await self.committer.patch(file)
             return
@@ -360,7 +364,7 @@ class Writer:
             base, change = file.version, file.seen_change
             reply = None if file.locks.session else self._backend.write_back.do(request)
             if reply is None:
-                reply = await self._backend.meta.call(request, session=file.locks.session)
+                reply = await under_locks(file, partial(self._backend.meta.call, request))
             if request.size is not None:
                 if request.size == 0 and await self.committer.discard(file):
                     await self.committer.invalidate_others(file)
@@ -428,11 +432,21 @@ class Writer:
         if replaced:
             await self.committer.invalidate_others(file)
 
-    def lose(self, file: File, error: TideError, start: int = 0, *, reported: bool = False) -> None:
-        """Mark the uncommitted changes from ``start`` on as lost, and drop them in the background.
-        ``error`` is reported to every open file, unless it is ``reported`` by another route."""
+    def save(self, file: File, error: TideError, start: int = 0) -> None:
+        """Save the changes from ``start`` on for `tidefs salvage`, before they are dropped."""
+        if pieces := file.changed_data(start):
+            self._backend.salvage(LostChange(file.inode, "write", error, pieces, file.size))
+
+    def lose(
+        self, file: File, error: TideError, *, reported: bool = False, saves: bool | None = None
+    ) -> None:
+        """Mark the uncommitted changes as lost, and drop them in the background. ``error`` is
+        reported to every open file, unless it is ``reported`` by another route. ``saves``: whether
+        to ``save`` them; None: if their write(2) has returned."""
         if file.lost is None and file.has_uncommitted:
-            loss = Loss(error, start, reported)
+            if (self._backend.buffers or file.has_deferred) if saves is None else saves:
+                self.save(file, error)
+            loss = Loss(error, reported)
             file.writes.begin_loss(loss)
             self._backend.nursery.start_soon(self._drop_lost, file, loss)
 
@@ -443,8 +457,8 @@ class Writer:
                 file.writes.lock,
                 Quiesced(file.writes),
             ):  # pushes and Commits in flight may have succeeded
-                is_missed = file.writes.changes.pinned(loss.start, END_OF_FILE_MAX)
-                replaced = await self.committer.discard(file, loss.start)
+                is_missed = file.has_changes
+                replaced = await self.committer.discard(file)
             self._space.unpark_all()
         finally:
             file.writes.end_loss()

@@ -71,6 +71,11 @@ class CachedLocks:
         self.pids.clear()
         self._under.clear()
 
+    def drop(self, inode: int) -> None:
+        """Drop the locks on a file, because the servers have revoked them."""
+        for holder in self.known.holders(inode):
+            self.unlocked(holder, 0, LOCK_END)
+
     # --- local operations
 
     def lock(self, holder: Holder, piece: Piece, handle: int) -> bool:

@@ -2,8 +2,8 @@
 
 A lock counts as held once its application is notified. Until then it belongs to an *attempt*, which
 runs in its own task. An application that is interrupted meanwhile must not hold the lock, so even a
-late grant is released again. All requests about a lock belong to one session and are never sent in
-a later one, which has other locks.
+late grant is released again. A request about a lock is repeated in a later session only if that has
+reclaimed the locks. An attempt then starts again: the servers grant a lock that is held at once.
 
 Released locks need not be reported at once (`cached.py`).
 
@@ -15,13 +15,14 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from operator import itemgetter
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import recorder
 from ...fs.limits import LOCK_END, LOCK_POLL_MS
+from ...fs.messages.base import Message, Request
 from ...fs.messages.locks import (
     GetSessionLocks,
     LockAnswer,
@@ -39,6 +40,8 @@ from .table import Holder, LockTable, Piece, holder_of
 
 log = logging.getLogger(__name__)
 
+R = TypeVar("R", bound=Message)
+
 RELEASE_DELAY_S = 1.0
 """A local release is reported within this time, because users query the servers for lock
 holders."""
@@ -51,8 +54,10 @@ Prepare = Callable[[LockAnswer], Awaitable[None]]
 """Called under a new lock before its application is notified. A TideError releases the lock."""
 
 Loss = Callable[[set[int], set[int]], None]
-"""Called when the session has expired, with the files on which applications held locks, and the
-files on which this mount held the append lock."""
+"""Called with the files whose locks are lost: those on which applications held locks, and all,
+including those with unreported releases."""
+
+_OF_APPLICATIONS = (LockKind.RANGE, LockKind.WHOLE)
 
 
 class LockRequest(NamedTuple):
@@ -68,6 +73,10 @@ class LockRequest(NamedTuple):
 
     def request(self) -> SetLock:
         return SetLock(*self.holder, self.exclusive, self.start, self.end, self.wait, self.pid)
+
+
+class LostAttemptError(TideError):
+    """The session of a request for a lock has ended."""
 
 
 class _Attempt:
@@ -118,11 +127,20 @@ class _Attempt:
         if self._moved:
             self._moved, self.wakeup = False, trio.Event()
             self.check()
+        elif self.wakeup.is_set() and not (self.given_up or self.lost):
+            self.wakeup = trio.Event()
+
+    def check_repeatable(self, error: TideError) -> None:
+        """Raise TideError unless a request that has failed may be sent in the next session."""
+        if error.code is not Code.SESSION_EXPIRED:
+            raise error
+        if self.lost:
+            self.check()
 
     def check(self) -> None:
         """Raise TideError if the lock must not be held."""
         if self.lost:
-            raise TideError(
+            raise LostAttemptError(
                 Code.DEVICE_ERROR, f"session {self.session} has expired, and with it this lock"
             )
         if self.given_up:
@@ -155,6 +173,8 @@ class LockManager:
         self.cached = CachedLocks(self.held, write_lease)
         self.session = 0
         """The session in which the locks are held."""
+        self._lapsed: set[int] = set()
+        """Expired sessions, while an attempt may still get an answer from them."""
         self._meta = meta
         self._nursery = nursery
         self._write_lease = write_lease
@@ -213,6 +233,7 @@ class LockManager:
             if holder != but and self.cached.unreported(holder):
                 async with self._serialised(holder):
                     await self._report(holder)
+                self._on_change(inode)
 
     async def _report(self, holder: Holder) -> None:
         for start, end, exclusive in self.cached.unreported(holder):
@@ -224,7 +245,7 @@ class LockManager:
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
                     raise
-                return  # all locks of the session have ended
+                return  # the lock is lost
 
     async def _report_soon(self) -> None:
         while self.released:
@@ -340,22 +361,57 @@ class LockManager:
             elif any(attempt.session == notice.session for attempt in self._attempts):
                 self._early.add(ticket)
 
+    def lapsed(self, session: int) -> None:
+        """Drop what never outlasts a session: its waits and its append locks."""
+        self._lapsed &= {attempt.session for attempt in self._attempts}
+        self._lapsed.add(session)
+        self.inherited.clear()
+        for attempt in self._tickets.values():
+            attempt.wakeup.set()
+        for inode in sorted(self.held.inodes(LockKind.APPEND)):
+            holder = Holder(inode, LockKind.APPEND, 0)
+            self.held.unlocked(holder, 0, LOCK_END)
+            self.cached.unlocked(holder, 0, LOCK_END)
+            self._on_change(inode)
+
+    def reclaimed(self, session: int, locked: set[int]) -> None:
+        """Move the locks on these files to a new session, and drop all others."""
+        known = self.cached.known.inodes(*_OF_APPLICATIONS)
+        self.session = session
+        for inode in known - locked:
+            self.cached.drop(inode)
+        self._lose(known - locked)
+        for inode in sorted(known):
+            self._on_change(inode)
+
     def expired(self, session: int) -> None:
         """Drop the locks and attempts of an expired session."""
         self.inherited.clear()
         for attempt in self._attempts:
             if attempt.session == session:
                 attempt.lose()
-        if self.session != session:
-            return
-        locked = self.held.inodes(LockKind.RANGE, LockKind.WHOLE)
-        append_locks = self.held.inodes(LockKind.APPEND)
-        self.held.clear()
-        self.cached.clear()
-        self.session = 0
-        self._on_loss(locked, append_locks)
-        for inode in locked | append_locks:
-            self._on_change(inode)
+        if self.session == session:
+            self.lapsed(session)
+            self.reclaimed(0, set())
+        self._lapsed.clear()  # the ids may repeat in another history
+
+    def forfeit(self, inodes: set[int]) -> None:
+        """Give up the locks on these files as lost, because a change under them is."""
+        self._lose(inodes)
+        for inode in sorted(inodes):
+            self._changed_locally(inode)
+
+    def _lose(self, inodes: set[int]) -> None:
+        held = inodes & self.held.inodes(*_OF_APPLICATIONS)
+        for attempt in self._attempts:
+            holder = attempt.wanted.holder
+            if holder.inode in held and holder.inode not in self.cached.known.files:
+                attempt.lose()
+        for holder in (one for inode in held for one in self.held.holders(inode)):
+            if holder.kind is not LockKind.APPEND:
+                self.held.unlocked(holder, 0, LOCK_END)
+        if inodes:
+            self._on_loss(held, inodes)
 
     # --- moving locks between the servers and the emulator (HeldLocks)
 
@@ -393,7 +449,7 @@ class LockManager:
                 elif answer is not None:
                     table.granted(holder, piece, answer.token, 0)
         if lost:
-            self._on_loss(lost, set())
+            self._on_loss(lost, lost)
         for inode in {request.inode for request, _ in answers} | self.held.inodes(*LockKind):
             self._on_change(inode)
 
@@ -521,11 +577,10 @@ class LockManager:
             try:
                 answer = await self._meta.call(request, session=attempt.session)
             except TideError as error:
-                # If the session had already expired, the attempt continues in the next one.
-                if error.code is not Code.SESSION_EXPIRED or attempt.lost:
-                    raise
+                attempt.check_repeatable(error)
             else:
-                if not attempt.has_moved():
+                is_uncertain = answer.token and attempt.session in self._lapsed
+                if not (attempt.has_moved() or is_uncertain):
                     return answer
 
     async def _wait(self, attempt: _Attempt, ticket: int) -> LockAnswer | None:
@@ -537,7 +592,7 @@ class LockManager:
         self._has_queued = trio.Event()
         self._start_polling()
         try:
-            if ticket not in self._early:
+            if ticket not in self._early and attempt.session not in self._lapsed:
                 await attempt.wakeup.wait()
         finally:
             del self._tickets[ticket]
@@ -546,8 +601,12 @@ class LockManager:
             return None
         async with self._serialised(attempt.wanted.holder):
             request = Withdraw(attempt.wanted.holder.inode, ticket)
-            answer = await self._meta.call(request, session=attempt.session)
-            if attempt.has_moved():
+            try:
+                answer = await self._meta.call(request, session=attempt.session)
+            except TideError as error:
+                attempt.check_repeatable(error)
+                return None
+            if attempt.has_moved() or attempt.session in self._lapsed:
                 return None
             if answer.token:
                 self._accept(attempt, answer)
@@ -599,7 +658,7 @@ class LockManager:
         """Convert a lock to shared mode on the servers. Return its token."""
         pid = self.cached.pids.get(holder, 0)
         request = SetLock(*holder, False, start, end, wait=False, pid=pid)
-        answer = await self._meta.call(request, session=self.session)
+        answer = await self._call_while_held(holder, request)
         self.cached.known.granted(holder, Piece(start, end, False), answer.token, 0)
         return answer.token
 
@@ -613,12 +672,12 @@ class LockManager:
         """Release a lock on the servers. Retry while their disks are full: otherwise the lock would
         stay held, unused, until the session ends."""
         _record("lock release began", holder, start)
-        session, is_full = self.session, True
+        is_full = True
         while is_full:
             is_full = False
             try:
                 await self._meta.settled()
-                await self._meta.call(Unlock(*holder, start, end), session=session)
+                await self._call_while_held(holder, Unlock(*holder, start, end))
             except TideError as error:
                 if error.code not in (Code.SESSION_EXPIRED, Code.NO_SPACE):
                     raise
@@ -626,6 +685,17 @@ class LockManager:
             if is_full:
                 await trio.sleep(LOCK_POLL_MS / 1000)
         self.cached.unlocked(holder, start, end)
+
+    async def _call_while_held(self, holder: Holder, request: Request[R]) -> R:
+        """Send a request in the session that has a holder's locks. SESSION_EXPIRED: none has."""
+        while True:
+            session = self.session
+            try:
+                return await self._meta.call(request, session=session)
+            except TideError as error:
+                has_moved = session != self.session and self.cached.known.holds(holder)
+                if error.code is not Code.SESSION_EXPIRED or not has_moved:
+                    raise
 
     @asynccontextmanager
     async def _serialised(self, holder: Holder) -> AsyncIterator[None]:

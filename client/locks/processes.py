@@ -1,13 +1,14 @@
 """The processes that hold locks or have lost them, and the inodes that they are changing. Pure.
 
 A lock often protects other files than the locked one, such as the journal of a database. So every
-change of a process that holds a lock is *bound* to the session of the lock, and is never applied in
-a later session. `client/fuse/fencing.py` reports the calls of these processes.
+change of a process that holds a lock is *bound* to its locks, and is never applied after one of
+them is lost. `client/fuse/fencing.py` reports the calls of these processes.
 """
 
 from collections import Counter
 from collections.abc import Callable, Container, Iterable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
+from weakref import WeakSet
 
 from ...fs.messages.locks import LockKind
 from ..takeover_record import LocksRecord, ProcessRecord
@@ -28,6 +29,14 @@ class Acquired(NamedTuple):
     pid: int
 
 
+class LockOwner(Protocol):
+    """What a change can be bound to: a process, or a connection of the Python API."""
+
+    def forfeit(self) -> set[int]:
+        """Called when a bound change is lost. Returns the files whose locks must be given up."""
+        ...
+
+
 class Process:
     """``files``: the open files that the process has changed while it held a lock. ``calls``: its
     changing calls in progress, each as the function that fails the call, with the inode."""
@@ -38,6 +47,9 @@ class Process:
         self.lost: set[Acquired] = set()
         self.files: set[int] = set()
         self.calls: dict[Callable[[], None], int] = {}
+
+    def forfeit(self) -> set[int]:
+        return {lock.holder.inode for lock in self.held}
 
 
 class LockingProcesses:
@@ -54,8 +66,11 @@ class LockingProcesses:
         self.by_pid: dict[int, Process] = {}
         self.flocks: dict[int, set[Acquired]] = {}
         """The held and the lost locks of flock(2), by handle."""
-        self.bound: Counter[int] = Counter()
-        """The inodes whose changes are now bound to the session."""
+        self.bound: dict[int, Counter[LockOwner]] = {}
+        """By inode, the owners of the locks to which its changes are now bound."""
+        self._owners: dict[int, WeakSet[Process]] = {}
+        """By inode, the processes that have had locks since the servers last recorded none. Their
+        buffered changes keep them alive."""
         self._listeners: list[Callable[[], None]] = []
         self.discard = discard
         self.check_use = check_use
@@ -76,6 +91,9 @@ class LockingProcesses:
         process = self._process(lock.pid)
         if lock not in process.held:
             process.held.add(lock)
+            if lock.holder.inode not in self._owners:
+                self._owners[lock.holder.inode] = WeakSet()
+            self._owners[lock.holder.inode].add(process)
             self._held.setdefault(lock.holder.inode, set()).add(lock)
             self._changed(lock)
 
@@ -87,6 +105,11 @@ class LockingProcesses:
             else:
                 self.by_pid[lock.pid].held.remove(lock)
                 self._changed(lock)
+
+    def ended(self, inode: int) -> set[Process]:
+        """Record that the servers have no locks of this mount on a file. Returns the processes that
+        may have made changes under them."""
+        return set(self._owners.pop(inode, ()))
 
     def lose(self, inodes: Iterable[int], open_handles: Container[int]) -> None:
         """Fence the holders of locks on these files: fail their calls, and drop their data."""
@@ -131,14 +154,14 @@ class LockingProcesses:
 
     def begin_call(self, process: Process, inode: int, fail: Callable[[], None]) -> None:
         process.calls[fail] = inode
-        self.bound[inode] += 1
+        self.bind(inode, process)
 
     def end_call(self, process: Process, fail: Callable[[], None]) -> None:
         inode = process.calls.pop(fail)
         if process.held and inode not in process.files and self._is_open(inode):
             self._add_file(process, inode)
         else:
-            self._unbind(inode)
+            self.unbind(inode, process)
         if process.lost and not process.held:  # a failed call runs until it would have to wait
             self.discard(inode)
 
@@ -160,11 +183,19 @@ class LockingProcesses:
     def _remove_file(self, process: Process, inode: int) -> None:
         process.files.remove(inode)
         _index(self._writers, inode, process, is_member=False)
-        self._unbind(inode)
+        self.unbind(inode, process)
 
-    def _unbind(self, inode: int) -> None:
-        self.bound[inode] -= 1
-        if not self.bound[inode]:
+    def bind(self, inode: int, owner: LockOwner) -> None:
+        if inode not in self.bound:
+            self.bound[inode] = Counter()
+        self.bound[inode][owner] += 1
+
+    def unbind(self, inode: int, owner: LockOwner) -> None:
+        owners = self.bound[inode]
+        owners[owner] -= 1
+        if not owners[owner]:
+            del owners[owner]
+        if not owners:
             del self.bound[inode]
 
     # --- takeover
@@ -187,8 +218,8 @@ class LockingProcesses:
                 self._process(record.pid).lost.add(lock)
                 self._changed(lock)
             if (process := self.by_pid.get(record.pid)) and process.held:
-                self.bound.update(record.files)
                 for inode in record.files:
+                    self.bind(inode, process)
                     self._add_file(process, inode)
 
 

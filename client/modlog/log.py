@@ -8,7 +8,8 @@ data of its file, and before the changes that followed.
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping
+from io import BytesIO
 from itertools import islice
 from typing import Any, NamedTuple, Protocol, TypeVar
 
@@ -16,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
+from ...fs.errors import Code, TideError
 from ...fs.limits import (
     FEED_CLOSES_MAX,
     REINTEGRATED_AT_ONCE_MAX,
@@ -27,18 +29,24 @@ from ...fs.messages.base import Message, to_wire
 from ...fs.messages.meta import (
     Change,
     Commit,
+    Create,
     Entry,
     Link,
+    MakeDirectory,
+    MakeSymlink,
     Node,
     Publish,
     Removed,
     RemoveDirectory,
     Rename,
     RenameDone,
+    RenameFlags,
     SetAttributes,
     Unlink,
 )
 from ...fs.messages.modlog import CREATING_CHANGES, Ancestor, BatchedChange, BatchedClose
+from ..locks.processes import LockOwner
+from ..salvage import LostChange
 
 
 class LoggedCloses:
@@ -60,8 +68,11 @@ class LoggedCloses:
         self._waiting.append((position, inode))
 
     def begin_batch(self, first: int, count: int) -> None:
-        """Select the closes for ``count`` changes from the position ``first`` on."""
+        """Select the closes for ``count`` changes from the position ``first`` on. They replace
+        those of a batch that was not applied."""
         waiting, selected = self._waiting, self._in_batch
+        waiting.extendleft((first + one.before, one.inode) for one in reversed(selected))
+        selected.clear()
         while waiting and waiting[0][0] <= first + count and len(selected) < FEED_CLOSES_MAX:
             position, inode = waiting.popleft()
             selected.append(BatchedClose(max(0, position - first), inode))
@@ -98,8 +109,18 @@ class LoggedCloses:
 
 T = TypeVar("T")
 
-OVERTAKEN = -1
-"""A ``BatchedChange.base`` that no inode has: the servers refuse such a change."""
+_CALLS: dict[type, str] = {
+    Create: "create",
+    MakeDirectory: "mkdir",
+    MakeSymlink: "symlink",
+    Link: "link",
+    Unlink: "unlink",
+    RemoveDirectory: "rmdir",
+    Rename: "rename",
+    SetAttributes: "setattr",
+    Commit: "write",
+    Publish: "write",
+}
 
 INODE_FIELDS = ("inode", "parent", "new_parent")
 """The fields of changes that name inodes."""
@@ -134,12 +155,12 @@ class Record(msgspec.Struct, eq=False):
     after: tuple[Attributes, ...]
     file: Any = None
     buffered_bytes: int = 0
-    is_bound: bool = False
-    """Whether the change was made under a lock, and may be applied only in that session."""
-    is_void: bool = False
-    """Whether the change must not be applied any more."""
+    owners: frozenset[LockOwner] = frozenset()
+    """The owners of the locks under which the change was made."""
+    loss: TideError | None = None
+    """Why the change must not be applied any more."""
     is_reported: bool = False
-    """Whether the loss of a void change was reported to the open file."""
+    """Whether that loss was reported to the open file."""
     ancestors: tuple[Ancestor, ...] = ()
     """The directories above a deleted name, whose names and permissions the trash records."""
     is_append: bool = False
@@ -191,22 +212,55 @@ class Record(msgspec.Struct, eq=False):
             return Entry(first, others[0])
         return Node(first)
 
-    def made(self, request: Change[Any], *, is_exclusive: bool) -> BatchedChange:
-        """The change in wire form. ``is_exclusive``: no other client can have changed its
-        inodes."""
-        inode = base = 0
+    @property
+    def subjects(self) -> list[Attributes]:
+        """The previous versions of the inode that is changed, and of one that a rename replaces."""
         if self.before is None:
-            inode = self.after[0].inode
-        elif not is_exclusive:
-            inode, base = self.before.inode, self.before.change
-        fields = list(to_wire(request))
-        return BatchedChange(request.METHOD, fields, self.time_ns, len(self.payload), inode, base)
+            return []
+        gone = (replace(one, change=one.change - 1, links=one.links + 1) for one in self.after[3:])
+        return [self.before, *gone]
 
-    def refusable(self) -> BatchedChange:
-        """A change that the servers refuse, sent in place of stale data or a void change."""
-        inode = self.after[0].inode
-        fields = list(to_wire(Commit(inode, 0, None, [], [], 0, False)))
-        return BatchedChange(Commit.METHOD, fields, self.time_ns, base=OVERTAKEN)
+    @property
+    def writes(self) -> bool:
+        """Whether the change has file data."""
+        return self.request is None or isinstance(self.request, Commit | Publish)
+
+    @property
+    def overwrites(self) -> bool:
+        """Whether the change removes or replaces file data."""
+        request, size = self.request, 0 if self.before is None else self.before.size
+        if request is None:
+            return bool(self.file.overwrites(size))
+        if isinstance(request, Commit):
+            return any(patch.offset < size for patch in request.patches)
+        if isinstance(request, Publish):
+            return size > 0 and not self.is_append
+        return isinstance(request, SetAttributes) and self.after[0].size < size
+
+    def made(self, request: Change[Any], *, is_exclusive: bool) -> BatchedChange:
+        """The change in wire form. ``is_exclusive``: its names are certainly as predicted."""
+        inode = self.after[0].inode if self.before is None or not is_exclusive else 0
+        if not is_exclusive and isinstance(request, Rename) and not self.deletes_in:
+            request = replace(request, flags=RenameFlags.NOREPLACE)
+        fields = list(to_wire(request))
+        return BatchedChange(request.METHOD, fields, self.time_ns, len(self.payload), inode)
+
+    def for_salvage(self, cause: TideError) -> LostChange:
+        """The lost change, which must have a request."""
+        request, after = self.request, self.after[0]
+        change = LostChange(after.inode, _CALLS[type(request)], cause)
+        if isinstance(request, Publish):
+            return change._replace(pieces=[(0, self.payload)], size=after.size)
+        if isinstance(request, Commit):
+            data = BytesIO(self.payload)
+            pieces = [(patch.offset, data.read(patch.length)) for patch in request.patches]
+            return change._replace(pieces=pieces, size=after.size)
+        if isinstance(request, SetAttributes):
+            return change._replace(size=request.size)
+        if isinstance(request, Rename):
+            return change._replace(entry=(request.new_parent, request.new_name))
+        assert isinstance(request, (*CREATING_CHANGES, Link, Unlink, RemoveDirectory))
+        return change._replace(entry=(request.parent, request.name))
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
         """Translate the inode numbers of the record."""
@@ -272,15 +326,15 @@ class Stage(Protocol):
     """Writes the data of a record's file to the chunkservers: see ``DeferredWrites.stage``."""
 
     def __call__(
-        self, file: Any, before: Attributes, *, alone: bool, again: bool
-    ) -> Awaitable[Staged | None]:
+        self, file: Any, before: Attributes, *, session: int, again: bool
+    ) -> Awaitable[Staged | TideError | None]:
         """``before``: the attributes before the change."""
 
 
 class WriteBackLog:
     """The unsent changes of one mount."""
 
-    def __init__(self, bound: Collection[int]) -> None:
+    def __init__(self, bound: Mapping[int, Iterable[LockOwner]]) -> None:
         """``bound``: see ``LockingProcesses.bound``."""
         self._bound = bound
         self._records: deque[Record] = deque()
@@ -292,7 +346,7 @@ class WriteBackLog:
         """Whether the log creates the inode, so that it does not exist on the servers yet."""
         self.kept: dict[int, int] = {}
         """The files with buffered data that needs chunks, each with its number of records."""
-        self.parked: dict[int, None] = {}
+        self.parked: dict[int, TideError] = {}
         """The files whose data waits for space outside the log. Each counts once in ``kept``."""
         self._transferred: set[int] = set()
         """The files whose user or group has changed after a buffered write."""
@@ -300,6 +354,8 @@ class WriteBackLog:
         """By inode, the record of its buffered data, if nothing has changed the inode since."""
         self._mergeable: Record | None = None
         """The last record, if it sets attributes and is not being sent."""
+        self.is_late = False
+        """Whether the leases of the changes have ended with their session."""
         self.count = 0
         self.bytes = 0
         self.taken = 0
@@ -332,7 +388,8 @@ class WriteBackLog:
             self._touched[attributes.inode] = self._touched.get(attributes.inode, 0) + 1
             self._written.pop(attributes.inode, None)
         inode = record.after[0].inode
-        record.is_bound = getattr(record.request, "parent", inode) in self._bound
+        if self._bound:
+            self._bind(record, getattr(record.request, "parent", inode))
         if record.request is None:
             self._written[inode] = record
             self.kept[inode] = self.kept.get(inode, 0) + 1
@@ -374,7 +431,7 @@ class WriteBackLog:
         )
         last.after = (replace(after, change=last.after[0].change),)
         last.time_ns = after.ctime_ns
-        last.is_bound |= request.inode in self._bound
+        self._bind(last, request.inode)
         if request.inode in self.kept and last.changes_owner:
             self._transferred.add(request.inode)
         return last.after[0]
@@ -387,24 +444,30 @@ class WriteBackLog:
     def rewrite(self, record: Record, after: Attributes, time_ns: int) -> None:
         """Add a further write to the record of a file's buffered data."""
         record.after, record.time_ns = (after,), time_ns
-        record.is_bound |= after.inode in self._bound
+        self._bind(record, after.inode)
 
-    def void_bound(self) -> list[Record]:
-        """At the end of a session, void its bound changes, and the later changes of the same
-        inodes, which may rely on them. Returns the changes that are void."""
-        inodes = set()
-        for record in self._records:
-            if record.is_bound or record.after[0].inode in inodes:
-                record.is_void = True
-                inodes.add(record.after[0].inode)
-        files = {one.file for one in self._records if one.is_void and one.request is None}
-        for record in self._records:  # all records of a file share its data
-            record.is_void |= record.file in files
-        return [record for record in self._records if record.is_void]
+    def _bind(self, record: Record, inode: int) -> None:
+        if inode in self._bound:
+            record.owners = record.owners.union(self._bound[inode])
 
-    def park(self, inode: int) -> list[Record]:
+    def void(self, owners: Collection[LockOwner], files: Container[int]) -> list[Record]:
+        """Mark the changes under the locks of these owners as lost, and the buffered data of these
+        files. Returns the changes that were not lost yet."""
+        bound = {one for one in self._records if not one.owners.isdisjoint(owners)}
+        written = {one.file.inode for one in bound if one.request is None}
+
+        def is_void(one: Record) -> bool:  # all records of a file share its data
+            inode = one.after[0].inode
+            return one in bound or (one.request is None and (inode in written or inode in files))
+
+        found = [one for one in self._records if one.loss is None and is_void(one)]
+        for record in found:
+            record.loss = TideError(Code.FENCED, "it was made under a lock that is lost")
+        return found
+
+    def park(self, inode: int, error: TideError) -> list[Record]:
         """Let the buffered data of a file outlive its records, and return these."""
-        self.parked[inode] = None
+        self.parked[inode] = error
         self.kept[inode] += 1
         return [one for one in self._records if one.request is None and one.file.inode == inode]
 
@@ -484,6 +547,8 @@ class WriteBackLog:
             if record.ancestors:
                 _count_down(self._ancestors, record.ancestors)
         self._transferred.intersection_update(self._touched)
+        if not self.count:
+            self.is_late = False
 
     def take_all(self) -> list[Record]:
         """Remove and return all changes, for the offline log."""

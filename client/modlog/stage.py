@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 
 import trio
@@ -65,14 +65,15 @@ class Staging:
         self,
         stage: Stage,
         batch: Sequence[Record],
-        is_exclusive: Callable[[int], bool],
         *,
+        session: int,
         again: bool,
     ) -> dict[int, Staged]:
         """Stage the data, and return the Commits by their position in the batch. If a file has
-        several records, the first takes all its data. Stale data is omitted.
+        several records, the first takes all its data. Parked data is omitted, and so is data that
+        turns out to be lost, whose record is marked.
 
-        ``is_exclusive``: whether no other client can have changed an inode. ``again``: write all
+        ``session`` holds the write leases. ``again``: write all
         data once more, because chunks may have been lost or replaced.
         """
         found: dict[int, Staged] = {}
@@ -81,13 +82,13 @@ class Staging:
         async def stage_all(positions: list[int]) -> None:
             first = batch[positions[0]]
             assert first.before is not None, "only existing files have such records"
-            alone = is_exclusive(first.after[0].inode)
             try:
-                staged = await stage(first.file, first.before, alone=alone, again=again)
+                staged = await stage(first.file, first.before, session=session, again=again)
             except TideError as error:
                 failures.append(error)
                 return
-            if staged is None:
+            if not isinstance(staged, Staged):
+                first.loss = first.loss or staged
                 return
             for at in positions:
                 one = staged if at == positions[0] else staged.repeated()
@@ -118,6 +119,6 @@ def _bytes_of_files(batch: Sequence[Record]) -> dict[int, list[int]]:
     """The positions of the buffered writes in the batch, by inode."""
     found: dict[int, list[int]] = {}
     for at, record in enumerate(batch):
-        if record.request is None and not record.is_void:
+        if record.request is None:
             found.setdefault(record.after[0].inode, []).append(at)
     return found

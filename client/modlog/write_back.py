@@ -15,9 +15,8 @@ before the batch that refers to it is sent.
 Under a quota, a change is applied locally only if this mount's budgets cover it (`budgets.py`).
 
 The log outlives the session. When the session expires, other clients may change the same inodes.
-Each change is then sent with its base version, and is refused if the inode has a different one, as
-in Coda's reintegration. A refused change is lost. It is reported in the process's log, and when the
-mount ends. A change that was made under a lock is always lost with its session.
+The log is then *late*, and is sent with guards (`replay.py`). A change that cannot be applied is
+lost. It is reported to the open files and when the mount ends, and its data is saved.
 
 Metaservers forget a log that is unused for WRITE_BACK_LOG_RETENTION_MS; some do so even while its
 session lives. So a log that has been unused for hours is replaced before it takes more changes. If
@@ -34,8 +33,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -57,13 +56,15 @@ from ...fs.limits import (
     WRITE_BACK_SPACE_TTL_MS,
 )
 from ...fs.messages.base import Message, Request
-from ...fs.messages.leases import Claim, Scope
+from ...fs.messages.leases import Claim, ClaimFree, Scope
 from ...fs.messages.meta import (
     Change,
     Commit,
     Create,
+    GetAttributes,
     GetLayout,
     GetSpace,
+    Link,
     Lookup,
     Node,
     Publish,
@@ -79,20 +80,23 @@ from ...fs.messages.modlog import (
     Ancestor,
     BatchedChange,
     BeginLog,
+    Guard,
     Refused,
     Reintegrate,
     Reintegrated,
 )
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
+from ..leases import LeaseTable
+from ..locks.processes import LockOwner
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
-from ..servers.session import fenced
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
 from .in_place_sync import InPlaceSyncs
 from .log import BufferedFile, LoggedCloses, Record, SentBatch, Stage, Staged, WriteBackLog
 from .predict import PREDICTORS, ExclusiveView, Prediction
+from .replay import Replay
 from .sender import BatchSender
 from .single_flight import SingleFlight, end_if_stopped
 from .stage import Staging
@@ -108,13 +112,15 @@ _ABOUT_SPACE = (GetSpace(), _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
 """Sent while the log is being sent."""
 _SENT_AGAIN = frozenset({Code.SESSION_EXPIRED, Code.LAYOUT_CHANGED})
 """After these errors a batch is resent: in another session, or with other chunks."""
+_UNANSWERED = frozenset({Code.SESSION_EXPIRED, Code.TIMED_OUT, Code.NOT_CACHED, Code.ACCESS_DENIED})
+"""After these errors a batch may have been executed."""
 
 SEND_AGAIN_MS = 100
 """The pause before the third attempt, and before each later one."""
 RENEWED_MS = WRITE_BACK_LOG_RETENTION_MS // 8
 """A log that is unused for this long is replaced."""
 
-Lost = Callable[[list[int], TideError | None], None]
+Mispredicted = Callable[[list[int], TideError | None], None]
 """Called when inodes differ from the prediction; with the error, if a change of them is lost."""
 Renumbered = Callable[[Mapping[int, int]], None]
 """Called with the old and new numbers when unsent inodes are renumbered."""
@@ -132,6 +138,36 @@ class WriteBackUsers(Protocol):
     def report_closes(self, inodes: list[int]) -> None:
         """Called with the closed files that no batch will report."""
 
+    def lost(self, record: Record, cause: TideError) -> bool:
+        """Report a change that was not applied. Returns whether anybody can miss it."""
+
+    async def store_parked(self, request: Rename | Link) -> None:
+        """Store the parked data of the file that a request names, or raise TideError."""
+
+
+class _Batch(NamedTuple):
+    """``staged``: the Commits of buffered data, by position. ``guards``: of a transaction."""
+
+    records: Sequence[Record]
+    staged: dict[int, Staged]
+    guards: list[Guard] | None
+
+    def changes(self, *, is_exclusive: bool) -> list[BatchedChange]:
+        """The wire form. Of parked data, it has only the mtime."""
+        found = []
+        for at, record in enumerate(self.records):
+            request = self.staged[at].request if at in self.staged else record.request
+            if request is None:
+                request = SetAttributes(record.file.inode, mtime_ns=record.after[0].mtime_ns)
+            found.append(record.made(request, is_exclusive=is_exclusive))
+        return found
+
+    def give_up(self) -> None:
+        """Report that the Commits were not executed, or are in doubt."""
+        for one in self.staged.values():
+            one.done(None)
+        self.staged.clear()
+
 
 class WriteBack:
     """Applies changes locally, and sends the write-back log of one mount."""
@@ -142,9 +178,10 @@ class WriteBack:
         clock: Clock,
         nursery: trio.Nursery,
         view: ExclusiveView,
+        leases: LeaseTable,
         changes: WriteBackLog,
         closes: LoggedCloses,
-        lost: Lost,
+        mispredicted: Mispredicted,
         renumbered: Renumbered,
         users: WriteBackUsers,
         *,
@@ -161,12 +198,11 @@ class WriteBack:
         self._meta = meta
         self._clock = clock
         self._view = view
-        self._lost = lost
-        self._renumbered = renumbered
+        self._mispredicted, self._renumbered = mispredicted, renumbered
         self._log = changes
         self.touches, self.relies_on = changes.touches, changes.relies_on
         self.park, self.parked = changes.park, changes.parked
-        self.is_new, self.void_bound = changes.is_new, changes.void_bound
+        self.is_new = changes.is_new
         self.note_append = changes.note_append
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)
@@ -178,14 +214,17 @@ class WriteBack:
         stops while the machine is suspended (clock_gettime(2))."""
         self._is_new_log = False
         """Whether the same changes were in a previous log, which the servers forgot."""
-        self._is_exclusive = True
-        """Whether no other client can have changed an inode in the log."""
+        self._leases = leases
+        self._replay: Replay | None = None
+        self._losses = 0
+        self._writes_again = False
+        """Whether the data of the next batch must be pushed once more."""
         self._batches = SingleFlight(nursery)
         # Mode coda does not translate the inode numbers within a Compound.
         self.staging = Staging(meta, may_compound=not only_whole_files)
         self._only_whole_files = only_whole_files
-        self._sent = 0
-        """How many changes may already have been applied as the next batch."""
+        self._in_doubt: _Batch | None = None
+        """The batch that was sent, until its outcome is known."""
         self._bypassing: list[int] = []
         """The inodes of the calls of ``bypass`` in progress."""
         self._may_send = trio.Event()
@@ -369,7 +408,7 @@ class WriteBack:
     def may_push(self, inode: int) -> bool:
         """Whether a file's buffered data may go to the chunkservers before its batch: the file
         exists on the servers, and no other client can have changed it."""
-        return self._is_exclusive and not (self._log.is_new(inode) or inode in self.parked)
+        return self._replay is None and not (self._log.is_new(inode) or inode in self.parked)
 
     def volume_of_new(self, inode: int) -> int:
         """The volume of an unsent new inode; the root volume for any other inode."""
@@ -394,7 +433,7 @@ class WriteBack:
             and self._begun_in == self._meta.session
             and self._batches.last_error is None
             and not self._sender.is_disk_full
-            and self._is_exclusive
+            and self._replay is None
             and not self.parked
             and self._log.count < WRITE_BACK_LOG_MAX_CHANGES
             and self._log.bytes < WRITE_BACK_LOG_MAX_BYTES
@@ -413,6 +452,11 @@ class WriteBack:
         """Whether there are unsent changes."""
         return self._log.count > 0
 
+    @property
+    def is_late(self) -> bool:
+        """See ``WriteBackLog.is_late``."""
+        return self._log.is_late
+
     def unsent(self) -> tuple[int, list[int]]:
         """The number of logged changes, and their inodes."""
         return self._log.count, self._log.touched()
@@ -428,18 +472,37 @@ class WriteBack:
 
     def precedes(self, request: Request[Any]) -> bool:
         """Whether the log must be sent before this request."""
-        if not self._log.count or isinstance(request, _NEVER_WAIT) or request in _ABOUT_SPACE:
+        if not self._log.count:
+            return bool(self.parked) and isinstance(request, Rename | Link)
+        if self._is_for_sending(request):
             return False
-        if isinstance(request, GetLayout | Claim) and request.inode in self.staging.inodes:
-            return False
-        if isinstance(request, GetLayout) and request.write and not self._log.is_new(request.inode):
-            return False  # for data that is written before the log is sent
+        if self._log.is_late and isinstance(request, Claim | ClaimFree):
+            return True  # a recall of that lease could wait for the log
         if isinstance(request, Lookup) and request.name in TRASH_NAMES:
             return True  # it must show this mount's own deletions
         inodes = (getattr(request, name, 0) for name in _INODE_FIELDS)
         return isinstance(request, Change) or any(
             self._log.touches(inode) or is_in_trash(inode) for inode in inodes
         )
+
+    def _is_for_sending(self, request: Request[Any]) -> bool:
+        """Whether sending the log may need this request."""
+        if isinstance(request, GetLayout):  # data is also written before its batch
+            is_early = request.write and not self._log.is_new(request.inode)
+            return is_early or request.inode in self.staging.inodes
+        if isinstance(request, GetAttributes | Claim):
+            return self._replay is not None and request.inode in self._replay.queried
+        return isinstance(request, _NEVER_WAIT) or request in _ABOUT_SPACE
+
+    async def flush_before(self, request: Request[Any]) -> None:
+        """Send the log. As in the log, a removal does not follow a change that is lost meanwhile,
+        and a name does not overtake its data."""
+        losses = self._losses
+        await self.flush()
+        if self._losses != losses and isinstance(request, Unlink | RemoveDirectory | Rename):
+            raise TideError(Code.DEVICE_ERROR, "an earlier change of this mount is lost")
+        if self.parked and isinstance(request, Rename | Link):
+            await self._users.store_parked(request)
 
     # --- sending -------------------------------------------------------------------------------
 
@@ -546,141 +609,86 @@ class WriteBack:
             self._begun_in, self._used_ns = session, began_ns
 
     async def _send(self) -> None:
-        """Send the next batch. Its number ensures that it is executed once, however often it is
-        sent."""
+        """Make one attempt to send the next batch. Its number ensures that it is executed once,
+        however often it is sent."""
         if not self._sender.log:
             await self._begin()
-        batch, taken = self._log.next_batch(), self._log.taken
-        overwritten = self._in_place.next_batch(more=len(batch) < self._log.count)
-        self.closes.begin_batch(taken, len(batch))
-        staged: dict[int, Staged] = {}
+        replay = self._replay
         try:
-            reply = await self._reply_to(batch, staged, overwritten)
-        except BaseException:
-            _give_up_staged(staged)
-            raise
-        if self._log.taken != taken:  # it was taken over just before this task could run
-            _give_up_staged(staged)
-            return
-        if reply is None:
-            return
-        refused = {one.at for one in reply.refused}
-        if reply.is_disk_full:
-            self._sender.is_disk_full = True
-            self._more.set()
-        self._log.done(batch)
-        self._in_place.done()
-        self._sent = 0
-        self._is_new_log = False
-        for at, one in staged.items():
-            one.done(None if at in refused else batch[at].after[0])
-        self._check_prediction(batch, reply)
-        if not self._log.count:
-            self._is_exclusive = True
-        incomplete = {batch[at].after[0].inode for at in refused} | self.parked.keys()
-        self._users.report_closes(self.closes.end_batch(incomplete, is_last=not self._log.count))
+            await (self._send_next() if self._in_doubt is None else self._probe(self._in_doubt))
+        except TideError as error:
+            if not self._sender.log:  # the log was taken over
+                raise
+            if error.code is Code.INVALID:
+                await self._move_to_new_log(error)
+            elif error.code not in _SENT_AGAIN:
+                raise
+            elif self._writes_again:
+                await trio.sleep(SEND_AGAIN_MS / 1000)
+            self._writes_again = True
+        finally:
+            if replay is not None:
+                replay.return_lease()
 
-    async def _reply_to(
-        self, batch: Sequence[Record], staged: dict[int, Staged], overwritten: list[int]
-    ) -> Reintegrated | None:
-        """Send a batch until it is answered. None: its changes have moved to a new log. ``staged``
-        is filled with the Commits of the batch."""
-        layout_changed = self._is_new_log
-        while True:
-            session = self._meta.session
-            try:
-                staged.update(await self._staged(batch, again=layout_changed))
-                await end_if_stopped()
-                if not staged:
-                    session = self._meta.session
-                return await self._send_batch(batch, staged, overwritten, session)
-            except TideError as error:
-                if not self._sender.log:  # the log was taken over
-                    raise
-                known = await self._reply_after(error, staged)
-                if known is not None:
-                    return known
-                if error.code is Code.INVALID:
-                    await self._move_to_new_log(error)
-                    return None
-                if error.code not in _SENT_AGAIN:
-                    raise
-                if layout_changed:
-                    await trio.sleep(SEND_AGAIN_MS / 1000)
-                layout_changed = error.code is Code.LAYOUT_CHANGED
+    async def _send_next(self) -> None:
+        session, replay = self._meta.session, self._replay
+        records = self._log.next_batch()
+        if not records:
+            return
+        selected = records if replay is None else await replay.select(records, session)
+        await end_if_stopped()
+        if replay is not None and not selected:
+            self._drop_lost(replay, records)
+            return
+        guards = None if replay is None else replay.conditions(selected)
+        batch, parked = _Batch(selected, {}, guards), len(self.parked)
+        try:
+            await self._stage(batch, session)
+            await end_if_stopped()
+            if len(self.parked) > parked or any(one.loss for one in selected):
+                self._begin_replay()
+            else:
+                await self._send_batch(batch, session)
+        finally:
+            if self._in_doubt is not batch:
+                batch.give_up()
 
-    async def _send_batch(
-        self,
-        batch: Sequence[Record],
-        staged: dict[int, Staged],
-        overwritten: list[int],
-        session: int,
-    ) -> Reintegrated:
+    async def _stage(self, batch: _Batch, session: int) -> None:
+        if any(record.request is None for record in batch.records):
+            again, stage = self._writes_again or self._log.is_late, self._users.stage
+            found = await self.staging.run(stage, batch.records, session=session, again=again)
+            batch.staged.update(found)
+            if self._clock.monotonic_ns() >= self._free_until_ns:
+                await self._query_free_space()
+
+    async def _send_batch(self, batch: _Batch, session: int) -> None:
         """Send a batch once. ``session``: the session in which its data was staged. If that has
         ended, other clients may have written since."""
-        changes = []
-        for at, record in enumerate(batch):
-            if record.is_void:
-                changes.append(record.refusable())
-            elif record.request is not None:
-                changes.append(record.made(record.request, is_exclusive=self._is_exclusive))
-            elif at in staged:  # no other client has changed the file
-                changes.append(record.made(staged[at].request, is_exclusive=True))
-            elif (after := record.after[0]).inode in self.parked:
-                touch = SetAttributes(after.inode, mtime_ns=after.mtime_ns)
-                changes.append(record.made(touch, is_exclusive=True))
-            else:
-                changes.append(record.refusable())
+        records = batch.records
+        changes = batch.changes(is_exclusive=self._replay is None)
         if not self._only_whole_files:  # mode coda has its own inode numbers and versions
-            _state_ancestors(batch, changes, is_exclusive=self._is_exclusive)
-        payload = [record.payload for record in batch if record.payload and not record.is_void]
+            _state_ancestors(records, changes, is_exclusive=not self._log.is_late)
+        overwritten = self._in_place.next_batch(more=len(records) < self._log.count)
+        self.closes.begin_batch(self._log.taken, len(records))
         closes = [one for one in self.closes.for_request() if one.inode not in self.parked]
-        request = self._sender.request(changes, overwritten, closes)
-        began_ns = self._clock.wall_ns()
-        self._sent = max(self._sent, len(batch))
-        reply = await self._meta.call(request, payload, session=session)
+        request = replace(self._sender.request(changes, overwritten, closes), guards=batch.guards)
+        payload = [record.payload for record in records if record.payload]
+        began_ns, self._in_doubt = self._clock.wall_ns(), batch
+        try:
+            reply = await self._meta.call(request, payload, session=session)
+        except TideError as error:
+            if error.code not in _UNANSWERED and self._in_doubt is batch:
+                self._in_doubt = None
+            raise
         self._sender.answered(request.log, request.batch)
         self._used_ns = began_ns
-        return reply
+        self._answered(batch, reply)
 
-    async def _reply_after(
-        self, error: TideError, staged: dict[int, Staged]
-    ) -> Reintegrated | None:
-        """The reply to a batch that was executed although the request failed. None: it was not
-        executed, and its ``staged`` Commits must be sent again. Data must not be written a second
-        time where other clients may have written since."""
-        reply = None
-        try:
-            if staged and error.code is Code.SESSION_EXPIRED:
-                reply = await self._lost_reply()
-        finally:
-            if reply is None:
-                _give_up_staged(staged)
-                staged.clear()
-        return reply
-
-    async def _lost_reply(self) -> Reintegrated | None:
-        """The reply to a batch that was in flight when the session ended. None: it was not
-        executed, and never will be, since its number is used up."""
-        try:
-            reply = await self._sender.probe(self._sender.log, self._sender.batch)
-        except TideError as error:
-            if error.code is not Code.INVALID:
-                raise
-            return None  # the servers have forgotten the log; the next attempt handles that
-        if reply is None:
-            self._sent = 0
-        return reply
-
-    async def _staged(self, batch: Sequence[Record], *, again: bool) -> dict[int, Staged]:
-        def is_exclusive(inode: int) -> bool:
-            return self._is_exclusive or self._log.is_new(inode)
-
-        found = await self.staging.run(self._users.stage, batch, is_exclusive, again=again)
-        needs_space = any(record.request is None for record in batch)
-        if needs_space and self._clock.monotonic_ns() >= self._free_until_ns:
-            await self._query_free_space()
-        return found
+    async def _probe(self, batch: _Batch) -> None:
+        """Learn the outcome of a batch. Its data must not be written a second time where other
+        clients may have written since."""
+        self._in_place.forget()
+        self._answered(batch, await self._sender.probe(self._sender.log, self._sender.batch))
 
     async def _query_free_space(self) -> None:
         self._is_free_space_wrong = False
@@ -690,12 +698,38 @@ class WriteBack:
     def end_exclusivity(self) -> None:
         """Record that the session and its budgets have ended, so that other clients may have
         changed the inodes in the log."""
-        self._is_exclusive = not self._log.count
         self._budgets.void()
+        if self._log.count:
+            self._log.is_late = True
+            self._begin_replay()
+
+    def void(self, owners: Collection[LockOwner], files: Container[int]) -> list[Record]:
+        """See ``WriteBackLog.void``."""
+        records = self._log.void(owners, files)
+        if records:
+            self._begin_replay()
+        return records
+
+    def _begin_replay(self) -> Replay:
+        self._replay = self._replay or Replay(self._meta, self._log, self._leases)
+        return self._replay
+
+    def late_lease_among(self, inodes: Collection[int]) -> trio.Event | None:
+        """See ``Replay.lease_among``."""
+        return None if self._replay is None else self._replay.lease_among(inodes)
+
+    def _end_doubt(self) -> int:
+        """Stop waiting for the outcome of a batch. Returns the number of its changes."""
+        batch, self._in_doubt = self._in_doubt, None
+        if batch is None:
+            return 0
+        batch.give_up()
+        return len(batch.records)
 
     async def _move_to_new_log(self, error: TideError) -> None:
         """Move the changes of a log that the servers have forgotten to a new log, in which new
         inodes have different numbers."""
+        self._end_doubt()
         if self._is_new_log:
             self._give_up(error)
             return
@@ -706,7 +740,7 @@ class WriteBack:
         await end_if_stopped()
         self._begun_in, self._used_ns, self._is_new_log = session, began_ns, True
         numbers = {inode: inode + shift for inode in self._log.made()}
-        self._lost(self._log.touched(), None)
+        self._mispredicted(self._log.touched(), None)
         self._log.renumber(numbers)
         self.closes.renumber(numbers)
         self._renumbered(numbers)
@@ -714,14 +748,13 @@ class WriteBack:
     def _give_up(self, error: TideError) -> None:
         """Discard all changes as lost, because the servers accept none of them."""
         inodes = self._log.touched()
-        while batch := self._log.next_batch():
-            for record in batch:
-                log.error("lost: %s, which was already applied locally: %s", record, error)
-            self._log.done(batch)
+        while records := self._log.next_batch():
+            for record in records:
+                record.loss, record.is_reported = error, True
+            self._drop_lost(self._begin_replay(), records)
         self._sender.abandon()
-        self.closes.take_all()
         self._is_new_log = False
-        self._lost(inodes, error)
+        self._mispredicted(inodes, error)
 
     # --- going offline -------------------------------------------------------------------
 
@@ -729,10 +762,10 @@ class WriteBack:
         """Remove all changes from the log, because emulation starts. Callers that wait for the log
         see it as sent. The returned function waits until all sending has stopped."""
         stopped = self._batches.stop()
-        sent = SentBatch(self._sender.log, self._sender.batch, self._sent)
+        sent = SentBatch(self._sender.log, self._sender.batch, self._end_doubt())
         self._sender.abandon()
         self._begun_in = 0
-        self._sent, self._is_new_log, self._is_exclusive = 0, False, True
+        self._is_new_log, self._replay = False, None
         self._in_place.forget()
         self._budgets.void()
         self._may_send = trio.Event()
@@ -744,39 +777,94 @@ class WriteBack:
 
     # --- the outcome ---------------------------------------------------------------------
 
-    def _check_prediction(self, batch: Sequence[Record], reply: Reintegrated) -> None:
-        """Compare the reply with the predictions."""
-        for refused in reply.refused:
-            self._refused(batch[refused.at], refused)
-        predicted = {seen.inode: seen for record in batch for seen in record.after}
-        differ = [
+    def _answered(self, batch: _Batch, reply: Reintegrated | None) -> None:
+        """Apply the reply to a batch. None: it was not executed, and never will be."""
+        if self._in_doubt is not batch:  # it was taken over just before this task could run
+            return
+        self._in_doubt = None
+        if reply is None:
+            batch.give_up()
+            return
+        self._in_place.done()
+        if reply.is_disk_full:
+            self._sender.is_disk_full = True
+            self._more.set()
+        self._is_new_log = False
+        if batch.guards is not None and reply.refused:
+            batch.give_up()
+            self._transaction_refused(batch, reply.refused[0])
+        else:
+            self._writes_again = False
+            self._applied(batch, reply)
+
+    def _transaction_refused(self, batch: _Batch, refused: Refused) -> None:
+        if refused.at == len(batch.records):
+            self._begin_replay().guards.outdated()
+        elif refused.code == Code.LAYOUT_CHANGED and not self._writes_again:
+            self._writes_again = True
+        else:
+            batch.records[refused.at].loss = TideError(Code(refused.code), refused.detail)
+
+    def _applied(self, batch: _Batch, reply: Reintegrated) -> None:
+        records, was_exact = batch.records, self._replay is None
+        refused = {one.at: TideError(Code(one.code), one.detail) for one in reply.refused}
+        versions = {inode: (change, data) for inode, change, data in reply.versions}
+        if self._replay is not None:
+            self._replay.guards.applied(records, versions)
+            if records[0].request is None and (error := self.parked.get(records[0].file.inode)):
+                self._replay.guards.parked(records[0].file.inode, error)
+        self._log.done(records)
+        for at, one in batch.staged.items():
+            one.done(None if at in refused else records[at].after[0])
+        batch.staged.clear()
+        for at, error in refused.items():
+            if records[at].request is not None or not was_exact:  # else a flush writes it again
+                self._lose(records[at], error)
+        predicted = {seen.inode: seen for record in records for seen in record.after}
+        differ = {
             inode
-            for inode, change, data_version in reply.versions
-            if (predicted[inode].change, predicted[inode].data_version) != (change, data_version)
-        ]
-        if differ:
-            if not reply.refused and self._is_exclusive and set(differ) - self.parked.keys():
-                log_bug(log, f"inodes {differ} are not as predicted")
-            self._lost(differ, None)
-        unknown = {one.inode for refused in reply.refused for one in batch[refused.at].after}
-        unknown.update(differ)
+            for inode, version in versions.items()
+            if (predicted[inode].change, predicted[inode].data_version) != version
+        }
+        if differ and was_exact and not refused:
+            log_bug(log, f"inodes {sorted(differ)} are not as predicted")
+        differ.update(one.inode for at in refused for one in records[at].after)
+        self._after_batch(differ, {records[at].after[0].inode for at in refused})
         self._users.accepted(
-            one for one in batch if unknown.isdisjoint(seen.inode for seen in one.after)
+            one for one in records if differ.isdisjoint(seen.inode for seen in one.after)
         )
 
-    def _refused(self, record: Record, refused: Refused) -> None:
-        if record.is_void:
-            log.warning("lost: %s", fenced(record).detail)
-            loss = None if record.is_reported else fenced(record)
-            self._lost([attributes.inode for attributes in record.after], loss)
-            return
-        if refused.code == Code.STALE_HANDLE and not record.after[0].links:
-            return  # it was deleted and closed since
-        log.warning("%s, which was already applied locally, is refused: %s", record, refused.detail)
-        error = TideError(Code(refused.code), f"{record}: {refused.detail}")
-        inodes = [attributes.inode for attributes in record.after]
-        # Buffered data is still in the cache and is written again, or was reported as lost.
-        self._lost(inodes, None if record.request is None else error)
+    def _drop_lost(self, replay: Replay, records: Sequence[Record]) -> None:
+        """Remove the lost changes at the front of the log."""
+        self.closes.begin_batch(self._log.taken, 0)
+        inodes: set[int] = set()
+        for record in records:
+            if (error := replay.guards.judge(record)) is None:
+                break
+            self._log.done([record])
+            self._lose(record, error)
+            inodes.update(one.inode for one in record.after)
+        self._after_batch(inodes, {one.inode for one in self.closes.for_request()})
+
+    def _lose(self, record: Record, cause: TideError) -> None:
+        """Report a change that has left the log without being applied."""
+        if self._users.lost(record, cause):
+            self._losses += 1
+            self._begin_replay().guards.lost(record, cause)
+
+    def _after_batch(self, differ: set[int], incomplete: set[int]) -> None:
+        """``differ``: the inodes that are not as predicted. Applications see the predictions until
+        the log has no change of an inode. ``incomplete``: see ``LoggedCloses.end_batch``."""
+        if (replay := self._replay) is not None:
+            replay.mispredicted |= differ
+            differ = {one for one in replay.mispredicted if not self._log.touches(one)}
+            replay.mispredicted -= differ
+        if not self._log.count:
+            self._replay = None
+        if differ:
+            self._mispredicted(sorted(differ), None)
+        closed = self.closes.end_batch(incomplete | self.parked.keys(), is_last=not self._log.count)
+        self._users.report_closes(closed)
 
 
 def _record_of(
@@ -808,9 +896,3 @@ def _state_ancestors(
         if seen and (news := [one for one in seen if stated.get(one.inode) != one]):
             stated.update((one.inode, one) for one in news)
             changes[at] = replace(changes[at], ancestors=tuple(news))
-
-
-def _give_up_staged(staged: Mapping[int, Staged]) -> None:
-    """Report that these Commits were not executed, or are in doubt."""
-    for one in staged.values():
-        one.done(None)

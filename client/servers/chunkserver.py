@@ -488,10 +488,12 @@ class ChunkClient:
         finally:
             self._local.changing(location.handle)
 
-    async def have_applied(self, location: ChunkLocation, identity: int) -> list[bool | None]:
+    async def have_applied(
+        self, location: ChunkLocation, identity: int, session: int
+    ) -> list[bool | None]:
         """Whether each replica has applied a write; None: in doubt. Fails as ``write`` does."""
         capability = self._capability(location.handle, write=True)
-        request = GetReceipts(location.handle, self._metaservers.session, capability)
+        request = GetReceipts(location.handle, session, capability)
         found: list[bool | None] = []
         for replica in location.replicas:
             try:

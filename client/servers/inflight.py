@@ -108,7 +108,11 @@ class SlotTable:
 
     def release(self, change: PendingChange) -> None:
         """Free the slot of a change that was answered or never sent."""
+        if change.answered:
+            return
         change.answered = True
+        if self._links.silent:
+            self._links.slot_freed()
         if self.observer is not None:
             self.observer.ended(change.mutation, change.outcome)
         change.session.release(change.mutation)
@@ -118,6 +122,16 @@ class SlotTable:
             self._abandoned.remove(change)
             self._one_settled.set()
             self._one_settled = trio.Event()
+
+    async def move(self, change: PendingChange, wanted: int | None) -> None:
+        """Give a slot of the next session to a change that was not executed. See ``take``."""
+        is_abandoned = change in self._abandoned
+        change.sent = change.in_doubt = False
+        self.release(change)
+        if is_abandoned:
+            raise session_expired(change.session.id)
+        fresh = await self.take(wanted)
+        change.session, change.mutation, change.answered = fresh.session, fresh.mutation, False
 
     def abandon(self, change: PendingChange) -> None:
         """Record that the caller was cancelled, possibly before the reply."""

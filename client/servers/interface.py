@@ -51,6 +51,19 @@ class SessionEvents(Protocol):
         ...
 
 
+class ReclaimEvents(Protocol):
+    """Further callbacks of the listener of a client that ``reclaims`` its sessions."""
+
+    def lapsed(self, session: int) -> None:
+        """Called instead of ``expired`` if the locks may have outlasted the session. The outcomes
+        of its changes in flight follow, and then ``reclaimed``."""
+        ...
+
+    def reclaimed(self, session: int, locked: set[int]) -> None:
+        """Called when a new session holds the locks on these files. All others are lost."""
+        ...
+
+
 class HeldLocks(Protocol):
     """The locks of a mount's applications, which are retained while the mount is offline and
     afterwards. None of these methods waits."""
@@ -77,8 +90,9 @@ class UnsentChanges(Protocol):
         """Whether the changes must be sent before this request."""
         ...
 
-    async def flush(self) -> None:
-        """Wait until the servers have the changes."""
+    async def flush_before(self, request: Request[Any]) -> None:
+        """Wait until the servers have the changes. Raises TideError if the request must not be sent
+        without one that they lack."""
         ...
 
 
@@ -86,8 +100,8 @@ class MetaServers(Protocol):
     """The metaservers, presented as one server with retries and failover hidden.
 
     A ``Change`` is given its session, slot and sequence number here, so it is executed exactly
-    once. If the session expires while a change is in flight, the change is in doubt: the call
-    raises SESSION_EXPIRED, ``session`` is a new one, and the caller decides whether to retry.
+    once, also across the expiry of the session. Only if the servers have not retained its reply is
+    a change in doubt: the call raises ``UnansweredError``, and the caller decides whether to retry.
 
     Open inodes and reserved chunks are tracked for ResumeSession; the methods for that do not wait.
     """

@@ -2,7 +2,8 @@
 
 One task maintains it. When the link breaks, the task searches for the leader and resumes the
 session there (ResumeSession, which lists what the session holds), or opens a new one if it has
-expired. The leader's recalls arrive on the link, and are answered once the leases are returned.
+expired (`reclaim.py`). The leader's recalls arrive on the link, and are answered once the leases
+are returned.
 """
 
 import logging
@@ -22,14 +23,18 @@ from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_M
 from ...fs.messages.base import Done, Request
 from ...fs.messages.hello import ANY_CLUSTER, CLIENT
 from ...fs.messages.leases import Downgrade, Downgraded, Recall, Returned
-from ...fs.messages.meta import Alive, CloseSession, KeepAlive, OpenSession
+from ...fs.messages.locks import RECLAIM_VERSION
+from ...fs.messages.meta import Alive, CloseSession, KeepAlive, OpenSession, StoredReply
 from ...fs.messages.monitoring import GetTransfers, Transfers
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
+from ...fs.rpc.connection import Mutation
 from ...fs.rpc.peer import Identity, Incoming, Peer
 from ..leases import identity_of
 from ..takeover_record import LinkRecord, SessionRecord
+from .interface import ReclaimEvents
 from .known_history import KnownHistory
+from .reclaim import fetch_replies, reclaim_locks
 from .session import OpenInodes, Session, resumption
 
 
@@ -142,6 +147,8 @@ class SessionOwner(NamedTuple):
     """See ``OpenSession``."""
     known_history: KnownHistory | None = None
     """The history to which the client's persistent cache belongs, if it has such a cache."""
+    reclaims: bool = False
+    """See ``OpenSession``."""
 
 
 class Link:
@@ -158,7 +165,7 @@ class Link:
         self.ended.set()
 
 
-class LinkEvents(Protocol):
+class LinkEvents(ReclaimEvents, Protocol):
     """Callbacks from ``LinkKeeper``. Only ``resuming`` waits."""
 
     def linked(self, session: int) -> None:
@@ -211,6 +218,9 @@ class LinkKeeper:
     ) -> None:
         self.session: Session | None = None
         """The current session, unless it is known to have expired."""
+        self.silent: list[Session] = []
+        """The expired sessions to reclaim. There are several if a return was interrupted."""
+        self._slot_freed = trio.Event()
         self.history: int | None = None
         """``SessionOpened.history`` of the latest session; None before the first session."""
         self.cluster_version = 0
@@ -245,17 +255,31 @@ class LinkKeeper:
     async def wait(self, *, always: bool = False) -> Link:
         """Return the current link, or wait for the next. Raises TideError if there will be none,
         and NOT_CACHED while this client is offline, unless ``always`` is set."""
-        while True:
-            if self._closed:
-                raise TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
-            if self._offline and not always:
-                raise TideError(Code.NOT_CACHED, self.describe_failure())
-            if self._final_error is not None:
-                raise self._final_error
-            link = self.now
-            if link is not None:
+        while (link := self._usable(always=always)) is None:
+            await self._waiters.park()
+        return link
+
+    async def wait_for_change(
+        self, session: Session, mutation: Mutation, *, always: bool
+    ) -> Link | StoredReply:
+        """Like ``wait``, but return the stored reply to a change of an expired session."""
+        while mutation.slot not in session.replies:
+            if (link := self._usable(always=always)) is not None:
                 return link
             await self._waiters.park()
+        return session.replies[mutation.slot]
+
+    def slot_freed(self) -> None:
+        self._slot_freed.set()
+
+    def _usable(self, *, always: bool) -> Link | None:
+        if self._closed:
+            raise TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
+        if self._offline and not always:
+            raise TideError(Code.NOT_CACHED, self.describe_failure())
+        if self._final_error is not None:
+            raise self._final_error
+        return self.now
 
     def set_offline(self, offline: bool) -> None:
         """Take this client offline or online. Going offline abandons the requests in flight: the
@@ -368,44 +392,70 @@ class LinkKeeper:
             await self._owner.known_history.check(peer)
         while True:
             if self.session is None:
-                self._nonce = self._nonce or self._ports.randomness.bytes(16)
-                owner = self._owner
-                request = OpenSession(
-                    self._nonce, owner.host, owner.pid, owner.leases, owner.retains_replies
-                )
-                sent_ns = self._now_ns()
-                opened = await peer.call(request)
-                self._nonce, self.history = b"", opened.history
-                self.cluster_version = opened.cluster_version
-                self.session = Session(opened.session, opened.slots)
-                self.lease_end_ns = sent_ns + opened.lease_ms * NS_PER_MS
-                self._keepalive_ms = min(SESSION_KEEPALIVE_MS, max(opened.lease_ms // 3, 1))
-                self._opens.forget_closed()
-                if not self._opens.all():
+                self.session = await self._open(peer)
+                if not (self.silent or self._opens.all()):
                     return self.session
             session = self.session
             if session.is_over:
                 await _close(peer, session)
-                self.expire(session)
+                self.expire(session, is_final=True)
                 continue
-            await self._events.resuming()
             try:
-                for piece in resumption(
-                    session, self._opens.all(), self._events.leases_to_reclaim()
-                ):
+                if self.silent:
+                    await self._reclaim(peer, session)
+                await self._events.resuming()
+                held = self._opens.all(), self._events.leases_to_reclaim()
+                for piece in resumption(session, *held, reclaims=self._owner.reclaims):
                     await self._alive(session, peer.call(piece))
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
                     raise
                 log.warning("%s: %s", peer.name, error)
                 self.evicted = session.id if error.data.is_evicted else 0
-                self.expire(session)
+                self.expire(session, is_final=error.data.is_evicted)
             else:
                 return session
 
-    def expire(self, session: Session) -> None:
-        """Handle a server's report that the session has expired. The next link opens a new
-        session."""
+    async def _open(self, peer: Peer) -> Session:
+        self._nonce = self._nonce or self._ports.randomness.bytes(16)
+        owner = self._owner
+        request = OpenSession(
+            self._nonce, owner.host, owner.pid, owner.leases, owner.retains_replies, owner.reclaims
+        )
+        sent_ns = self._now_ns()
+        opened = await peer.call(request)
+        if opened.history != self.history or opened.cluster_version < RECLAIM_VERSION:
+            self._give_up_silent()  # session ids repeat in another history
+        self._nonce, self.history = b"", opened.history
+        self.cluster_version = opened.cluster_version
+        if not self.silent:  # otherwise no lock may be used yet
+            self.lease_end_ns = sent_ns + opened.lease_ms * NS_PER_MS
+        self._keepalive_ms = min(SESSION_KEEPALIVE_MS, max(opened.lease_ms // 3, 1))
+        self._opens.forget_closed()
+        return Session(opened.session, opened.slots)
+
+    async def _reclaim(self, peer: Peer, session: Session) -> None:
+        """The callers get their replies first: a lock that was released must not count as lost."""
+        locked: set[int] = set()
+        for silent in self.silent:
+            await fetch_replies(peer, silent)
+            self._waiters.unpark_all()
+            while any(one.slot in silent.replies for one in silent.in_flight()):
+                self._slot_freed = trio.Event()
+                await self._slot_freed.wait()
+            locked = await reclaim_locks(peer, silent, session)
+        log.info("session %d continues as session %d", self.silent[0].id, session.id)
+        self.silent = []
+        self._events.reclaimed(session.id, locked)
+
+    def _give_up_silent(self) -> None:
+        silent, self.silent = self.silent, []
+        if silent:
+            self._events.expired(silent[0].id)
+
+    def expire(self, session: Session, *, is_final: bool = False) -> None:
+        """Handle a server's report that the session has expired. The next link opens a new session.
+        ``is_final``: nothing is left to reclaim."""
         if self.session is session:
             log.warning("session %d has expired", session.id)
             recorder.record(NO_INODE, "session expired", session=session.id)
@@ -413,8 +463,14 @@ class LinkKeeper:
             self.lease_end_ns = 0
             if self._recalls is not None:
                 self._recalls.expired()
-            self._events.expired(session.id)
+            self.silent.append(session)
+            if is_final or not self._owner.reclaims:
+                self._give_up_silent()
+            elif self.silent == [session]:
+                self._events.lapsed(session.id)
         if self._link is not None and self._link.session is session:
+            if self.silent:  # the requests that wait on the leader must end
+                self._link.end("the session has expired")
             self._link.ended.set()
 
     async def renew(self, link: Link, timeout_ms: int = CALL_TIMEOUT_MS) -> None:
@@ -514,7 +570,8 @@ class LinkKeeper:
             )
             self._waiters.unpark_all()
             if self.session is not None:  # this machine has lost its right to the cached data
-                self.expire(self.session)
+                self.expire(self.session, is_final=True)
+            self._give_up_silent()
 
     def _is_revoked(self, trouble: dict[str, TideError]) -> bool:
         """Whether most servers have refused this machine for some time. A brief refusal or a

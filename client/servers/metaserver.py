@@ -8,10 +8,10 @@ freed only by the reply. If the caller is cancelled, or a soft mount times out, 
 sent, a background task retries the change until it is answered, since the slot must not be reused
 earlier.
 
-After the session has expired, a change that was never sent has certainly not been executed, nor has
-one that was sent once and refused for that reason. These are resent in the new session. A change
-that is in doubt raises SESSION_EXPIRED: a retry could execute it twice, and only the caller knows
-whether that is harmful.
+After the session has expired, the servers state the outcome of each change in flight
+(`reclaim.py`). One that was not executed is resent in the new session, unless its caller was
+cancelled. If they have not retained the outcome, a change that is in doubt raises SESSION_EXPIRED:
+a retry could execute it twice, and only the caller knows whether that is harmful.
 """
 
 import logging
@@ -25,10 +25,10 @@ from ...fs.discovery.members import Readdress
 from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
 from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
-from ...fs.messages.base import Done, Message, Notice, Request
+from ...fs.messages.base import Done, Message, Notice, Request, from_wire, reply_type
 from ...fs.messages.leases import Recall
 from ...fs.messages.locks import LocksGranted
-from ...fs.messages.meta import CloseSession, CreateUnnamed, Lookup, Open, Release
+from ...fs.messages.meta import CloseSession, CreateUnnamed, Lookup, Open, Release, StoredReply
 from ...fs.messages.monitoring import Transfers
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
@@ -46,7 +46,7 @@ from .inflight import (
     UnansweredError,
     session_expired,
 )
-from .interface import SessionEvents, UnsentChanges
+from .interface import ReclaimEvents, SessionEvents, UnsentChanges
 from .leader_link import Link, LinkKeeper, SessionOwner
 from .retry import time_limit
 from .session import IN_DOUBT, REPEATED, WITHOUT_TIMEOUT, OpenInodes, is_change, opened_inode, opens
@@ -163,7 +163,8 @@ class MetaClient:
     def has_changes_in_flight(self) -> bool:
         """Whether the servers may still execute a change of a session that will be resumed."""
         session = self._links.session
-        return session is not None and session.is_busy and not session.is_over
+        is_busy = session is not None and session.is_busy and not session.is_over
+        return is_busy or bool(self._links.silent)
 
     def export(self) -> LinkRecord:
         """The session, for a successor."""
@@ -266,7 +267,7 @@ class MetaClient:
     ) -> tuple[R, memoryview]:
         """Send a request and return its reply and payload, or raise a final TideError."""
         if self._unsent is not None and self._unsent.precedes(request):
-            await self._unsent.flush()
+            await self._unsent.flush_before(request)
         if self._timeout_ms is None or isinstance(request, WITHOUT_TIMEOUT):
             return await self._answered(request, payload, session)
         with time_limit(self._timeout_ms, lambda: self._unanswered(type(request).__name__)):
@@ -345,6 +346,18 @@ class MetaClient:
         self.generations.end_all()
         if self._events is not None:
             self._events.expired(session)
+
+    def lapsed(self, session: int) -> None:
+        """Handle the expiry of a session that will be reclaimed."""
+        self.feeds.linking()
+        self.generations.end_all()
+        if self._events is not None:
+            cast(ReclaimEvents, self._events).lapsed(session)
+
+    def reclaimed(self, session: int, locked: set[int]) -> None:
+        """Move the remaining locks to a new session."""
+        if self._events is not None:
+            cast(ReclaimEvents, self._events).reclaimed(session, locked)
 
     async def resuming(self) -> None:
         """End the leases, and wait until no mapping shows data that they covered."""
@@ -488,6 +501,7 @@ class MetaClient:
             if change.in_doubt and opens(request):
                 # The reply was stored in the operation log, but only the leader that sent it knew
                 # that the file is open.
+                self._slots.release(change)  # the next link may wait for the slot
                 exists = await self._reopen(opened_inode(request, answer[0]))
         except trio.Cancelled:
             self._abandon(change, request, payload, session)
@@ -516,7 +530,7 @@ class MetaClient:
     ) -> None:
         """Handle a change whose caller has stopped waiting. If it was sent, it completes in the
         background, and only then is its slot reused."""
-        if change.sent and self._nursery is not None and not self._closed:
+        if change.sent and not change.answered and self._nursery is not None and not self._closed:
             copied = [bytes(buffer) for buffer in payload]
             change.in_doubt = True
             self._slots.abandon(change)
@@ -538,7 +552,16 @@ class MetaClient:
         if failure is not None:
             await self._recover(*failure, backoff)
         while True:
-            link = await self._links.wait(always=always)
+            link = await self._links.wait_for_change(change.session, change.mutation, always=always)
+            if isinstance(link, StoredReply):
+                change.outcome = _outcome_of(request, link)
+                if isinstance(change.outcome, TideError):
+                    raise change.outcome
+                if change.outcome is not None:
+                    change.in_doubt = True  # whether the leader counts a created file as open
+                    return cast("R", change.outcome), memoryview(b"")
+                await self._slots.move(change, session)
+                continue
             if link.session is not change.session:
                 if change.in_doubt:
                     raise TideError(
@@ -546,9 +569,7 @@ class MetaClient:
                         f"{type(request).__name__}: the session ended before it was answered;"
                         " it may or may not have been executed",
                     )
-                fresh = await self._slots.take(session)
-                self._slots.release(PendingChange(change.session, change.mutation))
-                change.session, change.mutation = fresh.session, fresh.mutation
+                await self._slots.move(change, session)
                 continue
             self._slots.sending(change, request)
             if observer := self._slots.syncing(request):
@@ -642,3 +663,10 @@ class MetaClient:
                 log.debug("a Release will be sent again: %s", error)
             if not self._opens.to_release:
                 self._something_closed = trio.Event()
+
+
+def _outcome_of(request: Request[Any], stored: StoredReply) -> Message | TideError | None:
+    """The reply to a change of an expired session; None: it was not executed."""
+    if stored.code:
+        return TideError(Code(stored.code), type(request).__name__)
+    return None if stored.fields is None else from_wire(reply_type(type(request)), stored.fields)

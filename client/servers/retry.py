@@ -7,6 +7,7 @@ The next server to try is chosen elsewhere: in ``leader_link.py`` for metaserver
 ``chunkserver.py`` for the replicas of a chunk.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 
@@ -65,6 +66,8 @@ class Retry:
         self._full_attempts = 0
         self._damaged_attempts = 0
         self._full_since_ns = 0
+        self._refused_at_ms = math.inf
+        """When data or space was first missing. An outage before that does not count."""
 
     def classify(self, error: TideError) -> TideError:
         """Return the error of a write attempt, or NO_SPACE if full replicas have failed it
@@ -90,10 +93,11 @@ class Retry:
         tried_ms = (self._clock.monotonic_ns() - self._began_ns) // NS_PER_MS
         if self._timeout_ms is not None and tried_ms >= self._timeout_ms:
             raise _timed_out(tried_ms, str(error)) from error
-        if error.code in _DATA_MISSING and tried_ms >= DATA_TIMEOUT_MS:
-            raise error
-        if error.code is Code.NO_SPACE and tried_ms >= SPACE_TIMEOUT_MS:
-            raise error
+        if error.code in _DATA_MISSING or error.code is Code.NO_SPACE:
+            self._refused_at_ms = min(self._refused_at_ms, tried_ms)
+            limit_ms = SPACE_TIMEOUT_MS if error.code is Code.NO_SPACE else DATA_TIMEOUT_MS
+            if tried_ms - self._refused_at_ms >= limit_ms:
+                raise error
         await trio.sleep(max(self._delays.next_ms(), error.delay_ms) / 1000)
 
 

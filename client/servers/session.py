@@ -20,6 +20,7 @@ from ...fs.messages.meta import (
     Node,
     Open,
     ResumeSession,
+    StoredReply,
 )
 from ...fs.rpc.connection import Mutation
 
@@ -63,7 +64,7 @@ def opened_inode(request: Request[Any], reply: object) -> int:
 
 def fenced(what: object) -> TideError:
     """The error for a change that is refused or dropped."""
-    return TideError(Code.FENCED, f"{what}: its process held a lock when the session expired")
+    return TideError(Code.FENCED, f"{what}: its process has lost a lock")
 
 
 class Session:
@@ -78,6 +79,8 @@ class Session:
         self.reserved: set[tuple[int, int, int]] = set()
         """Inode, chunk index and handle of chunks that GetLayout has reserved and no Commit has
         used."""
+        self.replies: dict[int, StoredReply] = {}
+        """After the expiry, the known outcomes of the changes in flight, by slot."""
         self._sequences = [0] * slots
         self._free = list(reversed(range(slots)))
 
@@ -90,6 +93,11 @@ class Session:
     def sequences(self) -> list[int]:
         """The last sequence number of each slot."""
         return list(self._sequences)
+
+    def in_flight(self) -> list[Mutation]:
+        """The changes that have a slot."""
+        busy = sorted(set(range(len(self._sequences))).difference(self._free))
+        return [Mutation(self.id, slot, self._sequences[slot]) for slot in busy]
 
     def inherit(self, sequences: list[int], *, is_over: bool) -> None:
         """Continue the sequence numbers of another process."""
@@ -109,10 +117,11 @@ class Session:
         assert mutation.sequence == self._sequences[mutation.slot], mutation
         assert mutation.slot not in self._free, mutation
         self._free.append(mutation.slot)
+        self.replies.pop(mutation.slot, None)
 
 
 def resumption(
-    session: Session, open_inodes: list[int], claims: list[int]
+    session: Session, open_inodes: list[int], claims: list[int], *, reclaims: bool = False
 ) -> Iterator[ResumeSession]:
     """The messages that resume a session on a leader, in order. Each fits in a frame."""
     reserved = sorted(session.reserved)
@@ -125,6 +134,7 @@ def resumption(
             reserved[start:end],
             end < most,
             claims[start:end],
+            reclaims,
         )
 
 

@@ -8,14 +8,14 @@ lock as soon as it has no more appends queued.
 
 In modes with leases, the cached size is used only while no other client can change it. In other
 modes, the leader delays changes of the size until the lock is released
-(`metaserver/sessions/coherence.py`). A leader of release 0.3 does not, so a client also takes
+(`metaserver/sessions/coherence.py`). A client also takes
 the lock to truncate a file without a write lease, or to replace its contents.
 
 The appends of one mount to one file queue on ``WriteState.appending``, which also guards the append
 lock.
 
-When the session expires, uncommitted appended data must not be written, since another client may
-have appended at that offset. The data is dropped, and the next flush reports the loss.
+The lock ends with its session, and another client may then append at the same offset. So the flush
+of uncommitted data acquires the lock again, and moves the data (`client/file_io/resend.py`).
 """
 
 import logging
@@ -36,10 +36,11 @@ from ..file_io.deferred import DeferredWrites
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
-from ..locks.manager import LockManager, LockRequest
+from ..locks.manager import LockManager, LockRequest, LostAttemptError
 from ..locks.table import Holder
 from ..modes import Mode
 from ..servers.retry import NS_PER_MS
+from ..servers.session import fenced
 
 log = logging.getLogger(__name__)
 
@@ -48,14 +49,26 @@ class _AppendLock:
     """One tenure of the append lock. Data from ``start`` on was appended during it. ``waited``:
     other clients append too. ``fresh``: the file still has the size from the grant."""
 
-    __slots__ = ("file", "fresh", "start", "until_ns", "waited")
-
-    def __init__(self, file: File, start: int, until_ns: int, waited: bool) -> None:
+    def __init__(
+        self, file: File, until_ns: int, acquire: Callable[[File], Awaitable[bool]], *, waited: bool
+    ) -> None:
         self.file = file
-        self.start = start
+        self.start = file.size
         self.until_ns = until_ns
         self.waited = waited
         self.fresh = True
+        self.is_lapsed = False
+        """Whether the lock has ended with its session."""
+        self.moved_bytes = 0
+        self._acquire = acquire
+
+    async def reacquire(self) -> None:
+        await self._acquire(self.file)
+        self.is_lapsed = False
+
+    def moved(self, start: int, to: int) -> None:
+        self.start = to
+        self.moved_bytes += to - start
 
 
 class _Append:
@@ -164,23 +177,13 @@ class Appender:
     @asynccontextmanager
     async def stopped(self, file: File, *, appends: bool = False) -> AsyncIterator[None]:
         """Exclude all appends within this context. Later appends start at the new end of the
-        file. ``appends``: the caller appends, while ``has_append_lock``; see ``lose``."""
+        file. ``appends``: the caller appends, with ``write``."""
         async with file.writes.appending:
             await self._commit_and_release(file)
             is_locked = self._locks.held.token(file.inode, LockKind.RANGE, LockKind.WHOLE)
-            # retry if the session expires, unless an application's lock was lost with it
-            session = 0
-            while session != self._backend.meta.session:
-                session = self._backend.meta.session
-                try:
-                    await self._locks.acquire(
-                        _lock_request(file), partial(self._lock_granted, file)
-                    )
-                except TideError:
-                    if is_locked or session == self._backend.meta.session:
-                        raise
-            if appends and self._locks.held.holds(_holder(file)):
-                self._held[file.inode] = _AppendLock(file, file.size, 0, waited=True)
+            await self._acquire(file)
+            if appends:
+                self._held[file.inode] = _AppendLock(file, 0, self._acquire, waited=True)
             elif not is_locked:
                 file.locks = file.locks.in_any_session()
             try:
@@ -224,7 +227,9 @@ class Appender:
         if offset is None:
             offset = self._write(file, data)
             if self._writes_through:
-                await self._write_out(file, offset)
+                lock = self._held[file.inode]
+                await self._write_out(file, lock, offset)
+                offset += lock.moved_bytes
         return offset
 
     def _write_deferred(self, file: File, data: Buffer) -> int | None:
@@ -237,30 +242,38 @@ class Appender:
         return offset
 
     def has_append_lock(self, file: File) -> bool:
-        return file.inode in self._held
+        return file.inode in self._held and not self._held[file.inode].is_lapsed
 
-    def lose(self, inode: int, error: TideError) -> None:
-        """Drop the append lock and its uncommitted data, after the session has expired."""
-        lock = self._held.pop(inode, None)
-        if lock is not None:
-            start = min(lock.start, lock.file.server_size)
-            self._writer.lose(lock.file, error, start)
+    def lapsed(self) -> None:
+        """Record that all append locks have ended with the session."""
+        for lock in self._held.values():
+            lock.is_lapsed, lock.until_ns = True, 0
 
-    def _write(self, file: File, data: Buffer) -> int:
-        self._held[file.inode].fresh = False
-        offset = file.size
+    def write(self, file: File, data: Buffer, now_ns: int) -> int:
+        """Append to the cached data, after the lock was acquired. Returns the offset."""
+        lock, offset = self._held[file.inode], file.size
+        lock.fresh = False
         if offset + len(data) > FILE_MAX_BYTES:
             raise TideError(Code.FILE_TOO_LARGE, f"{len(data)} bytes appended at {offset}")
-        file.write(offset, data, self._backend.clock.wall_ns())
+        if file.writes.appended is not None:  # late data may end before the file does
+            offset = file.writes.changes.end
+        file.write(offset, data, now_ns)
+        file.writes.note_append(offset, lock)
+        if lock.is_lapsed:
+            file.writes.make_late()
+        return offset
+
+    def _write(self, file: File, data: Buffer) -> int:
+        offset = self.write(file, data, self._backend.clock.wall_ns())
         if not self._writes_through:
             self._writer.written(file, offset)
         return offset
 
-    async def _write_out(self, file: File, offset: int) -> None:
+    async def _write_out(self, file: File, lock: _AppendLock, offset: int) -> None:
         try:
             await self._writer.flush(file)
         except TideError:
-            await self._writer.discard(file, offset)
+            await self._writer.discard(file, offset + lock.moved_bytes)
             raise
         finally:
             if not self._mode.cache_data:
@@ -283,23 +296,28 @@ class Appender:
         if not lock.fresh and not self._mode.cache_data:  # a file can be truncated without the lock
             reply = await self._backend.meta.call(GetAttributes(file.inode))
             self._backend.absorb(reply.attributes)
-        return self._held.get(file.inode) is lock
+        return True
 
     async def _acquire_lock(self, file: File) -> None:
         if file.lost is not None:
             await file.lost.over.wait()
-        sizes: list[int] = []
-
-        async def learn_and_note_size(answer: LockAnswer) -> None:
-            await self._lock_granted(file, answer)
-            sizes.append(file.size)
-
-        waited = await self._locks.acquire(_lock_request(file), learn_and_note_size)
-        if not self._locks.held.holds(_holder(file)):
-            return  # it was lost again
+        waited = await self._acquire(file)
         until_ns = self._backend.clock.monotonic_ns() + APPEND_LOCK_HOLD_MS * NS_PER_MS
-        lock = self._held[file.inode] = _AppendLock(file, sizes[0], until_ns, waited)
+        lock = self._held[file.inode] = _AppendLock(file, until_ns, self._acquire, waited=waited)
         self._backend.nursery.start_soon(self._end_in_time, lock)
+
+    async def _acquire(self, file: File) -> bool:
+        """Acquire the lock in any session, unless a lock of the caller is lost meanwhile. Returns
+        whether it had to wait."""
+        losses, granted = file.lock_losses, partial(self._lock_granted, file)
+        while file.lock_losses == losses:
+            try:
+                waited = await self._locks.acquire(_lock_request(file), granted)
+            except LostAttemptError:
+                continue
+            if self._locks.held.holds(_holder(file)):
+                return waited
+        raise fenced(f"a change of inode {file.inode}")
 
     async def _end_in_time(self, lock: _AppendLock) -> None:
         await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
@@ -324,7 +342,10 @@ class Appender:
         except TideError as error:
             if file.lost is None:
                 was_reported = file.writes.error_reported
-                await self._writer.discard(file, min(lock.start, file.server_size))
+                start = min(lock.start, file.server_size)
+                if self._backend.buffers and not was_reported:
+                    self._writer.save(file, error, start)
+                await self._writer.discard(file, start)
                 if not was_reported:
                     file.report_loss(error)
         if self._held.get(file.inode) is lock:

@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
+from ...fs.errors import TideError
 from ...fs.limits import CACHE_BYTES
+from ...fs.messages.meta import Link, Rename
 from ...fs.ports.clock import Clock
 from ..cache.atimes import AtimeUpdates
 from ..feed.closes import CloseReports, FeedLink
@@ -40,11 +42,12 @@ from .free_space import FreeSpace
 from .kernel import Kernel
 from .leases import Leases
 from .local_changes import LocalChanges, WriteLeases
+from .lost_changes import LostChanges
 from .metadata import FileCache, Metadata
 from .mount_xattrs import MountXattrs, TreeSizeXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
-from .parked_data import ParkedData
+from .parked_data import ParkedData, store_named
 from .prefetch.contents import ContentPrefetch
 from .prefetch.listings import Prefetch, TreeWalks
 from .privileges import Privileges
@@ -120,6 +123,7 @@ class Core:
             clock,
             mode,
             lease_table,
+            changes,
             AtimeUpdates(environment.access_times, directories=environment.directory_access_times),
             self.free_space,
             self.files,
@@ -137,6 +141,7 @@ class Core:
             clock,
             nursery,
             exclusive,
+            lease_table,
             changes,
             LoggedCloses(self.files.is_written),
             self.metadata.mispredicted,
@@ -167,12 +172,13 @@ class Core:
             buffers=not (mode.write_through or mode.sessions),
             offline_timeout_ms=None if environment.local is None else CHUNKS_TIMEOUT_MS,
             bound=processes.bound,
+            salvage=environment.salvage,
         )
         self.leases = Leases(meta, self.metadata, self.write_back, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend)
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
         park = partial(ParkedData, self.backend, self.metadata, self.leases, self.writer)
-        self.deferred_writes = DeferredWrites(self.backend, self.writer, lease_table, park)
+        self.deferred_writes = DeferredWrites(self.backend, self.writer, park)
         self.stage: Stage = self.deferred_writes.stage
         self.write_leases = WriteLeases(
             meta, clock, nursery, self.metadata, self.leases, self.write_back
@@ -191,6 +197,9 @@ class Core:
             self.deferred_writes,
             file_cache,
             self.kernel,
+        )
+        self._lost_changes = LostChanges(
+            self.files, self.metadata, self.writer, self.locks, environment.salvage
         )
         self.recalls = Recalls(
             nursery,
@@ -285,6 +294,12 @@ class Core:
         if inodes:
             assert self.closes is not None, "it has logged them"
             self.closes.all_closed(inodes)
+
+    def lost(self, record: Record, cause: TideError) -> bool:
+        return self._lost_changes.report(record, cause)
+
+    async def store_parked(self, request: Rename | Link) -> None:
+        await store_named(self.meta, self.files, request)
 
     def _discard(self, inode: int) -> None:
         self.locks.discard(inode)

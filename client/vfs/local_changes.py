@@ -177,7 +177,7 @@ class WriteLeases:
         any."""
 
         def learn(reply: Nodes) -> bool:
-            claimed = reply.attributes if reply.leased else []
+            claimed = reply.attributes if reply.leased and not self._write_back.is_late else []
             for at, attributes in enumerate(claimed):
                 self._metadata.absorb(attributes, leased=reply.leased)
                 self._attributes.grant_write_lease(

@@ -49,6 +49,7 @@ from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..leases import LeaseTable
 from ..modes import Mode, ValidityBasis
+from ..modlog.log import WriteBackLog
 from ..servers.future import finally_, then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -131,6 +132,7 @@ class Metadata:
         clock: Clock,
         mode: Mode,
         leases: LeaseTable,
+        changes: WriteBackLog,
         atime_updates: AtimeUpdates,
         free_space: FreeSpace,
         files: FileTable,
@@ -152,6 +154,7 @@ class Metadata:
         self.atime_updates = atime_updates
         self.changed_elsewhere_ns = 0
         """When a namespace change by another mount was last noticed."""
+        self._changes = changes
         self._meta = meta
         self._clock = clock
         self._mode = mode
@@ -172,14 +175,15 @@ class Metadata:
         can arrive.
         """
         inode = attributes.inode
+        if self._changes.is_late and self._changes.touches(inode):
+            return None  # they lack this mount's changes, whatever their version
         if own:
             self._free_space.changed()
         before = self.attributes.peek(inode)
-        change = trusted_until_ns = 0
-        if before is not None:
-            change, trusted_until_ns = before.attributes.change, before.valid_until_ns
-            if change < attributes.change:
-                self.kernel_is_behind(attributes)
+        change = 0 if before is None else before.attributes.change
+        trusted_until_ns = 0 if before is None else before.valid_until_ns
+        if before is not None and change < attributes.change:
+            self.kernel_is_behind(attributes)
         is_paged = attributes.kind is Kind.FILE and self._file_cache is None
         if is_paged and change < attributes.change and not self.attributes.is_leased(inode):
             self._kernel.changed_elsewhere(before.attributes if before else None, attributes, own)
@@ -408,7 +412,7 @@ class Metadata:
             leased.changing(inodes)
         return self.attributes.begin_change(inodes)
 
-    def mispredicted(self, inodes: Sequence[int], lost: TideError | None) -> None:
+    def mispredicted(self, inodes: Sequence[int], lost: TideError | None = None) -> None:
         """Drop inodes whose local changes the servers did not apply as predicted. ``lost`` is the
         error, if a change was refused."""
         self.forget(inodes)
@@ -416,9 +420,13 @@ class Metadata:
             for inode in inodes:
                 self._file_cache.outdate(inode)
         if lost is not None:
-            self._files.errors.add(inodes, lost)
-            if self._kernel.leased is not None:
-                self._kernel.leased.lost(inodes, lost)
+            self.report_loss(inodes, lost)
+
+    def report_loss(self, inodes: Sequence[int], error: TideError) -> None:
+        """Report a lost change to the files and directories that are open on its inodes."""
+        self._files.errors.add(inodes, error)
+        if self._kernel.leased is not None:
+            self._kernel.leased.lost(inodes, error)
 
     def forget(self, inodes: Sequence[int]) -> None:
         """Drop the cached state of inodes, which may be wrong or have obsolete version numbers."""

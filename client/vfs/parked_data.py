@@ -8,6 +8,8 @@ A recall waits for the data, but only for a limited time, because the other clie
 delete the file, or to list its directory. The data is then treated as after the expiry of a
 session: it is stored under a new write lease, unless another client has changed the file. If
 fsync(2) has reported the error, the data is dropped instead, so that all mounts read the same.
+
+`client/modlog/guards.py` decides about the changes that follow the data in the log.
 """
 
 from __future__ import annotations
@@ -18,15 +20,16 @@ from contextlib import suppress
 import trio
 from msgspec.structs import replace
 
-from ...fs.attributes import was_only_invalidated
+from ...fs.attributes import was_rewritten
 from ...fs.errors import Code, TideError
 from ...fs.limits import PARKED_LEASE_MS, PARKED_RETRY_MS
-from ...fs.messages.meta import GetAttributes
+from ...fs.messages.meta import GetAttributes, Link, Lookup, Rename, RenameFlags
 from ..file_io.backend import Backend
 from ..file_io.file import File
+from ..file_io.file_table import FileTable
 from ..file_io.write_state import Quiesced
 from ..file_io.writer import HANDLED_BY_FLUSH, Writer
-from ..servers.session import fenced
+from ..servers.interface import MetaServers
 from .leases import Leases
 from .metadata import Metadata
 
@@ -55,14 +58,14 @@ class ParkedData:
         self._leases = leases
         self._writer = writer
         self._file = file
-        records = backend.write_back.park(file.inode)
+        records = backend.write_back.park(file.inode, error)
         assert records[0].before is not None, "only existing files have such records"
         self.error, self.size = error, records[-1].after[0].size
         self.over = trio.Event()
         self.is_reported = False
         self._base = records[0].before
         """The last attributes under the write lease."""
-        self._bound_to = backend.meta.session if any(one.is_bound for one in records) else None
+        self.owners = frozenset(owner for one in records for owner in one.owners)
         self._return_at = trio.current_time() + PARKED_LEASE_MS / 1000
         file.parked = self
         log.warning("the last writes to inode %d wait for free space: %s", file.inode, error)
@@ -82,7 +85,7 @@ class ParkedData:
             if self.over.is_set():
                 return
             file.writes.hold_in(_RETURNED)
-            overwrites = not file.inline and file.pinned_ranges().intersects(0, self._base.size)
+            overwrites = not file.inline and file.overwrites(self._base.size)
         if self.is_reported:
             await self._drop(self.error)
         if overwrites:  # a failed attempt may have changed data that other clients have cached
@@ -141,13 +144,12 @@ class ParkedData:
     async def _revalidate(self, session: int) -> None:
         """Raise an error of ``_FINAL`` if the data must never be stored."""
         file, base = self._file, self._base
-        if self._bound_to not in (None, session):
-            raise fenced(f"a write to inode {file.inode}")
+        file.check_not_lost()
         now = (await self._backend.meta.call(GetAttributes(file.inode), session=session)).attributes
         if not (now.links or file.openings):
             raise TideError(Code.STALE_HANDLE, f"inode {file.inode} was deleted")
         if file.writes.held_in != session:
-            if now.data_version != base.data_version and not was_only_invalidated(base, now):
+            if was_rewritten(base, now):
                 detail = f"inode {file.inode} was changed by another client meanwhile"
                 raise TideError(Code.STALE_VERSION, detail)
             self._writer.pusher.redo_all(file)
@@ -162,6 +164,7 @@ class ParkedData:
                 return
             if error is not None:
                 log.warning("the last writes to inode %d are lost: %s", file.inode, error)
+                self._writer.save(file, error)
             await self._writer.committer.discard(file)
             self._end()
             self._metadata.mispredicted([file.inode], error)
@@ -171,3 +174,17 @@ class ParkedData:
         self._file.writes.clear_failure()
         self._backend.write_back.unpark(self._file.inode)
         self.over.set()
+
+
+async def store_named(meta: MetaServers, files: FileTable, request: Rename | Link) -> None:
+    """Store the parked data of the files that a request would give a name, or raise TideError."""
+    if isinstance(request, Link):
+        inodes = [request.inode]
+    else:
+        lookups = [Lookup(request.parent, request.name)]
+        if request.flags & RenameFlags.EXCHANGE:
+            lookups.append(Lookup(request.new_parent, request.new_name))
+        inodes = [(await meta.call(one)).attributes.inode for one in lookups]
+    for file in map(files.peek, inodes):
+        if file is not None and file.parked is not None:
+            await file.parked.store()

@@ -71,6 +71,15 @@ class Recalls:
             await _all_of(self._end(inodes, generation))
 
     def _end(self, inodes: list[int], generation: int) -> Awaitable[None] | None:
+        if not self._write_back.is_late:
+            return self._end_held(inodes, generation)
+        # The mount has accepted no lease on the inodes of a late log.
+        writing = self._write_back.late_lease_among(inodes)
+        others = [inode for inode in inodes if not self._write_back.touches(inode)]
+        written = None if writing is None else writing.wait()
+        return _all_of(self._end_held(others, generation), written)
+
+    def _end_held(self, inodes: list[int], generation: int) -> Awaitable[None] | None:
         busy = []
         has_unsent = BUDGETS in inodes and self._write_back.give_up_budgets()
         for inode in inodes:
@@ -115,10 +124,11 @@ class Recalls:
     ) -> None:
         """Send the lock releases, the changes and the opens. Changes whose session has
         expired are not RETURNING: they wait for a new lease, and so for this answer."""
-        for inode in inodes:
-            with _logged_errors(inode):
-                await self._locks.report_released(inode)
-        await self._send_changes()
+        if not self._write_back.is_late:
+            for inode in inodes:
+                with _logged_errors(inode):
+                    await self._locks.report_released(inode)
+            await self._send_changes()
         for inode in filter(self._table.is_returning, inodes):
             file = self._files.peek(inode)
             if file is not None and file.needs_write_lease:

@@ -1,15 +1,16 @@
 """The locks of this mount's session, and their effect on file data.
 
-While the session holds a lock on a file, this mount changes the file only in that session, and its
-writes carry the lock's fencing token (Chubby section 2.4). If the session expires, other clients
-may get the lock and change the file. So files that were open when a lock was lost fail with EIO
-from then on, and the other changes of its holder are dropped (`client/locks/processes.py`).
+While the session holds a lock on a file, this mount changes the file only in a session that has
+the lock, and its writes carry the lock's fencing token (Chubby section 2.4). If the session
+expires, other clients may get the lock and change the file. So files that were open when a lock was
+lost fail with EIO from then on, and the other changes of its holder are dropped
+(`client/locks/processes.py`).
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 
 from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import recorder
@@ -20,6 +21,7 @@ from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
 from ..locks.manager import LockManager
+from ..locks.processes import LockOwner
 from ..modes import Mode
 from ..servers.session import fenced
 from .append import Appender
@@ -60,6 +62,8 @@ class SessionLocks:
         self._kernel = kernel
         self._write_back = backend.write_back
         self._processes = open_files.processes
+        self.on_loss: list[Callable[[], None]] = []
+        """Called when locks are lost."""
         self.manager = LockManager(
             backend.meta,
             backend.nursery,
@@ -95,6 +99,8 @@ class SessionLocks:
 
     def _changed(self, inode: int) -> None:
         self._processes.unlocked(inode, self.manager.held.holds)
+        if inode not in self.manager.cached.known.files:
+            self._processes.ended(inode)
         file = self._files.peek(inode)
         if file is None:
             return
@@ -108,47 +114,52 @@ class SessionLocks:
         length of the session lease."""
         return not self._attributes.has_session_lease()
 
-    def expired(self, session: int) -> None:
-        """Handle the expiry of the session, with all its locks."""
-        for record in self._write_back.void_bound():
+    def lapsed(self) -> None:
+        """Handle the end of the session lease, with the write grants and the append locks."""
+        for file in self._files.modified():
+            if not file.has_deferred:
+                file.writes.make_late()
+        self.appender.lapsed()
+
+    def void(self, owners: Collection[LockOwner], locked: Container[int] = ()) -> None:
+        """Drop the buffered changes under the locks of these owners, and the buffered data of the
+        ``locked`` files."""
+        for record in self._write_back.void(owners, locked):
             file = self._files.peek(record.after[0].inode)
             if file is not None and record.request is None:
                 self._writer.lose(file, fenced(record), reported=True)
             if file is not None and file.openings and len(record.after) == 1:
                 # Later, the error would fail the process that opens the file for its recovery.
-                file.report_loss(fenced(record))
+                if not record.owners.isdisjoint(owners) or file.inode not in locked:
+                    file.report_loss(fenced(record))
                 record.is_reported = True
-        if self._mode.write_through:
-            self._lose_writes(session)
-        self.manager.expired(session)
+        for file in filter(None, map(self._files.peek, self._write_back.parked)):
+            if file.parked is not None and not file.parked.owners.isdisjoint(owners):
+                self._writer.lose(file, fenced(f"a write to inode {file.inode}"))
 
-    def _lose_writes(self, session: int) -> None:
-        """Fail the write(2) calls in progress, which are in doubt. Resending one could overwrite
-        what other clients have written since."""
-        for file in self._files.modified():
-            if file.has_deferred:
-                continue  # the write-back log checks for changes by other clients
-            detail = f"inode {file.inode}: session {session} ended while it was being written"
-            self._writer.lose(file, TideError(Code.DEVICE_ERROR, detail))
+    def forfeit(self, owners: Iterable[LockOwner]) -> None:
+        """Fence the owners of locks under which a lost change was made."""
+        self.manager.forfeit({inode for owner in owners for inode in owner.forfeit()})
 
-    def _lost(self, locked: set[int], append_locked: set[int]) -> None:
-        """Drop the writes that were made under lost locks."""
+    def _lost(self, locked: set[int], ended: set[int]) -> None:
+        """Drop the writes that were made under lost locks: see ``Loss``."""
+        self.void({one for inode in ended for one in self._processes.ended(inode)}, locked)
         if self._file_cache is not None:
             for inode in locked:
                 self._file_cache.lose_changes(inode)
         for opened in self._open_files.handles.all():
             opened.lost = opened.lost or opened.file.inode in locked
-        for inode in locked | append_locked:
+        for inode in sorted(locked):
             recorder.record(inode, "lock lost")
-            error = TideError(
-                Code.DEVICE_ERROR, f"inode {inode}: this mount's session expired with its locks"
-            )
-            file = self._files.peek(inode)
-            if file is not None and inode in locked:
+            log.warning("the locks on inode %d are lost", inode)
+            if (file := self._files.peek(inode)) is not None:
+                file.lock_losses += 1
+                error = TideError(Code.DEVICE_ERROR, f"inode {inode}: its locks are lost")
                 self._writer.lose(file, error, reported=True)
-            self.appender.lose(inode, error)
         handles, caches = self._open_files.handles.by_handle(), self._kernel.caches
         self._processes.lose(locked, handles)
+        for lost in self.on_loss:
+            lost()
         if locked and caches is not None:
             # Dirty pages of mappings must arrive while their process is fenced.
             for opened in handles.values():
@@ -160,6 +171,7 @@ class SessionLocks:
         file, error = self._files.peek(inode), fenced(f"a write to inode {inode}")
         if file is None:
             return
+        file.lock_losses += 1
         self._writer.lose(file, error)
         if self._file_cache is not None and self._file_cache.changed(inode):
             self._file_cache.lose_changes(inode)

@@ -167,11 +167,21 @@ class Vfs:
         self.core.recalls.connected()
         self.core.locks.manager.linked()
 
-    def expired(self, session: int) -> None:
-        """Handle the expiry of the session: end its leases, then drop the changes that must not be
-        made in another session, and finally its locks."""
+    def lapsed(self, session: int) -> None:
+        """Handle the expiry of a session whose locks may be reclaimed."""
         self.core.recalls.expired()
-        self.core.locks.expired(session)
+        self.core.locks.lapsed()
+        self.core.locks.manager.lapsed(session)
+
+    def reclaimed(self, session: int, locked: set[int]) -> None:
+        """Move the remaining locks to the new session, and fence the holders of the others."""
+        self.core.locks.manager.reclaimed(session, locked)
+
+    def expired(self, session: int) -> None:
+        """Handle the expiry of a session with all its locks."""
+        self.core.recalls.expired()
+        self.core.locks.lapsed()
+        self.core.locks.manager.expired(session)
 
     def granted(self, notice: LocksGranted) -> None:
         """Handle the grant of locks that were waited for."""

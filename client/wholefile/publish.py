@@ -146,6 +146,7 @@ class Publisher:
         self._deferred_writes = core.deferred_writes
         self._appender = core.locks.appender
         self._local = core.local
+        self._meta = core.meta
         self._leases = core.leases
         self._writer = core.writer
         self._clock = core.clock
@@ -407,6 +408,7 @@ class Publisher:
             await file.lost.over.wait()
         # In mode ``coda``, the expiry of the session cancels this call instead.
         async with self._appender.stopped(file, appends=self._local is None):
+            session = self._meta.session
             await self._leases.acquire_write_lease(file)
             is_exclusive = (file.version, file.size) == (container.version, tail.start)
             at, base = file.size, file.version
@@ -416,7 +418,7 @@ class Publisher:
                 await self._writer.flush(file, sync=sync)
             except BaseException as error:
                 with trio.CancelScope(shield=True):
-                    await self._writer.discard(file, at)
+                    await self._writer.discard(file, min(at, file.server_size))
                 if isinstance(error, TideError) and error.code in FULL:
                     # Only what was not committed remains to be appended.
                     version = file.version if is_exclusive else container.version
@@ -430,6 +432,7 @@ class Publisher:
                 raise
             # A reader may have recalled the lease.
             is_exclusive &= file.version == base + 1 or self._attributes.has_write_lease(file.inode)
+            is_exclusive &= session == self._meta.session
             version = file.version if is_exclusive else 0
             self._containers.settle(container, version, checksum if is_exclusive else None)
             self._tails.forget(container)
@@ -445,10 +448,13 @@ class Publisher:
             piece = await exactly(container, start, stop)
             if not self._writer.has_space(len(piece)):
                 await self._writer.wait_space(len(piece))
-            if self._local is None and not self._appender.has_append_lock(file):
+            offset, mtime_ns = at + start - begin, container.mtime_ns or self._clock.wall_ns()
+            if self._local is not None:
+                file.write(offset, piece, mtime_ns)
+            elif container.changed:
+                offset = self._appender.write(file, piece, mtime_ns)
+            else:  # it was abandoned meanwhile
                 raise fenced(f"an append to inode {file.inode}")
-            offset = at + start - begin
-            file.write(offset, piece, container.mtime_ns or self._clock.wall_ns())
             self._writer.written(file, offset)
 
     async def _replace(

@@ -123,10 +123,10 @@ class Transfers:
         ``sync``: sync the data first. InDoubtError: the new contents may have been published.
         """
         retry = self._backend.retry()
-        locked_in, known = self._backend.session_for(file), file.version
+        losses, known = file.lock_losses, file.version
         in_doubt: InDoubtError | None = None
         while True:
-            session = self._backend.meta.session
+            session, locked_in = self._backend.meta.session, self._backend.session_for(file)
             try:
                 request = Publish(
                     file.inode, 0, container.size, container.mtime_ns, base, container.written_ns
@@ -139,7 +139,7 @@ class Transfers:
                     raise in_doubt from None
                 if error.code not in _LOST or session == self._backend.meta.session:
                     raise
-                if locked_in is not None:
+                if file.lock_losses != losses:
                     raise  # the lock for these changes is lost
                 if isinstance(error, InDoubtError):
                     # A later version may have replaced these contents: they must not reappear.

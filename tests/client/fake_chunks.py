@@ -100,7 +100,7 @@ class FakeChunks:
         trio.lowlevel.spawn_system_task(land)
         return True
 
-    async def have_applied(self, place, identity):
+    async def have_applied(self, place, identity, session):
         chunk = self.cluster.chunks.get(place.handle)
         return [chunk is not None and (self, identity) in chunk.receipts]
 

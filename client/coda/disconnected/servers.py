@@ -134,10 +134,10 @@ class _Unsent:
     def precedes(self, request: Request[Any]) -> bool:
         return self._unsent.precedes(self._servers.numbers.from_servers(request))
 
-    async def flush(self) -> None:
+    async def flush_before(self, request: Request[Any]) -> None:
         """Flush the changes. NOT_CACHED if the emulator has taken them over meanwhile: it must then
         also serve the requests that wait for them."""
-        await self._unsent.flush()
+        await self._unsent.flush_before(self._servers.numbers.from_servers(request))
         if self._servers.emulates:
             raise TideError(Code.NOT_CACHED, "the servers do not have the latest changes")
 

@@ -1,13 +1,12 @@
 """Stops the changes of a connection that has lost a lock.
 
 The rules are those for a process on a mount (`client/locks/processes.py`). But a connection has a
-session for each mode in use, so the expiry of any of them ends all its locks.
+session for each mode in use, and a lock that is lost in one of them ends all its locks.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, cast
 
@@ -21,16 +20,19 @@ if TYPE_CHECKING:
     from .async_file import AsyncFile
 
 
+POLL_S = 0.05
+
+
 class _Listener:
-    """Passes the events of a session to its vfs, and an expiry also to ``on_expiry``."""
+    """Passes the events of a session to its vfs. A new session first waits for ``returning``."""
 
-    def __init__(self, vfs: Vfs, on_expiry: Callable[[], None]) -> None:
+    def __init__(self, vfs: Vfs, returning: Callable[[Vfs], Awaitable[None]]) -> None:
         self._vfs = vfs
-        self._on_expiry = on_expiry
+        self._returning = returning
 
-    def expired(self, session: int) -> None:
-        self._vfs.expired(session)
-        self._on_expiry()
+    async def resuming(self) -> None:
+        await self._returning(self._vfs)
+        await self._vfs.resuming()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._vfs, name)
@@ -49,14 +51,27 @@ class Fence:
     def cover(self, vfs: Vfs) -> None:
         """Include the session of a client."""
         self._clients.append(vfs)
-        vfs.core.meta.listen(cast(SessionEvents, _Listener(vfs, self._expired)))
+        vfs.core.meta.listen(cast(SessionEvents, _Listener(vfs, self._returning)))
+        vfs.core.locks.on_loss.append(self._lost)
+
+    async def _returning(self, vfs: Vfs) -> None:
+        """Delay the waiting requests of one client while the locks of another may be lost."""
+
+        def is_in_doubt(other: Vfs) -> bool:
+            locks = other.core.locks
+            is_reclaimed = locks.manager.session != other.core.meta.session
+            return other is not vfs and locks.in_doubt() and not is_reclaimed
+
+        has_expired = vfs.core.locks.manager.session != vfs.core.meta.session
+        while has_expired and any(is_in_doubt(one._vfs) for one in self.locks):  # noqa: ASYNC110
+            await trio.sleep(POLL_S)
 
     def bind(self, file: AsyncFile, *, entirely: bool) -> None:
         """If a lock is held, its loss will drop the uncommitted data of this file. ``entirely``: it
         will also make the open file unusable."""
         if self.locks and file not in self._files:
             self._files[file] = entirely
-            file._vfs.core.locking_processes.bound[file._inode] += 1
+            file._vfs.core.locking_processes.bind(file._inode, self)
 
     @asynccontextmanager
     async def changing(self, file: AsyncFile | None = None) -> AsyncIterator[None]:
@@ -100,9 +115,16 @@ class Fence:
             self.locks.remove(file)
         for one in [file] if self.locks else list(self._files):
             if self._files.pop(one, None) is not None:
-                one._vfs.core.locking_processes.bound -= Counter([one._inode])
+                one._vfs.core.locking_processes.unbind(one._inode, self)
 
-    def _expired(self) -> None:
+    def forfeit(self) -> set[int]:
+        """Implements ``LockOwner``. The locks last until they are closed."""
+        self._lost()
+        return set()
+
+    def _lost(self) -> None:
+        for vfs in self._clients:
+            vfs.core.locks.void({self})
         for lock in self.locks:
             lock._opened.lost = True
         for file, entirely in self._files.items():
@@ -122,4 +144,4 @@ async def renew_session(vfs: Vfs) -> None:
 
 
 def _refusal() -> TideError:
-    return TideError(Code.FENCED, "a lock of this connection was lost with its session: release it")
+    return TideError(Code.FENCED, "a lock of this connection was lost: release it")

@@ -344,19 +344,16 @@ async def test_a_file_can_be_reopened_and_read_after_its_lock_was_lost(
     caplog.clear()
 
 
-async def test_a_contested_write_lease_is_not_retried_indefinitely(
+async def test_late_data_waits_for_a_contested_write_lease(
     autojump_clock, cluster, on_alone, caplog
 ):
-    """The client that is changing the file may be waiting for this mount to release it."""
     async with on_alone() as mount:
-        _, handle = await make_large(mount, cluster, LARGE)
+        inode, handle = await make_large(mount, cluster, LARGE)
         await mount.write(handle, 5, b"kept")
         mount.meta.lose_session()
-        mount.meta.contested = 1_000
-        with pytest.raises(TideError) as caught:
-            await mount.fsync(handle, False)
-        assert caught.value.code is Code.STALE_VERSION
-        assert mount.meta.contested > 900
+        mount.meta.contested = 20
+        await mount.fsync(handle, False)
+        assert (mount.meta.contested, cluster.content(inode)[5:9]) == (0, b"kept")
     caplog.clear()
 
 

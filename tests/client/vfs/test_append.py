@@ -211,19 +211,21 @@ async def test_a_remote_truncation_is_seen_by_the_next_append(autojump_clock, cl
 
 
 @pytest.mark.parametrize("start", [b"", b"x" * 20 * KIB])
-async def test_appends_lost_with_the_session_are_reported(autojump_clock, cluster, on, start):
+async def test_appends_of_an_expired_session_move_to_the_new_end(
+    autojump_clock, cluster, on, start
+):
     async with on("nfs", "nfs") as (first, second):
         inode, (one, two) = await open_on(first, second)
         if start:
             await first.write(one.handle, 0, start)
             await first.fsync(one.handle, False)
-        await first.write(one.handle, 0, b"lost")
+        await first.write(one.handle, 0, b"late")
         first.meta.expire_session()
         await second.write(two.handle, 0, b"theirs")
-        assert await refused(first.fsync, one.handle, False) is Code.DEVICE_ERROR
+        await first.fsync(one.handle, False)
         await first.write(one.handle, 0, b"again")
         await first.fsync(one.handle, False)
-        assert cluster.content(inode) == start + b"theirs" + b"again"
+        assert cluster.content(inode) == start + b"theirs" + b"late" + b"again"
 
 
 @pytest.mark.parametrize("mode", ["nfs", "uncached", "strict", "afs"])

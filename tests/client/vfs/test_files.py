@@ -4,6 +4,7 @@ import os
 
 import pytest
 import trio
+from tidefs.client.servers.inflight import UnansweredError
 from tidefs.client.vfs.interface import Caller, NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import (
@@ -316,7 +317,7 @@ async def test_a_write_of_an_expired_session_is_not_resent(autojump_clock, clust
                 nursery.start_soon(second.write, other, 0, b"c" * size)
                 await trio.testing.wait_all_tasks_blocked()
                 first.meta.lose_session()
-                raise TideError(Code.SESSION_EXPIRED, "the answer was lost")
+                raise UnansweredError(TideError(Code.SESSION_EXPIRED, "the answer was lost"), None)
             return answer
 
         first.meta.exchange = late

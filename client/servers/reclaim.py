@@ -1,0 +1,52 @@
+"""Moves what an expired session has retained to the next session (`docs/design/outages.md`)."""
+
+from typing import TypeVar
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.limits import BUSY_DELAY_MS
+from ...fs.messages.base import Message, Request
+from ...fs.messages.locks import ReclaimSession
+from ...fs.messages.meta import GetReply
+from ...fs.rpc.peer import Peer
+from .session import Session
+
+R = TypeVar("R", bound=Message)
+
+
+async def fetch_replies(peer: Peer, silent: Session) -> None:
+    """Learn the outcomes of the changes in flight, as far as the servers know them."""
+    failures: list[TideError] = []
+
+    async def fetch(request: GetReply) -> None:
+        try:
+            stored = await _once_silent(peer, request)
+        except TideError as error:
+            failures.append(error)
+        else:
+            if stored.is_known:
+                silent.replies[request.slot] = stored
+
+    async with trio.open_nursery() as nursery:
+        for mutation in silent.in_flight():
+            nursery.start_soon(fetch, GetReply(*mutation))
+    if failures:
+        raise failures[0]
+
+
+async def reclaim_locks(peer: Peer, silent: Session, session: Session) -> set[int]:
+    """Return the files on which the new ``session`` holds locks afterwards."""
+    held = await _once_silent(peer, ReclaimSession(session.id, silent.id))
+    return {inode for inode, _ in held.tokens}
+
+
+async def _once_silent(peer: Peer, request: Request[R]) -> R:
+    """The leader refuses a session before it has logged the end of its lease."""
+    while True:
+        try:
+            return await peer.call(request)
+        except TideError as error:
+            if error.code is not Code.BUSY:
+                raise
+        await trio.sleep(BUSY_DELAY_MS / 1000)

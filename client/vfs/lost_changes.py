@@ -1,0 +1,53 @@
+"""Reports the changes of the write-back log that were not applied (`client/modlog/guards.py`)."""
+
+import logging
+
+from ...fs.errors import Code, TideError
+from ..file_io.file_table import FileTable
+from ..file_io.writer import Writer
+from ..modlog.log import Record
+from ..salvage import Salvage
+from .metadata import Metadata
+from .session_locks import SessionLocks
+
+log = logging.getLogger(__name__)
+
+
+class LostChanges:
+    """Saves the data of each such change, fails its open files, and fences its process."""
+
+    def __init__(
+        self,
+        files: FileTable,
+        metadata: Metadata,
+        writer: Writer,
+        locks: SessionLocks,
+        salvage: Salvage,
+    ) -> None:
+        self._files = files
+        self._metadata = metadata
+        self._writer = writer
+        self._locks = locks
+        self._salvage = salvage
+
+    def report(self, record: Record, cause: TideError) -> bool:
+        """Return whether anybody can miss the change. Nobody can if this mount has deleted and
+        closed its file."""
+        after = record.after[0]
+        file = self._files.peek(after.inode)
+        is_open = file is not None and file.openings > 0
+        is_missed = bool(is_open or after.links or record.deletes_in)
+        error = TideError(cause.code, f"{record}: {cause.detail}")
+        if record.request is None:
+            self._writer.lose(record.file, cause, reported=True, saves=is_missed)
+        elif is_missed:
+            self._salvage(record.for_salvage(cause))
+        if is_missed:
+            log.warning(
+                "lost: %s, which was already applied locally, is refused: %s", record, cause.detail
+            )
+            if not record.is_reported:
+                self._metadata.report_loss([one.inode for one in record.after], error)
+            if cause.code is not Code.FENCED:
+                self._locks.forfeit(record.owners)
+        return is_missed

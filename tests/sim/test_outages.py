@@ -1,0 +1,351 @@
+"""An outage is a pause: a mount loses only what another mount has needed meanwhile."""
+
+import errno
+import os
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+from tidefs.client.vfs.interface import LockRange
+from tidefs.client.vfs.lost_changes import LostChanges
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.limits import KIB, LOCK_END, SESSION_LEASE_MS
+from tidefs.metaserver.replication.pause_aware_clock import PauseAwareClock
+from tidefs.tests.tiers import full
+
+from .fuse_threads import processes
+from .stage import play
+from .test_shared_names import MODES, create, exists, fails_with
+
+OUTAGE_S = 2 * SESSION_LEASE_MS / 1000
+WHOLE = LockRange(exclusive=True, start=0, end=LOCK_END, pid=1)
+A, B, LOCK = (b"a",), (b"b",), (b"lock",)
+SIZES = [10, 40 * KIB]
+APPEND = os.O_WRONLY | os.O_APPEND
+
+
+@asynccontextmanager
+async def outage(stage, *, only_replies=False):
+    """Cut c0 off, during the body and until its session has expired."""
+    network = stage.cluster.network
+    links = [(one.host, "c0") for one in stage.cluster.servers()]
+    links += [] if only_replies else [link[::-1] for link in links]
+    until_s = trio.current_time() + OUTAGE_S
+    for link in links:
+        network.block(*link, hold=True)
+    yield
+    await trio.sleep_until(until_s)
+    for link in links:
+        network.open(*link)
+
+
+async def contents(user, path):
+    return (await user.read_all(path))[1]
+
+
+async def error_of(call):
+    with pytest.raises(TideError) as caught:
+        await call
+    return caught.value.code
+
+
+@pytest.fixture
+def lost(monkeypatch):
+    """The changes of the write-back log that are reported as lost, as text."""
+    found, report = [], LostChanges.report
+
+    def spy(self, record, cause):
+        found.append(str(record))
+        return report(self, record, cause)
+
+    monkeypatch.setattr(LostChanges, "report", spy)
+    return found
+
+
+async def buffering(stage, mode="strict", size=10):
+    """A mount with write leases on the root and on the synced files A, B and LOCK."""
+    user = await stage.mount("c0", mode)
+    await trio.sleep(2)
+    for name in (b"1", b"2", b"3"):
+        await user.mkdir((name,), 0o755)
+        await trio.sleep(0.5)
+    await user.entries(())
+    for path in (A, B, LOCK):
+        await create(user, path, b"o" * size)
+    await user.sync_directory(())
+    return user
+
+
+# --- calls in progress
+
+
+async def every_kind_of_call(user, size):
+    held = await user.open(LOCK)
+    await held.lock(1, WHOLE, wait=True, flock=True)
+    log = await user.open(A, APPEND)
+    await log.write(0, b"1")
+    await log.write(0, b"2" * size)
+    await log.close()
+    await user.mkdir((b"d",), 0o755)
+    await create(user, (b"d", b"new"), b"n" * size)
+    await user.rename((b"d", b"new"), B, 0)
+    await user.rmdir((b"d",))
+    await held.write(1, b"w" * size)
+    await held.fsync()
+    await held.truncate(size)
+    await held.unlock(1, 0, LOCK_END, flock=True)
+    await held.close()
+    await user.sync_directory(())
+
+
+def interrupt_at(step, mode, size, only_replies):
+    """Begin an outage after this many messages. Return whether the calls had not ended by then."""
+    interrupted = []
+
+    async def scene(stage):
+        user, other = await buffering(stage, mode, size), await stage.mount("c1")
+        session, counting = user.vfs.core.meta.session, trio.CancelScope()
+
+        async def work():
+            await every_kind_of_call(user, size)
+            counting.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(work)
+            with counting:
+                for _ in range(step):
+                    await stage.seen(">c0")
+            if counting.cancel_called:
+                return
+            interrupted.append(True)
+            async with outage(stage, only_replies=only_replies):
+                await other.entries(())
+        expected = [b"o" * size + b"1" + b"2" * size, b"n" * size, b"o" + b"w" * (size - 1)]
+        for reader in (user, other):
+            assert [await contents(reader, path) for path in (A, B, LOCK)] == expected, step
+        await (await other.open(LOCK)).lock(2, WHOLE, wait=False, flock=True)
+        await user.mkdir((b"d",), 0o755)
+        assert user.vfs.core.meta.session != session
+        await user.vfs.close()  # it reports no loss
+
+    play(scene)
+    return bool(interrupted)
+
+
+@pytest.mark.parametrize("stride", [11, full(1)])
+@pytest.mark.parametrize("only_replies", [False, True])
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("mode", MODES)
+def test_each_call_applies_once_wherever_an_outage_begins(mode, size, only_replies, stride):
+    step = 0
+    while interrupt_at(step, mode, size, only_replies):
+        step += stride
+    assert step > 5
+
+
+@pytest.mark.parametrize("only_replies", [False, True])
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("mode", MODES)
+def test_an_append_in_progress_survives_the_append_of_another_mount(mode, size, only_replies):
+    async def append(user, data):
+        log = await user.open(A, APPEND)
+        await log.write(0, data)
+        await log.close()
+
+    async def scene(stage):
+        user, other = await stage.mount("c0", mode), await stage.mount("c1", mode)
+        await create(other, A, b"o" * size)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(append, user, b"mine")
+            await stage.seen("c0>m1", "Claim#" if mode in ("strict", "afs") else "SetLock#")
+            await stage.seen("m1>c0")
+            async with outage(stage, only_replies=only_replies):
+                await append(other, b"theirs")
+        for reader in (user, other):
+            assert (await contents(reader, A))[size:] in (b"minetheirs", b"theirsmine")
+
+    play(scene)
+
+
+# --- locks and open files
+
+
+@pytest.mark.parametrize("failover_s", [None, 1, 15])
+@pytest.mark.parametrize("mode", MODES)
+def test_an_idle_program_retains_its_lock_and_its_unlinked_file(mode, failover_s):
+    async def scene(stage):
+        user, other = await buffering(stage, mode, 40 * KIB), await stage.mount("c1")
+        held, temporary = await user.open(LOCK), await user.open(A)
+        await held.lock(1, WHOLE, wait=True, flock=True)
+        token = await held.fence()
+        await user.unlink(A)
+        await temporary.fsync()
+        async with outage(stage):
+            if failover_s:
+                await trio.sleep(failover_s)
+                stage.restart(stage.leader())
+        await held.write(0, b"later")
+        await held.fsync()
+        await trio.sleep(5)
+        await temporary.write(0, b"later")
+        await temporary.fsync()
+        assert await temporary.read(0, 6) == b"latero"
+        assert await held.fence() == token
+        theirs = (await other.open(LOCK)).lock(2, WHOLE, wait=False, flock=True)
+        assert await error_of(theirs) is Code.WOULD_BLOCK
+
+    play(scene)
+
+
+@pytest.mark.parametrize("hours", [23, 25])
+def test_locks_and_unlinked_files_last_for_a_day(hours, monkeypatch):
+    """The leader's clock skips the hours in which nothing happens."""
+
+    async def scene(stage):
+        user = await buffering(stage)
+        held, temporary = await user.open(LOCK), await user.open(A)
+        await held.lock(1, WHOLE, wait=True, flock=True)
+        await user.unlink(A)
+        await temporary.fsync()
+        async with outage(stage):
+            await trio.sleep(OUTAGE_S)
+            now_ns, skipped_ns = PauseAwareClock.now_ns, hours * 3_600 * 10**9
+            monkeypatch.setattr(PauseAwareClock, "now_ns", lambda one: now_ns(one) + skipped_ns)
+            await trio.sleep(5)
+        if hours < 24:
+            await held.write(0, b"later")
+            await temporary.write(0, b"later")
+            await temporary.fsync()
+        else:
+            assert await error_of(held.write(0, b"later")) is Code.DEVICE_ERROR
+            assert await error_of(temporary.write(0, b"later")) is Code.STALE_HANDLE
+
+    play(scene)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_only_the_holder_of_a_contested_lock_is_fenced(mode):
+    async def scene(stage):
+        user, other = await buffering(stage, mode), await stage.mount("c1")
+        loser, keeper = processes(user)
+        contested, kept = await loser.open(b"a"), await keeper.open(b"b")
+        await loser.lock(contested)
+        await keeper.lock(kept)
+        async with outage(stage):
+            await (await other.open(A)).lock(2, WHOLE, wait=True, flock=False)
+        await keeper.write(kept, b"kept")
+        await keeper.mkdir(b"d")
+        with fails_with(errno.EIO):
+            await loser.mkdir(b"e")
+
+    play(scene)
+
+
+@pytest.mark.parametrize("released_s", [1, 15, 40])
+def test_a_waiting_request_gets_its_lock_after_the_outage(released_s):
+    async def scene(stage):
+        user, other = await buffering(stage), await stage.mount("c1")
+        mine, theirs = await user.open(LOCK), await other.open(LOCK)
+        await theirs.lock(2, WHOLE, wait=True, flock=True)
+
+        async def release():
+            await trio.sleep(1 + released_s)
+            await theirs.unlock(2, 0, LOCK_END, flock=True)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lambda: mine.lock(1, WHOLE, wait=True, flock=True))
+            nursery.start_soon(release)
+            await trio.sleep(1)
+            async with outage(stage):
+                pass
+        assert await error_of(theirs.lock(2, WHOLE, wait=False, flock=True)) is Code.WOULD_BLOCK
+        await mine.close()
+        await theirs.lock(2, WHOLE, wait=True, flock=True)
+
+    play(scene)
+
+
+# --- buffered changes
+
+
+@pytest.mark.parametrize("is_contested", [False, True])
+def test_a_removal_does_not_outlive_the_copy_before_it(is_contested, lost):
+    """`flock lock cp a b && rm a`."""
+
+    async def scene(stage):
+        user, other = await buffering(stage), await stage.mount("c1")
+        copier, remover = processes(user)
+        held, copy = await copier.open(b"lock"), await copier.open(b"b")
+        await copier.lock(held)
+        async with outage(stage):
+            await copier.write(copy, b"copy")
+            await copier.unlock(held)
+            await remover.unlink(b"a")
+            await remover.mkdir(b"unrelated")
+            if is_contested:
+                await (await other.open(LOCK)).lock(2, WHOLE, wait=True, flock=False)
+        await user.vfs.core.write_back.flush()
+        for reader in (user, other):
+            assert (await contents(reader, B)).startswith(b"copy") != is_contested
+            assert await exists(reader, A) == is_contested
+            assert await exists(reader, (b"unrelated",))
+        assert len(lost) == (2 if is_contested else 0)
+
+    play(scene)
+
+
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize("call", ["unlink", "replace", "rename to a new name"])
+@pytest.mark.parametrize("mode", ["strict", "afs"])
+def test_a_late_removal_spares_a_version_that_it_has_not_seen(mode, call, size, lost):
+    async def scene(stage):
+        user, other = await buffering(stage, mode, size), await stage.mount("c1")
+        path = A if call in ("unlink", "replace") else (b"new",)
+        async with outage(stage):
+            await (user.unlink(A) if call == "unlink" else user.rename(B, path, 0))
+            theirs = await (other.open(A) if path == A else other.create(path, 0o644))
+            await theirs.write(0, b"new work")
+            await theirs.fsync()
+        await user.vfs.core.write_back.flush()
+        for reader in (user, other):
+            assert (await contents(reader, path)).startswith(b"new work")
+            assert await contents(reader, B) == b"o" * size
+        assert len(lost) == 1
+        assert await error_of(user.vfs.close()) in (Code.STALE_VERSION, Code.EXISTS)
+
+    play(scene)
+
+
+def test_a_process_is_fenced_if_a_change_under_its_lock_is_lost():
+    async def scene(stage):
+        user, other = await buffering(stage), await stage.mount("c1")
+        holder, _ = processes(user)
+        held, journal = await holder.open(b"lock"), await holder.open(b"a")
+        await holder.lock(held)
+        async with outage(stage):
+            await holder.write(journal, b"mine")
+            await (await other.open(A)).write(0, b"theirs")
+        await user.vfs.core.write_back.flush()
+        with fails_with(errno.EIO):
+            await holder.unlink(b"b")
+        await (await other.open(LOCK)).lock(2, WHOLE, wait=True, flock=False)
+
+    play(scene)
+
+
+def test_late_data_of_several_files_arrives_beside_a_busy_reader(lost):
+    async def scene(stage):
+        user, other = await buffering(stage, size=40 * KIB), await stage.mount("c1", "uncached")
+        files = [await user.open(path) for path in (A, B, LOCK)]
+        async with outage(stage):
+            for file in files:
+                await file.write(0, b"late")
+        await stage.seen("ReclaimSession#")
+        began_s = trio.current_time()
+        while user.vfs.has_unsent:
+            await other.entries(())
+        assert trio.current_time() - began_s < 2
+        assert {(await contents(other, path))[:5] for path in (A, B, LOCK)} == {b"lateo"}
+        assert not lost
+
+    play(scene)
