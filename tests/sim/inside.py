@@ -16,7 +16,14 @@ from tidefs.metaserver.raft.core import Member
 from tidefs.metaserver.replication.driver import Driver
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import Applied
-from tidefs.metaserver.state.entries import EndSession, Entry, Reap
+from tidefs.metaserver.state.entries import (
+    EndSession,
+    Entry,
+    InheritSession,
+    Reap,
+    RevokeLocks,
+    SilenceSession,
+)
 from tidefs.metaserver.state.machine import State
 
 from .cluster import Cluster
@@ -25,7 +32,10 @@ from .determinism import HOST
 from .group_watch import GroupWatch
 from .lock_ledger import Owner, Range
 
-ABOUT_LOCKS = frozenset(request.METHOD for request in (SetLock, Unlock, Withdraw, EndSession, Reap))
+ABOUT_SESSIONS = (EndSession, SilenceSession, InheritSession, RevokeLocks)
+ABOUT_LOCKS = frozenset(
+    request.METHOD for request in (SetLock, Unlock, Withdraw, Reap, *ABOUT_SESSIONS)
+)
 
 
 @contextmanager

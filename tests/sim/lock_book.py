@@ -1,9 +1,9 @@
 """Records which locks the lockers assume they hold, and checks that these beliefs are consistent.
 
 A belief counts as long as its client may act on it: the client is running, is in the session in
-which the lock was granted, and its session lease is valid by its own clock. No two such beliefs may
-conflict, and the metaservers must know each. A locker whose session has ended gets an error at its
-next use of the file; until then its belief is wrong but harmless.
+which the lock was granted or reclaimed, and its session lease is valid by its own clock. No two
+such beliefs may conflict, and the metaservers must know each. A locker whose lock was revoked gets
+an error at its next use of the file; until then its belief is wrong but harmless.
 """
 
 from collections.abc import Callable
@@ -50,23 +50,27 @@ class Book:
 
     def begin(self, belief: Belief) -> None:
         """Record a lock whose grant has reached the locker."""
-        for past in self._past:
+        for past in map(self._followed, self._past):
             if past.what.conflicts(belief.what) and past.token >= belief.token:
                 raise ViolationError(
                     f"{belief.name} has {belief.what} under the token {belief.token}, and before it"
                     f" {past.name} had {past.what} under {past.token}"
                 )
-        self.end(belief.what)
+        self.end(belief.name, belief.what)
         self._beliefs.append(belief)
         self._past.append(belief)
         self.look()
 
-    def end(self, what: Range) -> None:
-        """Record that a range is about to be released."""
+    def end(self, name: str, what: Range) -> None:
+        """Record that a locker is about to release a range, in whichever session it is held."""
         self._beliefs = [
             belief._replace(what=part)
             for belief in self._beliefs
-            for part in without(belief.what, what)
+            for part in (
+                without(belief.what, what.in_session(belief.what.who.session))
+                if belief.name == name
+                else [belief.what]
+            )
         ]
 
     def forget(self, name: str) -> None:
@@ -79,7 +83,7 @@ class Book:
 
     def look(self) -> None:
         """Check that all beliefs that count are consistent."""
-        beliefs = [belief for belief in self._beliefs if belief.counts]
+        beliefs = [belief for belief in map(self._followed, self._beliefs) if belief.counts]
         for at, one in enumerate(beliefs):
             if not self._ledger.covers(one.what):
                 raise ViolationError(
@@ -90,3 +94,6 @@ class Book:
                     raise ViolationError(
                         f"{one.name} and {other.name} have {one.what} and {other.what} at once"
                     )
+
+    def _followed(self, belief: Belief) -> Belief:
+        return belief._replace(what=self._ledger.followed(belief.what))

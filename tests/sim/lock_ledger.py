@@ -7,7 +7,8 @@ invariants must then hold:
 - the token of a grant is the index of its entry, so tokens increase;
 - a waiter is not overtaken by a later conflicting request, unless it waits for that request's
   owner;
-- no request waits without a cause, and there is no deadlock (among fcntl(2) locks).
+- no request waits without a cause, and there is no deadlock (among fcntl(2) locks);
+- only a silent session has its locks revoked, and no request waits for such a session.
 """
 
 from collections.abc import Iterable, Iterator
@@ -33,6 +34,10 @@ class Range(NamedTuple):
     start: int
     end: int
 
+    def in_session(self, session: int) -> "Range":
+        """The same lock in another session."""
+        return self._replace(who=self.who._replace(session=session))
+
     def conflicts(self, other: "Range") -> bool:
         """Whether the two locks cannot be held together."""
         return (
@@ -52,6 +57,9 @@ class Ledger:
         self.held: list[Range] = []
         self.waiting: dict[int, Range] = {}
         """The waiting requests by ticket: the index of the requesting entry."""
+        self._silent: set[int] = set()
+        self._heirs: dict[int, int] = {}
+        self._revoked: set[tuple[int, int]] = set()
 
     # --- what happened -------------------------------------------------------------------------
 
@@ -96,6 +104,39 @@ class Ledger:
     def ended(self, session: int) -> None:
         """Record the end of a session, which releases all its locks."""
         self.held = [one for one in self.held if one.who.session != session]
+        self._end_waits(session)
+
+    def silenced(self, session: int) -> None:
+        """Record that a session is silent. It retains the locks of its applications."""
+        self._silent.add(session)
+        ending = LockKind.APPEND, session
+        self.held = [one for one in self.held if (one.who.kind, one.who.session) != ending]
+        self._end_waits(session)
+
+    def revoked(self, session: int, inode: int, wanted: Iterable[Range] | None) -> Iterator[str]:
+        """Record that a session has lost its locks on a file to one of the ``wanted`` locks. None:
+        to a test, whose range is not in the log."""
+        lost = [one for one in self.held if (one.who.session, one.inode) == (session, inode)]
+        if session not in self._silent:
+            yield f"{lost} are revoked, though their session is not silent"
+        if wanted is not None and not any(one.conflicts(it) for it in wanted for one in lost):
+            yield f"{lost} are revoked, though nobody needs them"
+        self.held = [one for one in self.held if one not in lost]
+        self._revoked.add((session, inode))
+
+    def reclaimed(self, session: int, heir: int) -> None:
+        """Record that the locks of a silent session have moved to its client's new session."""
+        self._heirs[session] = heir
+        self.held = [self.followed(one) for one in self.held]
+
+    def followed(self, lock: Range) -> Range:
+        """A lock in the last session that has reclaimed it."""
+        session = lock.who.session
+        while session in self._heirs and (session, lock.inode) not in self._revoked:
+            session = self._heirs[session]
+        return lock.in_session(session)
+
+    def _end_waits(self, session: int) -> None:
         self.waiting = {
             ticket: one for ticket, one in self.waiting.items() if one.who.session != session
         }
@@ -112,6 +153,8 @@ class Ledger:
         for ticket, one in self.waiting.items():
             if not self.in_the_way(one) and not any(self._ahead(ticket, one)):
                 yield f"{one} waits under {ticket}, and nothing is in its way"
+            if any(held.who.session in self._silent for held in self.in_the_way(one)):
+                yield f"{one} waits under {ticket} for a silent session"
             if one.who.kind is LockKind.RANGE and self.closes_circle(one):
                 yield f"{one} waits under {ticket} for its own owner: a deadlock"
 

@@ -14,8 +14,14 @@ from typing import Any, Protocol
 from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.fs.messages.base import Request
 from tidefs.fs.messages.locks import LockAnswer, SetLock, Unlock, Withdraw
-from tidefs.metaserver.state.effects import Effect, LocksGranted
-from tidefs.metaserver.state.entries import EndSession, Reap
+from tidefs.metaserver.state.effects import Effect, LocksGranted, LocksRevoked, SilenceEnded
+from tidefs.metaserver.state.entries import (
+    EndSession,
+    InheritSession,
+    Reap,
+    RevokeLocks,
+    SilenceSession,
+)
 
 from .conditions import ViolationError
 from .lock_ledger import Ledger, Owner, Range
@@ -78,7 +84,7 @@ class LockWatch:
         return bool(lease.session) and left_s > max(0, SESSION_LEASE_MS / 1000 - within_s)
 
     def has_ended(self, session: int) -> bool:
-        """Whether the metaservers have ended the session."""
+        """Whether the metaservers have ended the session, or made it silent."""
         return session in self._ended
 
     @contextmanager
@@ -104,10 +110,11 @@ class LockWatch:
     ) -> bool:
         """Record the first application of the entry at ``index``; return whether it concerned
         locks."""
+        wrong = [*self._follow_silence(session, request, effects)]
         told = self._tell(index, session, request, reply)
         if told is None:
             return False
-        wrong = [*told]
+        wrong += told
         served = sorted(
             (ticket, effect.session, token)
             for effect in effects
@@ -131,6 +138,24 @@ class LockWatch:
 
     # --- internals -----------------------------------------------------------------------------
 
+    def _follow_silence(
+        self, session: int, request: Request[Any], effects: Sequence[Effect]
+    ) -> Iterator[str]:
+        wanted: list[Range] | None = []
+        match request:
+            case SilenceSession():
+                self.ledger.silenced(request.session)
+                wanted = [*self.ledger.waiting.values()]
+            case SetLock():
+                wanted = [_range(session, request)]
+            case RevokeLocks():
+                wanted = None
+        for effect in effects:
+            if isinstance(effect, LocksRevoked):
+                yield from self.ledger.revoked(effect.session, effect.inode, wanted)
+            elif isinstance(effect, SilenceEnded) and effect.heir:
+                self.ledger.reclaimed(effect.session, effect.heir)
+
     def _tell(
         self, index: int, session: int, request: Request[Any], reply: object
     ) -> Iterable[str] | None:
@@ -144,7 +169,12 @@ class LockWatch:
                 if not reply.token and waits is not None and waits.who.session == session:
                     self.ledger.withdrawn(request.ticket)
             case EndSession():
-                return self._end(request)
+                self.ledger.ended(request.session)
+                return self._end(request.session, expired=request.expired)
+            case SilenceSession():
+                return self._end(request.session, expired=True)
+            case InheritSession() | RevokeLocks():
+                pass
             case Reap():
                 for inode in request.inodes:
                     self.ledger.gone(inode)
@@ -165,14 +195,13 @@ class LockWatch:
         else:
             yield from self.ledger.granted(index, wanted, reply.token)
 
-    def _end(self, request: EndSession) -> Iterator[str]:
-        self.ledger.ended(request.session)
-        self._ended.add(request.session)
+    def _end(self, session: int, *, expired: bool) -> Iterator[str]:
+        self._ended.add(session)
         for host, (lease, now_ns) in self._leases.items():
             left_ns = lease.lease_until_ns - now_ns()
-            if request.expired and lease.session == request.session and left_ns > 0:
+            if expired and lease.session == session and left_ns > 0:
                 yield (
-                    f"session {request.session} is ended for its silence, {left_ns / 1e9:.3f} s"
+                    f"session {session} is ended for its silence, {left_ns / 1e9:.3f} s"
                     f" before {host} has to doubt it"
                 )
 

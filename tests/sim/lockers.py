@@ -126,7 +126,7 @@ class Locker(Sharer):
         """Drop the belief in an existing lock that may be released before the new one is
         granted."""
         if wanted.who.kind is LockKind.WHOLE or not wanted.exclusive:
-            self._book.end(wanted)
+            self._book.end(self.name, wanted)
 
     def _check_refusal(self, text: str, asked: Asked, error: TideError, *, wait: bool) -> None:
         if not self._is_in(asked):
@@ -137,7 +137,7 @@ class Locker(Sharer):
 
     async def _unlock(self, file: OpenFile, start: int, end: int, *, flock: bool) -> None:
         self._book.look()
-        self._book.end(self._range(file, LockRange(False, start, end, 0), flock=flock))
+        self._book.end(self.name, self._range(file, LockRange(False, start, end, 0), flock=flock))
         text = f"unlock #{file.inode} {start}-{end} {'flock' * flock}"
         await self._ask(text, partial(file.unlock, self._process, start, end, flock=flock))
 

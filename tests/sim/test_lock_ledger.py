@@ -7,8 +7,8 @@ import pytest
 from tidefs.fs.attributes import Attributes
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.locks import LockAnswer, LockKind, SetLock, Unlock
-from tidefs.metaserver.state.effects import LocksGranted
-from tidefs.metaserver.state.entries import EndSession
+from tidefs.metaserver.state.effects import LocksGranted, LocksRevoked, SilenceEnded
+from tidefs.metaserver.state.entries import EndSession, InheritSession, SilenceSession
 from tidefs.tests.sim import determinism
 from tidefs.tests.sim.conditions import ViolationError
 from tidefs.tests.sim.lock_book import Belief, Book, Client
@@ -155,6 +155,36 @@ def test_a_session_that_expires_within_its_lease_is_detected():
         watch(end, leases=[("a", 5, 1)])
 
 
+def silence(*effects):
+    return 0, SilenceSession(1, []), None, effects
+
+
+def test_locks_follow_a_silent_session_to_its_heir():
+    inherit = 0, InheritSession(3, 1), None, [SilenceEnded(1, heir=3)]
+    moved = Range(Owner(LockKind.WHOLE, 3, 1), 7, True, 0, LOCK_END)
+    entries = ask(1, token=1), ask(1, token=2, kind=LockKind.APPEND), silence()
+    watch(*entries, inherit, compare=[moved])
+    watch(
+        *entries,
+        ask(2, token=4, effects=[LocksRevoked(1, 7)]),
+        inherit,
+        compare=[moved.in_session(2)],
+    )
+
+
+@pytest.mark.parametrize(
+    ("entries", "message"),
+    [
+        ([silence(LocksRevoked(1, 7))], "nobody needs them"),
+        ([ask(2, token=2, effects=[LocksRevoked(1, 7)])], "is not silent"),
+        ([ask(2, ticket=2), silence()], "for a silent session"),
+    ],
+)
+def test_a_needless_or_missing_revocation_is_detected(entries, message):
+    with pytest.raises(ViolationError, match=message):
+        watch(ask(1, token=1), *entries)
+
+
 def test_a_conflict_during_a_request_is_recorded():
     wanted = lock(Owner(LockKind.WHOLE, 2, 1))
 
@@ -187,6 +217,18 @@ def test_a_lock_unknown_to_the_metaservers_is_detected():
         book.look()
 
 
+def test_a_belief_counts_in_the_session_that_has_reclaimed_its_lock():
+    ledger = Ledger()
+    book = Book(ledger)
+    assert not list(ledger.granted(1, lock(A), 1))
+    book.begin(Belief("a", client(9, 11), lock(A), 1))
+    ledger.reclaimed(A.session, 9)
+    book.look()
+    ledger.unlocked(lock(A).in_session(9))
+    with pytest.raises(ViolationError, match="no metaserver knows"):
+        book.look()
+
+
 def test_two_clients_that_assume_conflicting_locks_are_detected():
     ledger = Ledger()
     book = Book(ledger)
@@ -211,7 +253,7 @@ def test_tokens_increase():
     book = Book(ledger)
     assert not list(ledger.granted(1, lock(A), 1))
     book.begin(Belief("a", client(1, 11), lock(A), 5))
-    book.end(lock(A))
+    book.end("a", lock(A))
     ledger.unlocked(lock(A))
     assert not list(ledger.granted(2, lock(B), 2))
     with pytest.raises(ViolationError, match="under the token 5, and before it"):
