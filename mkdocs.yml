@@ -29,6 +29,7 @@ nav:
       - guides/python.md
       - guides/databases.md
       - guides/trash.md
+      - guides/salvage.md
       - guides/snapshots.md
       - guides/watch.md
       - guides/samba.md
@@ -69,6 +70,7 @@ nav:
       - reference/locks.md
       - reference/posix.md
       - reference/kernels.md
+      - reference/outages.md
       - reference/exceptions.md
       - reference/inotify.md
       - reference/volumes.md
@@ -100,6 +102,7 @@ nav:
       - design/architecture.md
       - design/read-write-paths.md
       - design/leases.md
+      - design/outages.md
       - design/kernel-caches.md
       - design/failover.md
       - design/offline-operation.md
