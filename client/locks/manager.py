@@ -579,8 +579,9 @@ class LockManager:
             except TideError as error:
                 attempt.check_repeatable(error)
             else:
-                is_uncertain = answer.token and attempt.session in self._lapsed
-                if not (attempt.has_moved() or is_uncertain):
+                if answer.token and attempt.session in self._lapsed:
+                    attempt.waited = True  # others may queue behind this grant: do not cache it
+                elif not attempt.has_moved():
                     return answer
 
     async def _wait(self, attempt: _Attempt, ticket: int) -> LockAnswer | None:

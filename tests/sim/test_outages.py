@@ -15,6 +15,8 @@ from tidefs.tests.tiers import full
 
 from .fuse_threads import processes
 from .stage import play
+from .test_full_replicas import fill
+from .test_parked_data import PARKED_S, add_space
 from .test_shared_names import MODES, create, exists, fails_with
 
 OUTAGE_S = 2 * SESSION_LEASE_MS / 1000
@@ -41,6 +43,11 @@ async def outage(stage, *, only_replies=False):
 
 async def contents(user, path):
     return (await user.read_all(path))[1]
+
+
+async def store(file):
+    await file.write(0, b"later")
+    await file.fsync()
 
 
 async def error_of(call):
@@ -187,8 +194,7 @@ def test_an_idle_program_retains_its_lock_and_its_unlinked_file(mode, failover_s
         await held.write(0, b"later")
         await held.fsync()
         await trio.sleep(5)
-        await temporary.write(0, b"later")
-        await temporary.fsync()
+        await store(temporary)
         assert await temporary.read(0, 6) == b"latero"
         assert await held.fence() == token
         theirs = (await other.open(LOCK)).lock(2, WHOLE, wait=False, flock=True)
@@ -200,6 +206,8 @@ def test_an_idle_program_retains_its_lock_and_its_unlinked_file(mode, failover_s
 @pytest.mark.parametrize("hours", [23, 25])
 def test_locks_and_unlinked_files_last_for_a_day(hours, monkeypatch):
     """The leader's clock skips the hours in which nothing happens."""
+    now_ns, skipped_ns = PauseAwareClock.now_ns, []
+    monkeypatch.setattr(PauseAwareClock, "now_ns", lambda one: now_ns(one) + sum(skipped_ns))
 
     async def scene(stage):
         user = await buffering(stage)
@@ -209,16 +217,14 @@ def test_locks_and_unlinked_files_last_for_a_day(hours, monkeypatch):
         await temporary.fsync()
         async with outage(stage):
             await trio.sleep(OUTAGE_S)
-            now_ns, skipped_ns = PauseAwareClock.now_ns, hours * 3_600 * 10**9
-            monkeypatch.setattr(PauseAwareClock, "now_ns", lambda one: now_ns(one) + skipped_ns)
+            skipped_ns.append(hours * 3_600 * 10**9)
             await trio.sleep(5)
         if hours < 24:
             await held.write(0, b"later")
-            await temporary.write(0, b"later")
-            await temporary.fsync()
+            await store(temporary)
         else:
             assert await error_of(held.write(0, b"later")) is Code.DEVICE_ERROR
-            assert await error_of(temporary.write(0, b"later")) is Code.STALE_HANDLE
+            assert await error_of(store(temporary)) is Code.STALE_HANDLE
 
     play(scene)
 
@@ -347,5 +353,33 @@ def test_late_data_of_several_files_arrives_beside_a_busy_reader(lost):
         assert trio.current_time() - began_s < 2
         assert {(await contents(other, path))[:5] for path in (A, B, LOCK)} == {b"lateo"}
         assert not lost
+
+    play(scene)
+
+
+# --- lack of space
+
+
+@pytest.mark.parametrize("is_buffered", [True, False])
+@pytest.mark.parametrize("mode", ["strict", "afs", "coda"])
+def test_a_save_on_full_disks_leaves_the_old_file(mode, is_buffered):
+    async def scene(stage):
+        user, new = await buffering(stage, mode), b"n" * 40 * KIB
+        fill(stage.cluster.chunkservers[0])
+        await trio.sleep(1)  # a chunkserver caches its free space
+        file = await user.create((b"new",), 0o644)
+        await file.write(0, new)
+        await file.close()
+        if is_buffered:
+            await user.rename((b"new",), A, 0)
+        await trio.sleep(PARKED_S)
+        assert await error_of(user.rename((b"new",), A, 0)) is Code.NO_SPACE
+        await user.unlink(B)  # a later deletion passes
+        for reader in (user, await stage.mount("c1")):
+            assert await contents(reader, A) == b"o" * 10
+        add_space(stage)
+        await trio.sleep(PARKED_S)
+        await user.rename((b"new",), A, 0)
+        assert await contents(user, A) == new
 
     play(scene)
