@@ -33,8 +33,8 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
+from typing import Any, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -43,7 +43,6 @@ from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
-from ...fs.internal_errors import log_bug
 from ...fs.limits import (
     BUFFERED_DELETION_DEPTH_MAX,
     BUFFERED_FILE_MAX_BYTES,
@@ -77,29 +76,22 @@ from ...fs.messages.meta import (
     Unlink,
 )
 from ...fs.messages.modlog import (
-    Ancestor,
-    BatchedChange,
     BeginLog,
-    Guard,
-    Refused,
     Reintegrate,
-    Reintegrated,
 )
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
 from ..leases import LeaseTable
-from ..locks.processes import LockOwner
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
 from .in_place_sync import InPlaceSyncs
-from .log import BufferedFile, LoggedCloses, Record, SentBatch, Stage, Staged, WriteBackLog
+from .log import BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
 from .predict import PREDICTORS, ExclusiveView, Prediction
-from .replay import Replay
 from .sender import BatchSender
 from .single_flight import SingleFlight, end_if_stopped
-from .stage import Staging
+from .transmission import Mispredicted, Transmission, WriteBackUsers
 
 log = logging.getLogger(__name__)
 
@@ -112,61 +104,14 @@ _ABOUT_SPACE = (GetSpace(), _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
 """Sent while the log is being sent."""
 _SENT_AGAIN = frozenset({Code.SESSION_EXPIRED, Code.LAYOUT_CHANGED})
 """After these errors a batch is resent: in another session, or with other chunks."""
-_UNANSWERED = frozenset({Code.SESSION_EXPIRED, Code.TIMED_OUT, Code.NOT_CACHED, Code.ACCESS_DENIED})
-"""After these errors a batch may have been executed."""
 
 SEND_AGAIN_MS = 100
 """The pause before the third attempt, and before each later one."""
 RENEWED_MS = WRITE_BACK_LOG_RETENTION_MS // 8
 """A log that is unused for this long is replaced."""
 
-Mispredicted = Callable[[list[int], TideError | None], None]
-"""Called when inodes differ from the prediction; with the error, if a change of them is lost."""
 Renumbered = Callable[[Mapping[int, int]], None]
 """Called with the old and new numbers when unsent inodes are renumbered."""
-
-
-class WriteBackUsers(Protocol):
-    """The calls of write-back to the components that are built on it."""
-
-    @property
-    def stage(self) -> Stage: ...
-
-    def accepted(self, records: Iterable[Record]) -> None:
-        """Called when the servers have applied changes as predicted."""
-
-    def report_closes(self, inodes: list[int]) -> None:
-        """Called with the closed files that no batch will report."""
-
-    def lost(self, record: Record, cause: TideError) -> bool:
-        """Report a change that was not applied. Returns whether anybody can miss it."""
-
-    async def store_parked(self, request: Rename | Link) -> None:
-        """Store the parked data of the file that a request names, or raise TideError."""
-
-
-class _Batch(NamedTuple):
-    """``staged``: the Commits of buffered data, by position. ``guards``: of a transaction."""
-
-    records: Sequence[Record]
-    staged: dict[int, Staged]
-    guards: list[Guard] | None
-
-    def changes(self, *, is_exclusive: bool) -> list[BatchedChange]:
-        """The wire form. Of parked data, it has only the mtime."""
-        found = []
-        for at, record in enumerate(self.records):
-            request = self.staged[at].request if at in self.staged else record.request
-            if request is None:
-                request = SetAttributes(record.file.inode, mtime_ns=record.after[0].mtime_ns)
-            found.append(record.made(request, is_exclusive=is_exclusive))
-        return found
-
-    def give_up(self) -> None:
-        """Report that the Commits were not executed, or are in doubt."""
-        for one in self.staged.values():
-            one.done(None)
-        self.staged.clear()
 
 
 class WriteBack:
@@ -214,17 +159,15 @@ class WriteBack:
         stops while the machine is suspended (clock_gettime(2))."""
         self._is_new_log = False
         """Whether the same changes were in a previous log, which the servers forgot."""
-        self._leases = leases
-        self._replay: Replay | None = None
-        self._losses = 0
-        self._writes_again = False
-        """Whether the data of the next batch must be pushed once more."""
+        self._transmission = transmission = Transmission(
+            *(meta, leases, changes, closes, self._sender, self._in_place, users, mispredicted),
+            self._refresh_free_space,
+            only_whole_files=only_whole_files,
+        )
+        self.staging, self.void = transmission.staging, transmission.void
+        self.late_lease_among = transmission.late_lease_among
         self._batches = SingleFlight(nursery)
-        # Mode coda does not translate the inode numbers within a Compound.
-        self.staging = Staging(meta, may_compound=not only_whole_files)
         self._only_whole_files = only_whole_files
-        self._in_doubt: _Batch | None = None
-        """The batch that was sent, until its outcome is known."""
         self._bypassing: list[int] = []
         """The inodes of the calls of ``bypass`` in progress."""
         self._may_send = trio.Event()
@@ -408,7 +351,9 @@ class WriteBack:
     def may_push(self, inode: int) -> bool:
         """Whether a file's buffered data may go to the chunkservers before its batch: the file
         exists on the servers, and no other client can have changed it."""
-        return self._replay is None and not (self._log.is_new(inode) or inode in self.parked)
+        return self._transmission.replay is None and not (
+            self._log.is_new(inode) or inode in self.parked
+        )
 
     def volume_of_new(self, inode: int) -> int:
         """The volume of an unsent new inode; the root volume for any other inode."""
@@ -433,7 +378,7 @@ class WriteBack:
             and self._begun_in == self._meta.session
             and self._batches.last_error is None
             and not self._sender.is_disk_full
-            and self._replay is None
+            and self._transmission.replay is None
             and not self.parked
             and self._log.count < WRITE_BACK_LOG_MAX_CHANGES
             and self._log.bytes < WRITE_BACK_LOG_MAX_BYTES
@@ -491,15 +436,18 @@ class WriteBack:
             is_early = request.write and not self._log.is_new(request.inode)
             return is_early or request.inode in self.staging.inodes
         if isinstance(request, GetAttributes | Claim):
-            return self._replay is not None and request.inode in self._replay.queried
+            replay = self._transmission.replay
+            return replay is not None and request.inode in replay.queried
         return isinstance(request, _NEVER_WAIT) or request in _ABOUT_SPACE
 
     async def flush_before(self, request: Request[Any]) -> None:
         """Send the log. As in the log, a removal does not follow a change that is lost meanwhile,
         and a name does not overtake its data."""
-        losses = self._losses
+        losses = self._transmission.losses
         await self.flush()
-        if self._losses != losses and isinstance(request, Unlink | RemoveDirectory | Rename):
+        if self._transmission.losses != losses and isinstance(
+            request, Unlink | RemoveDirectory | Rename
+        ):
             raise TideError(Code.DEVICE_ERROR, "an earlier change of this mount is lost")
         if self.parked and isinstance(request, Rename | Link):
             await self._users.store_parked(request)
@@ -613,9 +561,9 @@ class WriteBack:
         however often it is sent."""
         if not self._sender.log:
             await self._begin()
-        replay = self._replay
+        batch, began_ns = self._sender.batch, self._clock.wall_ns()
         try:
-            await (self._send_next() if self._in_doubt is None else self._probe(self._in_doubt))
+            await self._transmission.attempt()
         except TideError as error:
             if not self._sender.log:  # the log was taken over
                 raise
@@ -623,72 +571,18 @@ class WriteBack:
                 await self._move_to_new_log(error)
             elif error.code not in _SENT_AGAIN:
                 raise
-            elif self._writes_again:
+            elif self._transmission.writes_again:
                 await trio.sleep(SEND_AGAIN_MS / 1000)
-            self._writes_again = True
-        finally:
-            if replay is not None:
-                replay.return_lease()
+            self._transmission.writes_again = True
+        else:
+            if self._sender.batch != batch:
+                self._used_ns, self._is_new_log = began_ns, False
+            if self._sender.is_disk_full:
+                self._more.set()
 
-    async def _send_next(self) -> None:
-        session, replay = self._meta.session, self._replay
-        records = self._log.next_batch()
-        if not records:
-            return
-        selected = records if replay is None else await replay.select(records, session)
-        await end_if_stopped()
-        if replay is not None and not selected:
-            self._drop_lost(replay, records)
-            return
-        guards = None if replay is None else replay.conditions(selected)
-        batch, parked = _Batch(selected, {}, guards), len(self.parked)
-        try:
-            await self._stage(batch, session)
-            await end_if_stopped()
-            if len(self.parked) > parked or any(one.loss for one in selected):
-                self._begin_replay()
-            else:
-                await self._send_batch(batch, session)
-        finally:
-            if self._in_doubt is not batch:
-                batch.give_up()
-
-    async def _stage(self, batch: _Batch, session: int) -> None:
-        if any(record.request is None for record in batch.records):
-            again, stage = self._writes_again or self._log.is_late, self._users.stage
-            found = await self.staging.run(stage, batch.records, session=session, again=again)
-            batch.staged.update(found)
-            if self._clock.monotonic_ns() >= self._free_until_ns:
-                await self._query_free_space()
-
-    async def _send_batch(self, batch: _Batch, session: int) -> None:
-        """Send a batch once. ``session``: the session in which its data was staged. If that has
-        ended, other clients may have written since."""
-        records = batch.records
-        changes = batch.changes(is_exclusive=self._replay is None)
-        if not self._only_whole_files:  # mode coda has its own inode numbers and versions
-            _state_ancestors(records, changes, is_exclusive=not self._log.is_late)
-        overwritten = self._in_place.next_batch(more=len(records) < self._log.count)
-        self.closes.begin_batch(self._log.taken, len(records))
-        closes = [one for one in self.closes.for_request() if one.inode not in self.parked]
-        request = replace(self._sender.request(changes, overwritten, closes), guards=batch.guards)
-        payload = [record.payload for record in records if record.payload]
-        began_ns, self._in_doubt = self._clock.wall_ns(), batch
-        try:
-            reply = await self._meta.call(request, payload, session=session)
-        except TideError as error:
-            if error.code not in _UNANSWERED and self._in_doubt is batch:
-                self._in_doubt = None
-            raise
-        self._sender.answered(request.log, request.batch)
-        self._used_ns = began_ns
-        self._answered(batch, reply)
-
-    async def _probe(self, batch: _Batch) -> None:
-        """Learn the outcome of a batch. Its data must not be written a second time where other
-        clients may have written since."""
-        self._in_place.forget()
-        self._answered(batch, await self._sender.probe(self._sender.log, self._sender.batch))
+    async def _refresh_free_space(self) -> None:
+        if self._clock.monotonic_ns() >= self._free_until_ns:
+            await self._query_free_space()
 
     async def _query_free_space(self) -> None:
         self._is_free_space_wrong = False
@@ -701,35 +595,12 @@ class WriteBack:
         self._budgets.void()
         if self._log.count:
             self._log.is_late = True
-            self._begin_replay()
-
-    def void(self, owners: Collection[LockOwner], files: Container[int]) -> list[Record]:
-        """See ``WriteBackLog.void``."""
-        records = self._log.void(owners, files)
-        if records:
-            self._begin_replay()
-        return records
-
-    def _begin_replay(self) -> Replay:
-        self._replay = self._replay or Replay(self._meta, self._log, self._leases)
-        return self._replay
-
-    def late_lease_among(self, inodes: Collection[int]) -> trio.Event | None:
-        """See ``Replay.lease_among``."""
-        return None if self._replay is None else self._replay.lease_among(inodes)
-
-    def _end_doubt(self) -> int:
-        """Stop waiting for the outcome of a batch. Returns the number of its changes."""
-        batch, self._in_doubt = self._in_doubt, None
-        if batch is None:
-            return 0
-        batch.give_up()
-        return len(batch.records)
+            self._transmission.begin_replay()
 
     async def _move_to_new_log(self, error: TideError) -> None:
         """Move the changes of a log that the servers have forgotten to a new log, in which new
         inodes have different numbers."""
-        self._end_doubt()
+        self._transmission.end_doubt()
         if self._is_new_log:
             self._give_up(error)
             return
@@ -747,14 +618,9 @@ class WriteBack:
 
     def _give_up(self, error: TideError) -> None:
         """Discard all changes as lost, because the servers accept none of them."""
-        inodes = self._log.touched()
-        while records := self._log.next_batch():
-            for record in records:
-                record.loss, record.is_reported = error, True
-            self._drop_lost(self._begin_replay(), records)
+        self._transmission.lose_all(error)
         self._sender.abandon()
         self._is_new_log = False
-        self._mispredicted(inodes, error)
 
     # --- going offline -------------------------------------------------------------------
 
@@ -762,10 +628,10 @@ class WriteBack:
         """Remove all changes from the log, because emulation starts. Callers that wait for the log
         see it as sent. The returned function waits until all sending has stopped."""
         stopped = self._batches.stop()
-        sent = SentBatch(self._sender.log, self._sender.batch, self._end_doubt())
+        sent = SentBatch(self._sender.log, self._sender.batch, self._transmission.end_doubt())
         self._sender.abandon()
         self._begun_in = 0
-        self._is_new_log, self._replay = False, None
+        self._is_new_log, self._transmission.replay = False, None
         self._in_place.forget()
         self._budgets.void()
         self._may_send = trio.Event()
@@ -774,97 +640,6 @@ class WriteBack:
     def resume(self) -> None:
         """Resume sending after the mount has reconnected."""
         self._may_send.set()
-
-    # --- the outcome ---------------------------------------------------------------------
-
-    def _answered(self, batch: _Batch, reply: Reintegrated | None) -> None:
-        """Apply the reply to a batch. None: it was not executed, and never will be."""
-        if self._in_doubt is not batch:  # it was taken over just before this task could run
-            return
-        self._in_doubt = None
-        if reply is None:
-            batch.give_up()
-            return
-        self._in_place.done()
-        if reply.is_disk_full:
-            self._sender.is_disk_full = True
-            self._more.set()
-        self._is_new_log = False
-        if batch.guards is not None and reply.refused:
-            batch.give_up()
-            self._transaction_refused(batch, reply.refused[0])
-        else:
-            self._writes_again = False
-            self._applied(batch, reply)
-
-    def _transaction_refused(self, batch: _Batch, refused: Refused) -> None:
-        if refused.at == len(batch.records):
-            self._begin_replay().guards.outdated()
-        elif refused.code == Code.LAYOUT_CHANGED and not self._writes_again:
-            self._writes_again = True
-        else:
-            batch.records[refused.at].loss = TideError(Code(refused.code), refused.detail)
-
-    def _applied(self, batch: _Batch, reply: Reintegrated) -> None:
-        records, was_exact = batch.records, self._replay is None
-        refused = {one.at: TideError(Code(one.code), one.detail) for one in reply.refused}
-        versions = {inode: (change, data) for inode, change, data in reply.versions}
-        if self._replay is not None:
-            self._replay.guards.applied(records, versions)
-            if records[0].request is None and (error := self.parked.get(records[0].file.inode)):
-                self._replay.guards.parked(records[0].file.inode, error)
-        self._log.done(records)
-        for at, one in batch.staged.items():
-            one.done(None if at in refused else records[at].after[0])
-        batch.staged.clear()
-        for at, error in refused.items():
-            if records[at].request is not None or not was_exact:  # else a flush writes it again
-                self._lose(records[at], error)
-        predicted = {seen.inode: seen for record in records for seen in record.after}
-        differ = {
-            inode
-            for inode, version in versions.items()
-            if (predicted[inode].change, predicted[inode].data_version) != version
-        }
-        if differ and was_exact and not refused:
-            log_bug(log, f"inodes {sorted(differ)} are not as predicted")
-        differ.update(one.inode for at in refused for one in records[at].after)
-        self._after_batch(differ, {records[at].after[0].inode for at in refused})
-        self._users.accepted(
-            one for one in records if differ.isdisjoint(seen.inode for seen in one.after)
-        )
-
-    def _drop_lost(self, replay: Replay, records: Sequence[Record]) -> None:
-        """Remove the lost changes at the front of the log."""
-        self.closes.begin_batch(self._log.taken, 0)
-        inodes: set[int] = set()
-        for record in records:
-            if (error := replay.guards.judge(record)) is None:
-                break
-            self._log.done([record])
-            self._lose(record, error)
-            inodes.update(one.inode for one in record.after)
-        self._after_batch(inodes, {one.inode for one in self.closes.for_request()})
-
-    def _lose(self, record: Record, cause: TideError) -> None:
-        """Report a change that has left the log without being applied."""
-        if self._users.lost(record, cause):
-            self._losses += 1
-            self._begin_replay().guards.lost(record, cause)
-
-    def _after_batch(self, differ: set[int], incomplete: set[int]) -> None:
-        """``differ``: the inodes that are not as predicted. Applications see the predictions until
-        the log has no change of an inode. ``incomplete``: see ``LoggedCloses.end_batch``."""
-        if (replay := self._replay) is not None:
-            replay.mispredicted |= differ
-            differ = {one for one in replay.mispredicted if not self._log.touches(one)}
-            replay.mispredicted -= differ
-        if not self._log.count:
-            self._replay = None
-        if differ:
-            self._mispredicted(sorted(differ), None)
-        closed = self.closes.end_batch(incomplete | self.parked.keys(), is_last=not self._log.count)
-        self._users.report_closes(closed)
 
 
 def _record_of(
@@ -881,18 +656,3 @@ def _is_partial(request: Change[Any]) -> bool:
     """Whether a request changes part of a file's data."""
     is_truncation = isinstance(request, SetAttributes) and request.size is not None
     return is_truncation or isinstance(request, Commit)
-
-
-def _state_ancestors(
-    batch: Sequence[Record], changes: list[BatchedChange], *, is_exclusive: bool
-) -> None:
-    """Add the ancestors to the deletions: their leases end with the connection. The lease on a
-    deleted inode ends only with the session."""
-    stated: dict[int, Ancestor] = {}
-    for at, record in enumerate(batch):
-        seen = record.ancestors
-        if seen and not is_exclusive:
-            seen += (record.deleted,)
-        if seen and (news := [one for one in seen if stated.get(one.inode) != one]):
-            stated.update((one.inode, one) for one in news)
-            changes[at] = replace(changes[at], ancestors=tuple(news))
