@@ -298,7 +298,7 @@ class FakeMeta:
 
     async def exchange(self, request, payload=(), *, session=None):
         if self.beforehand is not None and self.beforehand.precedes(request):
-            await self.beforehand.flush()
+            await self.beforehand.flush_before(request)
         weather = self.cluster.weather
         self.cluster.calls.append(request)
         await weather.delay()
