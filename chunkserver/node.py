@@ -138,6 +138,7 @@ async def _serve(
             for listener in listeners:
                 tasks.start_soon(serve, ports, listener, identity, handler, tasks, opened)
             tasks.start_soon(reporter.run, location, service.handle)
+            tasks.start_soon(peers.watch.run, reporter.check_others)
             if meter is not None:
                 tasks.start_soon(export_metrics, config, ports, meter, store.space)
             if config.readiness:

@@ -20,6 +20,7 @@ from ..fs.errors import Code, TideError
 from ..fs.internal_errors import internal_errors
 from ..fs.limits import REPORT_CHUNKS_PER_MESSAGE
 from ..fs.messages.chunk import Heartbeat, Register, ReportBad, ReportChunks
+from ..fs.messages.chunkservers import CheckChunkservers, DownChunkservers
 from ..fs.messages.disks import ReportDisks
 from ..fs.messages.locations import ServerAddress
 from ..fs.ports import Ports
@@ -159,6 +160,7 @@ class Reporter:
         self._floor = floor
         self._capabilities = capabilities
         self._labels = labels
+        self._leader: Peer | None = None
         self._reported_to: Peer | None = None
         """The connection on which the last report of all replicas was completed."""
         self._disks = disks
@@ -172,6 +174,12 @@ class Reporter:
         if self._reported_to is None or self._reported_to.closed:
             return "this chunkserver has not reported its replicas to a current leader"
         return ""
+
+    async def check_others(self, request: CheckChunkservers) -> DownChunkservers:
+        """Send the request to the leader, with a single attempt."""
+        if self._leader is None:
+            raise TideError(Code.DISCONNECTED, "this chunkserver has not registered yet")
+        return await self._leader.call(request)
 
     # --- the connection to the leader ----------------------------------------------------------
 
@@ -192,6 +200,7 @@ class Reporter:
 
             while True:
                 registration = await search.find(register)
+                self._leader = registration.peer
                 tasks.start_soon(self._wake_when_closed, registration.peer)
                 try:
                     while True:

@@ -14,7 +14,7 @@ from typing import Any
 import trio
 
 from ...fs.codec import Buffer
-from ...fs.discovery.chunkserver_link import reach_chunkserver
+from ...fs.discovery.stall_watch import StallWatch
 from ...fs.errors import TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.log import WarningLimiter
@@ -42,9 +42,7 @@ class PeerPool:
     """The connections to all other chunkservers."""
 
     def __init__(self, ports: Ports, identity: Identity, host: str, tasks: trio.Nursery) -> None:
-        self._ports = ports
-        self._identity = identity
-        self._host = host
+        self.watch = StallWatch(ports, identity.hello(), host, tasks)
         self._tasks = tasks
         self._peers: dict[int, _PooledPeer] = {}
         self._once = WarningLimiter(log)
@@ -58,6 +56,7 @@ class PeerPool:
         done: Done,
     ) -> None:
         """Send a request after all earlier ones. ``done`` receives the reply or a TideError."""
+        self.watch.expect_call()
         pooled = self._peers.get(location.server)
         if pooled is None:
             pooled = self._peers[location.server] = _PooledPeer()
@@ -98,9 +97,7 @@ class PeerPool:
         outcome: Peer | TideError
         name = server_name(ServerId(location.server))
         try:
-            outcome = pooled.peer = await reach_chunkserver(
-                self._ports, location, self._identity.hello(), self._host, self._tasks
-            )
+            outcome = pooled.peer = await self.watch.connect(location)
             self._once.recovered(name, "chunkserver %s can be reached again", name)
         except TideError as error:
             outcome = error

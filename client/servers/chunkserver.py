@@ -1,7 +1,8 @@
 """The chunkserver client: reads with failover, chained writes, and syncs of all replicas.
 
 A failed write or sync is reported to the metaserver, so that its next grant excludes the failed
-servers, and raises REPLICA_FAILED. The caller then fetches a new layout and retries.
+servers, and raises REPLICA_FAILED. The caller then fetches a new layout and retries. A server is
+not reported for its silence while this client was itself stopped or cut off.
 
 A write whose connection broke is resent once, with the same id, on a new connection. The primary
 recognises the id if it received the first attempt. If it has restarted meanwhile, it knows neither
@@ -61,7 +62,7 @@ from .direct_write import Failures, Replies, Serials
 from .future import Future, resolved
 from .interface import MetaServers
 from .local_chunks import LocalChunks
-from .pace import Pace
+from .pace import NS_PER_MS, Pace
 
 log = logging.getLogger(__name__)
 
@@ -72,10 +73,18 @@ CAPABILITIES_MAX = 100_000
 SUSPECT_NS = 5_000_000_000
 """For this long after a server was slow or unreachable, other replicas are tried first."""
 
-UNREACHABLE = frozenset({Code.DISCONNECTED, Code.TIMED_OUT, Code.BUSY})
+UNANSWERED = frozenset({Code.DISCONNECTED, Code.TIMED_OUT})
+UNREACHABLE = UNANSWERED | {Code.BUSY}
+NO_SERVER = 0
+"""In a report, it ends the grant and excludes no replica. An empty report would also release a
+reserved chunk."""
 
 Rest = Callable[[], Awaitable[None]]
 """Completes an operation that was started without a task."""
+
+
+class _CutOffError(TideError):
+    """A request was not answered while this client was stopped or cut off."""
 
 
 class ChunkClient:
@@ -142,8 +151,10 @@ class ChunkClient:
         return (not write and found.get((handle, False))) or found.get((handle, True), b"")
 
     async def run(self) -> None:
-        """Close the files of deleted chunks, until cancelled."""
-        await self._local.close_deleted_forever()
+        """Close the files of deleted chunks, and watch for stalled calls, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._local.close_deleted_forever)
+            await self._connections.watch.run(self._metaservers.call)
 
     def close(self) -> None:
         """Close the local chunk files."""
@@ -269,6 +280,8 @@ class ChunkClient:
 
     def _suspect(self, replica: ServerAddress) -> None:
         now_ns = self._ports.clock.monotonic_ns()
+        if self._suspect_until_ns.get(replica.server, now_ns) <= now_ns:
+            self._connections.watch.suspect(replica.server)  # a hedged read never stalls
         self._suspect_until_ns[replica.server] = now_ns + SUSPECT_NS
 
     # --- writing -------------------------------------------------------------------------
@@ -652,9 +665,12 @@ class ChunkClient:
         for server, error in failures.items():
             replica = next(r for r in location.replicas if r.server == server)
             self._note(replica, error)
+            if error.code is Code.REPLICA_FAILED:  # the primary may have waited for it
+                self._connections.watch.suspect(server)
         capability = self._capability(location.handle, write=True)
+        failed = await self._at_fault(failures) or [NO_SERVER]
         await self._metaservers.call(
-            ReportFailure(location.handle, location.version, sorted(failures), capability)
+            ReportFailure(location.handle, location.version, failed, capability)
         )
         reasons = "; ".join(dict.fromkeys(str(error) for error in failures.values()))
         is_disk_full = any(error.is_disk_full for error in failures.values())
@@ -664,6 +680,15 @@ class ChunkClient:
         )
         detail = f"{what} of chunk {location.handle:x} ({reasons})"
         raise TideError(Code.REPLICA_FAILED, detail, data=data)
+
+    async def _at_fault(self, failures: dict[int, TideError]) -> list[int]:
+        """The servers whose failures an outage of this client does not explain."""
+        failed = {one for one, error in failures.items() if not isinstance(error, _CutOffError)}
+        silent = {one for one in failed if failures[one].code in UNANSWERED}
+        # Without a route, a request fails too soon for the watch to notice the outage.
+        if silent and not await self._connections.watch.reaches_leader():
+            failed -= silent
+        return sorted(failed)
 
     # --- one request to one server -------------------------------------------------------
 
@@ -683,15 +708,21 @@ class ChunkClient:
         try other replicas. ``failure`` is the error of the first attempt, if any."""
         backoff = Backoff(self._ports.randomness, max_ms=BACKOFF_MAX_MS)
         broken = busy = 0
+        since_ns = self._ports.clock.monotonic_ns()
+        if failure is not None:
+            since_ns -= timeout_ms * NS_PER_MS
         while True:
             if failure is not None:
                 broken += failure.code is Code.DISCONNECTED
                 busy += failure.code is Code.BUSY
                 is_transient = failure.code in (Code.DISCONNECTED, Code.BUSY)
                 if not is_transient or broken > broken_max or busy > BUSY_TRIES:
-                    raise failure
+                    raise self._give_up(replica, failure, since_ns)
                 await trio.sleep(backoff.next_ms(failure.delay_ms) / 1000)
-            peer = await self._connections.to(replica)
+            try:
+                peer = await self._connections.to(replica)
+            except TideError as error:
+                raise self._give_up(replica, error, since_ns) from None
             try:
                 self._metaservers.counters.count_request(request)
                 began_ns = self._meter.begin()
@@ -703,6 +734,16 @@ class ChunkClient:
                 return answer
             except TideError as error:
                 failure = error
+
+    def _give_up(self, replica: ServerAddress, error: TideError, since_ns: int) -> TideError:
+        """The final error of a request that began at ``since_ns``."""
+        if error.code not in UNANSWERED or not self._connections.watch.was_cut_off(since_ns):
+            return error
+        if error.code is Code.TIMED_OUT and (peer := self._connections.now(replica)):
+            # TCP doubles its timeout with each retransmission (RFC 6298, section 5.5), so the
+            # connection could stay silent long after the outage.
+            peer.close("this client was stopped or cut off")
+        return _CutOffError(error.code, error.detail)
 
 
 def _slice(buffers: Sequence[Buffer], start: int, end: int) -> list[Buffer]:

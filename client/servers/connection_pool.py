@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import trio
 
-from ...fs.discovery.chunkserver_link import reach_chunkserver
+from ...fs.discovery.stall_watch import StallWatch
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.log import WarningLimiter
@@ -29,9 +29,7 @@ class Connections:
     """Connections by server id. ``host``: this machine's name; ``cluster``: the cluster's id."""
 
     def __init__(self, ports: Ports, host: str, cluster: str, nursery: trio.Nursery) -> None:
-        self._ports = ports
-        self._host = host
-        self._hello = Identity(cluster, CLIENT, 0).hello()
+        self.watch = StallWatch(ports, Identity(cluster, CLIENT, 0).hello(), host, nursery)
         self._nursery = nursery
         self._peers: dict[int, Peer] = {}
         self._attempts: dict[int, _Attempt] = {}
@@ -50,6 +48,7 @@ class Connections:
 
     def now(self, address: ServerAddress) -> Peer | None:
         """The connection, if it is open."""
+        self.watch.expect_call()
         peer = self._peers.get(address.server)
         return None if peer is None or peer.closed else peer
 
@@ -77,6 +76,7 @@ class Connections:
         if isinstance(attempt.outcome, TideError):
             raise attempt.outcome.copy()
         assert attempt.outcome is not None
+        self.watch.expect_call()
         return attempt.outcome
 
     def close(self) -> None:
@@ -97,9 +97,7 @@ class Connections:
         attempt.outcome = TideError(Code.DISCONNECTED, "the client is shutting down")
         name = f"chunkserver {server_name(ServerId(address.server))}"
         try:
-            attempt.outcome = self._peers[address.server] = await reach_chunkserver(
-                self._ports, address, self._hello, self._host, self._nursery
-            )
+            attempt.outcome = self._peers[address.server] = await self.watch.connect(address)
             self._troubles.pop(address.server, None)
             self._once.recovered(name, "%s can be reached again", name)
         except TideError as error:

@@ -49,7 +49,7 @@ LIMITED_CLIENT_REQUESTS = frozenset(
         *(meta.GetXattr, meta.GetSpace, meta.Open, meta.GetContent, meta.Release, meta.GetLayout),
         *(meta.ReportFailure, meta.GetStatus, meta.Compound, meta.GetExtents),
         *(meta.ReturnGrants, chunk.GetReceipts, meta.GetReply, meta.CheckHistory),
-        locks.ReclaimSession,
+        *(locks.ReclaimSession, chunkservers.CheckChunkservers),
         *(meta.OpenSession, meta.ResumeSession, meta.KeepAlive, meta.CloseSession),
         *(meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.Link, meta.Unlink),
         *(meta.RemoveDirectory, meta.Rename, meta.SetAttributes, meta.SetXattr, meta.RemoveXattr),
@@ -111,7 +111,7 @@ CHUNKSERVER_REQUESTS = frozenset(
         *(raft.GetMember, chunk.Register, chunk.ReportChunks, chunk.Heartbeat, chunk.ReportBad),
         *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk),
         *(chunk.GetBlockSums, chunk.GetReceipts),
-        disks.ReportDisks,
+        *(disks.ReportDisks, chunkservers.CheckChunkservers),
         authority.Renew,
     }
 )

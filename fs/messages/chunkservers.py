@@ -1,4 +1,4 @@
-"""Requests about chunkservers, from commands to the leader (method numbers 0x09..)."""
+"""Requests to the leader about chunkservers (method numbers 0x09..)."""
 
 from .base import Done, Message, Request, Since2, method
 
@@ -57,3 +57,17 @@ class ForgetChunkservers(Request[Done]):
     servers: list[int]
     check_only: bool = False
     accept_loss: Since2[bool] = False
+
+
+class DownChunkservers(Message):
+    """The ids of chunkservers that are down."""
+
+    servers: list[int]
+
+
+@method(0x0940)
+class CheckChunkservers(Request[DownChunkservers]):
+    """Find those of these servers that have sent no heartbeat for ``chunkserver_dead``. A new
+    leader measures that time from the start of its term."""
+
+    servers: list[int]

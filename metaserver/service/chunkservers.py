@@ -16,8 +16,10 @@ from ...fs.messages.chunkservers import (
     DOWN,
     REPORTING,
     UP,
+    CheckChunkservers,
     Chunkserver,
     Chunkservers,
+    DownChunkservers,
     DrainChunkservers,
     ForgetChunkservers,
     ListChunkservers,
@@ -67,6 +69,18 @@ class ChunkserverAdministration:
         """Answer a ``ListChunkservers``."""
         label = self._leader.config.domain_label
         return Answer(Chunkservers(listed(self._leader), label, obstacle(self._leader, [])))
+
+    def check(self, request: CheckChunkservers) -> Answer:
+        """Answer a ``CheckChunkservers``."""
+        return Answer(DownChunkservers(list(filter(self._is_down, request.servers))))
+
+    def _is_down(self, number: int) -> bool:
+        """A server that has just lost its connection, or its leader, may be about to register."""
+        leader, server = self._leader, self._servers.get(number)
+        if server is None:
+            return leader.chunks.knows_space()
+        silent_ms = (leader.clock.now_ns() - server.heard_ns) // 10**6
+        return not server.connected and silent_ms >= leader.config.chunkserver_dead
 
     # --- draining ----------------------------------------------------------------------------
 

@@ -22,6 +22,7 @@ from ...fs.messages import meta, own_snapshots
 from ...fs.messages.base import Done, Message, Request
 from ...fs.messages.check import CheckCopies, DamagedBlocks, ListDamage, ReadCopies
 from ...fs.messages.chunkservers import (
+    CheckChunkservers,
     DrainChunkservers,
     ForgetChunkservers,
     ListChunkservers,
@@ -168,6 +169,7 @@ class Service:
             ListFileClients: lambda request, caller: self._clients.list_for_file(request),
             EvictClient: lambda request, caller: self._clients.evict(request),
             ListChunkservers: lambda request, caller: administration.list_all(request),
+            CheckChunkservers: lambda request, caller: administration.check(request),
             DrainChunkservers: lambda request, caller: administration.drain(request),
             ForgetChunkservers: lambda request, caller: administration.forget(request),
             ListMaintenance: lambda request, caller: maintenance.list_all(request),

@@ -22,6 +22,7 @@ from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages import (
     authority,
+    chunkservers,
     feed,
     leases,
     locks,
@@ -172,6 +173,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.ReturnGrants: _nothing,  # only the session's own grants
     meta.ReportFailure: _nothing,  # the request presents a capability
     meta.GetStatus: _nothing,
+    chunkservers.CheckChunkservers: _nothing,
     authority.Renew: _nothing,
     meta.Compound: _nothing,  # each step is checked, like each change of a Reintegrate
     meta.OpenSession: _nothing,
