@@ -10,7 +10,7 @@ from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.leases import Recall
 from tidefs.fs.messages.locks import LockKind
 
-from .messages import CHANGES, NEXT_SESSION, Call, Process
+from .messages import ASKS_FOR_LOCK, CHANGES, NEXT_SESSION, Call, Process
 
 WHOLE = Piece(0, LOCK_END, True)
 
@@ -30,6 +30,7 @@ class ClientView(NamedTuple):
     locks: set[int]
     unsent: set[int]
     waits: bool
+    has_lost_lock: bool = False
 
 
 class Client(Process):
@@ -96,7 +97,7 @@ class Client(Process):
                 yield from self._calls_on(inode)
 
     def _calls_on(self, inode):
-        is_locking = self.is_calling(inode, "lock", "unlock")
+        is_locking = self.is_calling(inode, "lock", "wait", "poll", "unlock")
         if inode in self.dirty:  # it is sent before any other request about the inode
             if not self.is_calling(inode, "commit"):
                 yield "due", ("call", "commit", inode)
@@ -109,7 +110,7 @@ class Client(Process):
             yield "may", ("unlock", inode)
         is_needless = {
             "read": inode in self.table.readable,
-            "lock": is_locking or self.held.holds(holder(inode)),
+            **dict.fromkeys(ASKS_FOR_LOCK, is_locking or self.held.holds(holder(inode))),
         }
         for kind in self.kinds if self.calls else ():
             if not (is_needless.get(kind) or self.is_calling(inode, kind)):
@@ -123,7 +124,7 @@ class Client(Process):
             self.writing.add(inode)
             if self.write_lease(inode, 0):
                 return
-        if not (kind == "lock" and self.locks.lock(holder(inode), WHOLE, 0)):
+        if not (kind in ("lock", "wait") and self.locks.lock(holder(inode), WHOLE, 0)):
             self.call(kind, inode)
 
     def write(self, inode):
@@ -164,7 +165,7 @@ class Client(Process):
             self.dirty.remove(inode)
         elif kind == "unlock":
             self.locks.unlocked(holder(inode), 0, LOCK_END)
-        elif kind == "lock":
+        elif kind in ("lock", "wait"):
             self.held.granted(holder(inode), WHOLE, 1, 0)
             self.locks.granted(
                 holder(inode), WHOLE, 1, 0, self.write_lease(inode, reply.generation)

@@ -2,6 +2,7 @@
 ``SessionConnections``, called as `metaserver/sessions/coherence.py` and `recalls.py` call them.
 Requests that wait resume in any order."""
 
+from collections.abc import Container
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import NamedTuple
@@ -11,7 +12,7 @@ from tidefs.metaserver.sessions.arbiter import Arbiter, GracePeriod, Obstacle
 from tidefs.metaserver.sessions.leases import NO_SESSION, Leases
 from tidefs.metaserver.sessions.session_manager import SessionConnections
 
-from .messages import CHANGES, LOGGED, NEXT_SESSION, Call, Process, Reply
+from .messages import ASKS_FOR_LOCK, CHANGES, LOGGED, NEXT_SESSION, Call, Process, Reply
 
 SNAPSHOT = Call("snapshot", 0, 0, NO_SESSION)
 OBSERVED = None
@@ -24,6 +25,10 @@ class LeaderView(NamedTuple):
     versions: dict[int, int]
     ended: set[int]
     waits: bool
+    holders: frozenset[int] | None = None
+    """The sessions in the product's lock table, if that is used."""
+    contested: Container[int] = ()
+    """The clients whose lock another has asked for while they were silent."""
 
 
 class Peer:
@@ -42,8 +47,8 @@ class Peer:
 
 
 class Request:
-    def __init__(self, call, peer):
-        self.call, self.peer = call, peer
+    def __init__(self, call, peer, entry=None):
+        self.call, self.peer, self.entry = call, peer, entry
         self.marked_for = call.session
         self.marked = ()
         self.awaited = []
@@ -136,11 +141,14 @@ class Leader(Process):
         kind, inode, session = request.call.kind, request.call.inode, request.call.session
         if kind == "snapshot":
             self._mark(request, tuple(sorted({*request.marked, *self.leases.exclusive})))
-        written, read = ((), (inode,)) if kind in ("read", "lock") else (request.marked, ())
+        only_reads = kind in ("read", *ASKS_FOR_LOCK)
+        written, read = ((), (inode,)) if only_reads else (request.marked, ())
         if kind == "read":
             obstacle = self.arbiter.for_read(session, read)
             if obstacle is not None:
                 self._mark(request, read if obstacle is Obstacle.LEASES else ())
+        elif kind == "test":
+            obstacle = self.arbiter.for_read(session, read)
         elif kind == "claim":
             queue = [one for one in self.waiting if (one.call.kind, one.marked) == (kind, written)]
             if queue[0] is not request:
@@ -180,7 +188,7 @@ class Leader(Process):
     def _reply(self, request, version, has_waited=False):
         call, generation = request.call, self.leases.generation
         session = self._session_on(request.peer)
-        if call.kind in ("lock", "unlock"):
+        if call.kind in ("lock", "wait", "unlock"):
             request.peer.send("reply", Reply(call, version, 0, generation))
             return
         is_leased = session and self.arbiter.lease(session, (call.inode,), has_waited)
@@ -201,11 +209,19 @@ class Leader(Process):
         if kind in CHANGES:
             self.versions[inode] += 1
             self.out.append((OBSERVED, (session, (inode,))))
-        elif kind == "unlock" and self.lock_holders.get(inode) == session:
+        self.replies[request.call] = self._apply_to_locks(request.call)
+        self._reply(request, self.replies[request.call])
+
+    def _apply_to_locks(self, call):
+        """Return the version for the reply."""
+        kind, inode, session = call.kind, call.inode, call.session
+        if kind == "unlock" and self.lock_holders.get(inode) == session:
             del self.lock_holders[inode]
         is_refused = kind == "lock" and self.lock_holders.setdefault(inode, session) != session
-        self.replies[request.call] = None if is_refused else self.versions[inode]
-        self._reply(request, self.replies[request.call])
+        return None if is_refused else self.versions[inode]
+
+    def _end_locks(self, session):
+        self.lock_holders = {key: one for key, one in self.lock_holders.items() if one != session}
 
     # --- recalls
 
@@ -274,7 +290,7 @@ class Leader(Process):
         self.sessions.remove(session)
         self.ended.add(session)
         self._end_leases(session)
-        self.lock_holders = {key: one for key, one in self.lock_holders.items() if one != session}
+        self._end_locks(session)
         if peer := self.connections.peer_of(session):
             peer.send("expired", session)
 

@@ -3,13 +3,21 @@
 from msgspec import Struct
 
 CHANGES = ("change", "commit")
-LOGGED = (*CHANGES, "lock", "unlock")
+LOGGED = (*CHANGES, "lock", "wait", "unlock")
+ASKS_FOR_LOCK = ("lock", "wait", "test")
+QUEUED = -1
+"""In place of a version: the lock request waits."""
 NEXT_SESSION = 10
 """The difference between the numbers of the sessions of one client."""
 
 
+def client_of(session):
+    return session % NEXT_SESSION
+
+
 class Call(Struct, frozen=True):
-    """``kind``: read, claim, or one of LOGGED. A commit sends a buffered write."""
+    """``kind``: read, claim, test, poll, or one of LOGGED. A commit sends a buffered write. A wait
+    is a lock request that can queue, and a poll is answered when it has left the queue."""
 
     kind: str
     inode: int

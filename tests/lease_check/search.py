@@ -7,6 +7,9 @@ from typing import NamedTuple
 
 from .client import Client
 from .leader import OBSERVED, Leader
+from .messages import client_of
+from .returning_client import ReturningClient
+from .silent_leader import SilentLeader
 from .states import States
 
 FAULTS = (
@@ -18,12 +21,13 @@ LEADER = -1
 
 class Bounds(NamedTuple):
     """``clients``: for each, the kinds of calls and their number. At most ``fault_count`` of the
-    ``faults`` happen, each as often as it is listed."""
+    ``faults`` happen, each as often as it is listed. ``reclaims``: expired sessions are silent."""
 
     clients: tuple[tuple[str, int], ...]
     inodes: int = 1
     fault_count: int = 0
     faults: tuple[str, ...] = FAULTS
+    reclaims: bool = False
 
 
 class World(NamedTuple):
@@ -64,11 +68,12 @@ class _Search:
 
     def run(self):
         bounds, inodes = self._bounds, tuple(range(1, self._bounds.inodes + 1))
+        client, leader = (ReturningClient, SilentLeader) if bounds.reclaims else (Client, Leader)
         clients = [
-            Client(index, inodes, kinds.split(), calls)
+            client(index, inodes, kinds.split(), calls)
             for index, (kinds, calls) in enumerate(bounds.clients)
         ]
-        processes = tuple(map(self._states.number, [*clients, Leader(inodes, len(clients))]))
+        processes = tuple(map(self._states.number, [*clients, leader(inodes, len(clients))]))
         start = World(processes, (), ((),) * len(clients), self._remaining(bounds.faults))
         parents, queue = {start: None}, deque([start])
         while queue:
@@ -148,6 +153,10 @@ class _Search:
             assert one.writes.isdisjoint(other.writes), "two writers"
             assert one.writes.isdisjoint(other.reads), "a reader beside a writer"
             assert one.locks.isdisjoint(other.locks), "two holders of a lock"
+        for one in clients if self._bounds.reclaims else ():
+            assert not one.locks or one.session in leader.holders, "a revoked lock is used"
+            is_contested = client_of(one.session) in leader.contested
+            assert is_contested or not one.has_lost_lock, "an uncontested lock is lost"
 
     def _check_observed(self, processes, session, inodes):
         *clients, leader = (self._views[one] for one in processes)

@@ -18,7 +18,7 @@ def _text(value):
     """A text that is equal for equal states. It omits the order of dictionaries and sets, and the
     count of granted leases, which only selects the leases to evict from a full table."""
     kind = type(value)
-    if kind in (int, bool, str) or value is None or isinstance(value, Enum):
+    if kind in (int, bool, str, bytes) or value is None or isinstance(value, Enum):
         return str(value)
     if kind in (list, tuple) or isinstance(value, tuple):
         return f"[{','.join(map(_text, value))}]"

@@ -8,6 +8,8 @@ from tidefs.client.leases import Generations, LeaseTable
 from tidefs.metaserver.sessions.arbiter import Arbiter, GracePeriod
 from tidefs.metaserver.sessions.leases import NO_SESSION, CountedMarks
 from tidefs.metaserver.sessions.session_manager import SessionConnections
+from tidefs.metaserver.state.locks import queries
+from tidefs.metaserver.state.operations import lock, sessions
 
 from ..sim.mutation import nothing, patching
 from ..tiers import full
@@ -16,6 +18,12 @@ from .search import Bounds, ViolationError, explore
 ANY = "read claim change lock"
 WRITER, READER, CHANGER, LOCKER = ("claim", 1), ("read", 1), ("change", 1), ("lock", 1)
 OF_MESSAGES = ("late-reply", "overtaking", "repetition")
+WAITER, TESTER, CACHER = ("wait", 1), ("test", 1), ("claim lock", 2)
+
+
+def _silent(clients, *faults):
+    return Bounds(clients, 1, 1 + len(faults), ("expiry", *faults), reclaims=True)
+
 
 CONFIGURATIONS = {
     "no-fault": Bounds((WRITER, (ANY, 1))),
@@ -29,6 +37,13 @@ CONFIGURATIONS = {
     "two-inodes": Bounds((("claim", 2), ("read change", 1)), 2, 1),
     "three-clients": Bounds((WRITER, WRITER, READER), 1, 1),
     "failover": Bounds((WRITER, LOCKER), 1, 3, ("failover", "expiry", "snapshot")),
+    "silence": _silent((LOCKER, ("lock wait test", 1))),
+    "silent-cached-lock": _silent((CACHER, TESTER)),
+    "silent-failover": _silent((LOCKER, WAITER), "failover"),
+    "silent-lost-reply": _silent((LOCKER, TESTER), "disconnection"),
+    "silent-twice": _silent((("lock change", 1),), "expiry", "failover"),
+    "silent-relock": _silent((("claim lock", 3),)),
+    "silent-cached-wait": _silent((CACHER, WAITER)),
 }
 SAMPLES = {
     "cached-lock": ["late-reply", "eviction"],
@@ -36,6 +51,7 @@ SAMPLES = {
     "two-inodes": ["eviction"],
     "three-clients": ["late-reply", "disconnection"],
     "failover": [],
+    "silent-cached-wait": [],
 }
 """The large configurations, each with the parts that ``make test-full`` runs."""
 
@@ -70,6 +86,10 @@ def _recalls_from_all(for_change):
 
 def _downgrades_all(downgraded):
     return lambda self, wanted: downgraded(self, wanted)[:0]
+
+
+def _ends_locks(locks, session, token):
+    return sessions.end_locks(locks, session, expired=True, token=token)
 
 
 def _after(*faults):
@@ -122,8 +142,32 @@ DEFECTS = {
         _after(),
         "deadlock",
     ),
+    "retains a lock for which another session waits": (
+        patching(sessions, "silence_locks", returning([])),
+        _silent((LOCKER, WAITER)),
+        "a silent session blocks a lock",
+    ),
+    "revokes no lock for a request": (
+        patching(lock, "silent_blockers", lambda _: lambda *_, waits: []),
+        _silent((LOCKER, LOCKER)),
+        "a silent session blocks a lock",
+    ),
+    "ends the locks with the session lease": (
+        patching(sessions, "silence_locks", lambda _: _ends_locks),
+        _silent((LOCKER,)),
+        "an uncontested lock is lost",
+    ),
+    "reports a revoked lock as reclaimed": (
+        patching(queries, "SessionLocks", lambda reply: lambda *_: reply([], [(1, 1)])),
+        _silent((LOCKER, TESTER)),
+        "a revoked lock is used",
+    ),
 }
-QUICK_DEFECTS = "accepts a grant after its recall", "lets a change wait for its own session"
+QUICK_DEFECTS = (
+    "accepts a grant after its recall",
+    "lets a change wait for its own session",
+    "ends the locks with the session lease",
+)
 
 
 @pytest.mark.parametrize("name", [one if one in QUICK_DEFECTS else full(one) for one in DEFECTS])
