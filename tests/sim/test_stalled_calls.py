@@ -15,6 +15,7 @@ from tidefs.metaserver.chunks.write_grants import Grants
 from tidefs.metaserver.service.chunkservers import ChunkserverAdministration
 from tidefs.tests.tiers import full
 
+from . import network
 from .determinism import ready_tasks
 from .stage import play
 
@@ -250,6 +251,16 @@ def test_a_client_that_was_cut_off_reports_no_server(prepare, seconds, reported)
         await during(cut_off(stage), seconds, await prepare(stage))
         assert not reported
         await assert_new(stage)
+
+    play_replicated(scene)
+
+
+def test_a_client_without_a_route_reports_no_server(monkeypatch, reported):
+    monkeypatch.setattr(network, "SILENCE_S", 0)
+
+    async def scene(stage):
+        await during(cut_off(stage), 4, await connection(stage))
+        assert not reported
 
     play_replicated(scene)
 
