@@ -20,6 +20,7 @@ from .coda.disconnected.connectivity import Order
 from .feed.closes import FeedLink
 from .modes import Mode, mode_named
 from .options import OFFLINE_AFTER_MS, AccessTimes, MountOptions
+from .salvage_store import SalvageStore
 from .servers.chunkserver import ChunkClient
 from .servers.connection_pool import Connections
 from .servers.counters import Counters
@@ -96,6 +97,7 @@ class Foundation(NamedTuple):
     local: persistent.Local | None
     containers: persistent.Containers | None
     tasks: trio.Nursery
+    salvage: SalvageStore | None
 
 
 class Client:
@@ -103,22 +105,21 @@ class Client:
 
     def __init__(
         self,
-        meta: MetaClient,
-        cluster: str,
+        foundation: Foundation,
         connections: Connections,
         chunks: ChunkClient,
         vfs: Vfs,
-        tasks: trio.Nursery,
         disconnection: Disconnection | None,
     ) -> None:
         self.disconnection = disconnection
-        self.meta = meta
-        self.cluster = cluster
+        self.meta = foundation.meta
+        self.cluster = foundation.cluster
         """The id of the cluster, which is that of the cache if no server has answered."""
         self.vfs = vfs
         self._connections = connections
         self.chunks = chunks
-        self.tasks = tasks
+        self.tasks = foundation.tasks
+        self._salvage = foundation.salvage
 
     @property
     def trouble(self) -> str:
@@ -147,8 +148,20 @@ class Client:
 
         A hard mount waits for the servers indefinitely. In a mode that can work offline, changes
         may remain on this machine. Raises the first TideError of the write-back, but stops
-        everything regardless.
+        everything regardless. A failure to save lost changes takes precedence.
         """
+        try:
+            await self._close()
+        except TideError:
+            self._check_saved()
+            raise
+        self._check_saved()
+
+    def _check_saved(self) -> None:
+        if self._salvage is not None and self._salvage.failure:
+            raise TideError(Code.DEVICE_ERROR, self._salvage.failure)
+
+    async def _close(self) -> None:
         try:
             await self.vfs.close()
             if self.disconnection is not None:
@@ -157,6 +170,8 @@ class Client:
         finally:
             with trio.CancelScope(shield=True):
                 await self.meta.close()
+                if self._salvage is not None:
+                    await self._salvage.wait_saved()
             self._connections.close()
             self.chunks.close()
             self.tasks.cancel_scope.cancel()
@@ -172,13 +187,14 @@ async def open_client(
     counters: Counters | None = None,
     write_leases: bool = False,
     known_history: KnownHistory | None = None,
+    salvage: SalvageStore | None = None,
 ) -> Client:
     """Open a client and its session. Its tasks run in ``nursery`` until ``Client.close``.
 
     A mode that caches whole files stores them on ``ports.disk``, which no other mount may use.
     ``counters`` are shared with the other clients of the mount, if any. With ``write_leases``, the
     session may hold write leases even in a mode without leases. ``known_history``: that of another
-    client, whose cache this one serves.
+    client, whose cache this one serves. ``salvage``: None if the caller retains what it writes.
 
     Raises TideError if no metaserver accepts the client within ``timeout_ms``, or immediately if
     the refusal is permanent.
@@ -209,7 +225,7 @@ async def open_client(
     except BaseException:
         tasks.cancel_scope.cancel()
         raise
-    parts = Foundation(meta, cluster, local, containers, tasks)
+    parts = Foundation(meta, cluster, local, containers, tasks, salvage)
     return assemble(ports, identity, options, parts, tasks, write_leases=write_leases)
 
 
@@ -251,7 +267,7 @@ def assemble(
     inherited: OfflineRecord | None = None,
 ) -> Client:
     """Create the other components of a client. ``starter`` gets their background tasks."""
-    meta, cluster, local, containers, tasks = foundation
+    meta, cluster, local, containers, tasks, _ = foundation
     mode = options.mode
     servers = None if local is None else local.servers(ports, meta, lambda: parts, meta.history)
     overview, feed = None, FeedLink(meta, to_remote=int, is_logged=lambda inode: False)
@@ -291,7 +307,7 @@ def assemble(
         overview=overview,
         feed=feed,
     )
-    vfs = new_vfs(environment, containers)
+    vfs = _saving_vfs(environment, foundation)
     starter.start_soon(vfs.run)
     if local is not None and servers is not None and containers is not None:
         assert overview is not None
@@ -325,8 +341,8 @@ def assemble(
         disconnection = Disconnection(
             local, servers, containers, sender, hoard, overview, guarded, sessions
         )
-        return Client(meta, cluster, connections, chunks, vfs, tasks, disconnection)
-    return Client(meta, cluster, connections, chunks, vfs, tasks, None)
+        return Client(foundation, connections, chunks, vfs, disconnection)
+    return Client(foundation, connections, chunks, vfs, None)
 
 
 def mount_parts(
@@ -422,6 +438,18 @@ async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: 
     if known:
         await persistent.check_cluster(ports.disk, known, meta.cluster)
     return meta.cluster
+
+
+def _saving_vfs(environment: Environment, foundation: Foundation) -> Vfs:
+    """Create a vfs whose lost changes go to the salvage store, if there is one."""
+    store, containers, tasks = foundation.salvage, foundation.containers, foundation.tasks
+    if store is None:
+        return new_vfs(environment, containers)
+    vfs = new_vfs(environment._replace(salvage=partial(store.add, tasks)), containers)
+    store.serve(foundation.cluster, vfs.core.metadata.names)
+    if containers is not None:
+        containers.quarantine_watchers.append(partial(store.add_container, tasks))
+    return vfs
 
 
 def new_vfs(environment: Environment, containers: persistent.Containers | None) -> Vfs:

@@ -234,7 +234,7 @@ OPTIONS: dict[str, _Option] = {
         "cache_directory",
         _absolute,
         None,
-        "modes afs and coda: a directory on a local disk for the file cache",
+        "a directory on a local disk for lost changes, and for the file cache of afs and coda",
     ),
     "fsync": _Option(
         "fsync_publishes",

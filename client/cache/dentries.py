@@ -9,12 +9,15 @@ this client created, or listed fully at one version, is *complete*: an uncached 
 No call blocks.
 """
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from enum import Enum
-from itertools import islice
+from itertools import chain, islice
 
 from ...fs.limits import NAMES_CACHED_MAX
+
+OUTDATED_PARTS = 16
+"""Dropped entries are retained up to one part in this many of the capacity."""
 
 
 class Absence(Enum):
@@ -24,6 +27,18 @@ class Absence(Enum):
 
 
 ABSENT = Absence.ABSENT
+
+
+Places = dict[int, tuple[int, bytes]]
+"""A directory and a name for each inode."""
+
+
+def path_in(places: Places, inode: int, root: int) -> tuple[int, list[bytes]]:
+    """The highest known ancestor of an inode, at most ``root``, and the names below it."""
+    names, top = dict[int, bytes](), inode
+    while top != root and top in places and top not in names:
+        names[top], top = places[top][1], places[top][0]
+    return top, [*reversed(names.values())]
 
 
 class _Directory:
@@ -46,6 +61,10 @@ class DentryCache:
         self._count = 0
         self._directories: OrderedDict[int, _Directory] = OrderedDict()
         self._collections = 0
+        self._outdated: deque[tuple[int, dict[bytes, int | Absence]]] = deque()
+        """Recently dropped entries, for ``places``: the change of another client that makes a local
+        change fail often drops its path too."""
+        self._outdated_count = 0
 
     def see(self, inode: int, version: int, *, own: int) -> bool:
         """Record that a directory is at ``version`` after ``own`` changes by this client. Return
@@ -57,7 +76,7 @@ class DentryCache:
             return False
         foreign = version > directory.version + own
         if foreign:
-            self._clear(directory)
+            self._clear(inode, directory)
         directory.version = max(version, directory.version)
         return foreign
 
@@ -88,20 +107,22 @@ class DentryCache:
         names = {} if directory is None else directory.names
         return (found for found in names.values() if isinstance(found, int))
 
+    def places(self) -> Places:
+        """The last known entry of each inode. This scans the cache."""
+        current = ((inode, one.names) for inode, one in self._directories.items())
+        return {
+            found: (parent, name)
+            for parent, names in chain(self._outdated, current)
+            for name, found in names.items()
+            if isinstance(found, int) and name not in (b".", b"..")
+        }
+
     def paths(self, inodes: Iterable[int], root: int) -> Iterator[bytes]:
         """The last known path of each inode below ``root``, for a message. This scans the cache."""
-        entries = {
-            found: (parent, name)
-            for parent, directory in self._directories.items()
-            for name, found in directory.names.items()
-            if name not in (b".", b"..")
-        }
+        places = self.places()
         for inode in inodes:
-            names, top = dict[int, bytes](), inode
-            while top != root and top in entries and top not in names:
-                names[top], top = entries[top][1], entries[top][0]
-            start = b"." if top == root else b"(inode %d)" % top
-            yield b"/".join([start, *reversed(names.values())])
+            top, names = path_in(places, inode, root)
+            yield b"/".join([b"." if top == root else b"(inode %d)" % top, *names])
 
     def put(self, inode: int, name: bytes, found: int | Absence, version: int) -> None:
         """Cache an entry that was read at ``version``, unless the directory has another version."""
@@ -153,7 +174,12 @@ class DentryCache:
         if directory is not None and directory.names.pop(b"..", None) is not None:
             self._count -= 1
 
-    def _clear(self, directory: _Directory) -> None:
+    def _clear(self, inode: int, directory: _Directory) -> None:
+        if directory.names:
+            while self._outdated_count > self._capacity // OUTDATED_PARTS:
+                self._outdated_count -= len(self._outdated.popleft()[1])
+            self._outdated.append((inode, directory.names))
+            self._outdated_count += len(directory.names)
         self._count -= len(directory.names)
         directory.names = {}
         directory.complete = False

@@ -8,12 +8,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ...fs.attributes import Kind
+from ...fs.errors import TideError
 from ...fs.messages.meta import Publish
 from ..coda.disconnected.backlog import QUARANTINE, Backlog
 from ..coda.disconnected.local import JOURNAL
 from ..coda.disconnected.records import LOCAL_VERSIONS, request_of
 from ..coda.disconnected.salvage import JournalImage, backlog_of
-from ..wholefile.cache_dir import OFFLINE_SUFFIX
+from ..salvage_format import Batch, read_index
+from ..wholefile.cache_dir import LOST_PREFIX, OFFLINE_SUFFIX
 from ..wholefile.container_files import DIRECTORY
 
 _CONTAINER = re.compile(r"(kept\.|open\.)?([0-9a-f]+)\.([0-9a-f]+)\.(?:[0-9a-f]+\.)*([0-9a-f]+)")
@@ -35,6 +37,14 @@ class UnsentFile(NamedTuple):
     inode: int
     source: str
     origin: Origin
+
+
+class SavedBatch(NamedTuple):
+    """A file of lost changes."""
+
+    path: Path
+    batch: Batch
+    data_offset: int
 
 
 class _Container(NamedTuple):
@@ -64,15 +74,31 @@ class CacheContents:
         created = {one.made for one in changes if one.made}
         for inode in sorted({*containers, *written, *created}):
             self._add(inode, containers[inode], inode in written, inode in created)
+        self.batches: list[SavedBatch] = []
         for name in self._names(QUARANTINE):
+            if (source := f"{QUARANTINE}/{name}").startswith(LOST_PREFIX) and self._load(source):
+                continue
             found = _SET_ASIDE.fullmatch(name)
             inode = int(found[1]) if found else 0
-            self.files.append(UnsentFile(inode, f"{QUARANTINE}/{name}", Origin.ASIDE))
+            self.files.append(UnsentFile(inode, source, Origin.ASIDE))
 
     @property
     def backlog(self) -> Backlog:
         """The numbers of unsent changes and of conflicts in the journal."""
         return backlog_of(len(self.journal.changes), self.journal.conflicts)
+
+    def _load(self, source: str) -> bool:
+        """Add a batch. Returns whether it is readable."""
+        path = self.directory / source
+        try:
+            self.batches.append(SavedBatch(path, *read_index(path)))
+        except OSError as error:
+            self.problems.append(f"{source} cannot be read: {error.strerror}")
+        except TideError:
+            self.problems.append(f"{source} is incomplete, damaged, or from a later release")
+        else:
+            return True
+        return False
 
     def _add(self, inode: int, found: list[_Container], is_written: bool, is_new: bool) -> None:
         known = self.journal.tree.inode(inode)

@@ -16,7 +16,13 @@ from ...fs.imports import on_demand
 from ...fs.process.identity import LOCK
 from ..coda.disconnected.backlog import QUARANTINE, Backlog
 from ..fuse.mountinfo import mount_at
-from ..wholefile.cache_dir import IDENTITY, OFFLINE_SUFFIX, all_directories, default_directory
+from ..wholefile.cache_dir import (
+    CONNECTIONS,
+    IDENTITY,
+    OFFLINE_SUFFIX,
+    all_directories,
+    default_directory,
+)
 from .remembered import remembered_in
 
 if TYPE_CHECKING:
@@ -37,6 +43,13 @@ class Cache(NamedTuple):
     files: int = 0
     kept: int = 0
     problems: tuple[str, ...] = ()
+    lost: int = 0
+    """The number of saved lost changes, apart from those in ``kept``."""
+
+    @property
+    def has_discardable(self) -> bool:
+        """Whether the quarantine has files. In mode ``coda`` they belong to conflicts instead."""
+        return bool(self.lost or self.kept) and not self.directory.name.endswith(OFFLINE_SUFFIX)
 
     @property
     def has_unsent(self) -> bool:
@@ -54,6 +67,8 @@ class Cache(NamedTuple):
         phrases = describe_backlog(self.backlog)
         if self.files and not self.backlog.changes:
             phrases.append(_count(self.files, "unsent file"))
+        if self.lost:
+            phrases.append(f"{_count(self.lost, 'lost change')} saved on this machine")
         if self.kept:
             phrases.append(f"{_count(self.kept, 'file')} kept in {QUARANTINE}/")
         return [*phrases, *self.problems]
@@ -67,15 +82,18 @@ class Cache(NamedTuple):
             remedies.append(f"run `tidefs reconnect {point}`")
         elif self.is_mounted and self.backlog.conflicts:
             remedies.append(f"see `tidefs conflicts list {point}`")
-        elif not self.is_mounted and (any(self.backlog) or self.files):
+        elif self.point and not self.is_mounted and (any(self.backlog) or self.files):
             options = f"--mode {'coda' if self.directory.name.endswith(OFFLINE_SUFFIX) else 'afs'}"
             if str(self.directory.parent) != os.path.realpath(default_directory()):
                 options += f" -o cache_dir={shlex.quote(str(self.directory.parent))}"
             remedies.append(f"mount the same file system there with {options}")
-        if self.has_unsent or self.kept or self.problems:
+        if self.has_unsent or self.lost or self.kept or self.problems:
             remedies.append(f"export the files with `tidefs salvage {directory} DESTINATION`")
-        subject = "the mount" if self.is_mounted else "an earlier mount"
-        return f"{subject} on {self.point} has {', '.join(self.phrases)}: {', or '.join(remedies)}"
+        if self.has_discardable:
+            remedies[-1] += f", then run `tidefs salvage --discard {directory}`"
+        mount = "the mount" if self.is_mounted else "an earlier mount"
+        subject = f"{mount} on {self.point}" if self.point else "a program that used the Python API"
+        return f"{subject} has {', '.join(self.phrases)}: {', or '.join(remedies)}"
 
 
 def describe_backlog(backlog: Backlog) -> list[str]:
@@ -115,6 +133,8 @@ def survey(
 
 def _identify(directory: Path, locked: set[int]) -> Cache:
     point = remembered_in(directory).point or unquote(directory.name.removesuffix(OFFLINE_SUFFIX))
+    if directory.parent.name == CONNECTIONS:
+        point = ""
     cluster, is_locked = "", False
     with suppress(OSError):
         cluster = (directory / IDENTITY).read_text(errors="replace").partition("\n")[2].strip()
@@ -151,4 +171,13 @@ def _read(cache: Cache) -> Cache:
         {one.inode for one in contents.files if one.origin is not cache_contents.Origin.ASIDE}
     )
     problems = tuple(contents.problems)
+    if batches := [one.batch for one in contents.batches]:
+        point = os.fsdecode(batches[-1].point)
+        mount = None if files else mount_at(point)  # only a file cache is locked by its mount
+        cache = cache._replace(
+            point=point,
+            cluster=cache.cluster or batches[-1].cluster,
+            is_mounted=cache.is_mounted or (mount is not None and mount.is_tidefs),
+            lost=sum(not change.container for one in batches for change in one.changes),
+        )
     return cache._replace(backlog=contents.backlog, files=files, kept=kept, problems=problems)

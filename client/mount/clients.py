@@ -23,10 +23,11 @@ from ..fuse.kernel_driver import MountTarget
 from ..fuse.logged_device import AccessSink
 from ..modes import Mode, mode_named
 from ..options import MountOptions
+from ..salvage_store import SalvageStore
 from ..servers.counters import Counters
 from ..vfs.interface import FileSystem, KernelCaches
 from ..vfs.vfs import Vfs
-from ..wholefile.cache_dir import LockedDirectory, cache_directory
+from ..wholefile.cache_dir import LockedDirectory, cache_directory, salvage_directory
 from .conflict_notifier import ConflictNotifier
 from .remembered import compare
 from .request import MountRequest
@@ -55,6 +56,8 @@ class Clients:
         )
         self.counters = Counters()
         self.notifier = ConflictNotifier(request.point, request.root, request.options.on_conflict)
+        locate = salvage_directory(request.options.cache_directory, request.point)
+        self.salvage = SalvageStore(ports_in("/"), locate, request.point, request.root)
         self.cache_locks: dict[str, int] = {}
         """The descriptor that locks the cache directory of each mode."""
         self.all: list[Client] = []
@@ -109,7 +112,12 @@ class Clients:
             directory = opening.enter_context(_directory(options, request.point))
             ports = self.ports_in("/" if directory is None else directory.path)
             client = await open_client(
-                ports, self.identity, options, self.nursery, counters=self.counters
+                ports,
+                self.identity,
+                options,
+                self.nursery,
+                counters=self.counters,
+                salvage=self.salvage,
             )
             if mode.disconnects and mode is request.options.mode:
                 await _compare(client, ports, request)

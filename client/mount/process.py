@@ -144,6 +144,8 @@ class _Process:
         self._on_ready = on_ready
         self._end = end
         ports = real_ports()
+        network = client_network(ports, request.identity)
+        self._ports = ports._replace(network=network)
         self._clients = Clients(request, self._ports_in, nursery, closing)
         losses = LossRecord(request.options.cache_directory, request.point)
         self._progress = Progress(self._clients, losses, request.root, ports.clock)
@@ -153,8 +155,6 @@ class _Process:
             self._access_log = AccessLog(AccessFile(path, request.point), self._clients.counters)
             nursery.start_soon(self._access_log.write_forever)
             self._access = AccessSink(self._access_log.add, ports.clock)
-        network = client_network(ports, request.identity)
-        self._ports = ports._replace(network=network)
         nursery.start_soon(network.keep_renewed, request.addresses)
         self._inherited: Inherited | None = None
         self._reasons: list[str] = []

@@ -132,6 +132,7 @@ class Progress:
             write_back_state = self._clients.write_back_state
             if self.status_file is not None:
                 self.status_file.update(*write_back_state)
+                self.status_file.set_unsaved(self._clients.salvage.failure)
                 self.status_file.set_trouble(
                     internal_errors(),
                     space=any(one.lacks_space for one in self._clients.all),

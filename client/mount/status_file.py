@@ -9,6 +9,7 @@ the previous process is still shutting down, so two mounts may briefly use the s
 """
 
 import contextlib
+import fcntl
 import os
 import stat
 import tempfile
@@ -21,6 +22,7 @@ import msgspec
 from ...fs import linux
 from ...fs.errors import Code, TideError
 from ...fs.messages.health import InternalErrors
+from ...fs.messages.meta import Position
 from ...fs.process.proc_stat import stat_fields
 from ...fs.process.quantities import format_size
 from ..fuse.mountinfo import Mount
@@ -33,6 +35,15 @@ LOSS_MAX_BYTES = 400
 
 SOCKET = ".sock"
 TAKEOVER_SOCKET = ".next"
+
+
+class Sessions(msgspec.Struct, frozen=True, array_like=True):
+    """The sessions of a process. They were opened before ``position``."""
+
+    cluster: str
+    history: int | None
+    position: Position
+    ids: list[int]
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -71,6 +82,10 @@ class Status(msgspec.Struct, frozen=True):
     kernel_limits: str = ""
     earlier_loss: str = ""
     """The start of the report of what an earlier mount of this mount point could not send."""
+    unsaved: str = ""
+    """The start of ``SalvageStore.failure``."""
+    sessions: Sessions | None = None
+    """The sessions that no process uses once this file is unlocked."""
 
 
 class StatusFile:
@@ -95,6 +110,7 @@ class StatusFile:
         _remove_socket_of_killed(self._path)
         new = self._path.with_suffix(f".{pid}")
         self._file = os.open(new, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        fcntl.flock(self._file, fcntl.LOCK_EX)
         self._write()
         new.rename(self._path)
 
@@ -109,9 +125,20 @@ class StatusFile:
 
     def set_warnings(self, kernel_limits: str, loss: str) -> None:
         """Record what the user of a new mount should know."""
-        start = loss.encode()[:LOSS_MAX_BYTES].decode(errors="ignore")
-        more = " ... (the log of the mount has the rest)" * (start != loss)
-        self._change(kernel_limits=kernel_limits, earlier_loss=start + more)
+        self._change(kernel_limits=kernel_limits, earlier_loss=_shortened(loss))
+
+    def set_unsaved(self, failure: str) -> None:
+        """Record that lost changes could not be saved."""
+        self._change(unsaved=_shortened(failure))
+
+    @property
+    def sessions(self) -> Sessions | None:
+        """The sessions that the file lists."""
+        return self._status.sessions
+
+    def set_sessions(self, sessions: Sessions | None) -> None:
+        """List the sessions that the next mount ends if this process is killed."""
+        self._change(sessions=sessions)
 
     def set_ending(self) -> None:
         """Record that the mount is about to be unmounted."""
@@ -140,7 +167,7 @@ class StatusFile:
             pass
         os.close(self._file)
 
-    def _change(self, **changes: int | str | InternalErrors | None) -> None:
+    def _change(self, **changes: int | str | InternalErrors | Sessions | None) -> None:
         status = msgspec.structs.replace(self._status, **changes)
         if status != self._status:
             self._status = status
@@ -148,6 +175,11 @@ class StatusFile:
 
     def _write(self) -> None:
         os.pwrite(self._file, msgspec.json.encode(self._status).ljust(STATUS_MAX_BYTES), 0)
+
+
+def _shortened(text: str) -> str:
+    start = text.encode(errors="replace")[:LOSS_MAX_BYTES].decode(errors="ignore")
+    return start + " ... (the log of the mount has the rest)" * (start != text)
 
 
 def fits(options: Sequence[str]) -> bool:
@@ -214,6 +246,19 @@ def statuses_for(point: str) -> dict[str, Status]:
         for name, status in found.items()
         if status is not None and status.point == point
     }
+
+
+def sessions_of_killed(point: str) -> list[Sessions]:
+    """The sessions of this user's killed mounts on ``point``. A free lock proves the death in any
+    pid namespace: it lasts until its last descriptor is closed (flock(2))."""
+    found = []
+    for path in runtime_directory().glob("mount-*.json"):
+        with contextlib.suppress(OSError), path.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            status = _read(file.read())
+            if status is not None and status.point == point and status.sessions is not None:
+                found.append(status.sessions)
+    return found
 
 
 def log_name(point: str) -> str:

@@ -1,9 +1,12 @@
 """Locates and locks the cache directory of a mount, which one mount uses at a time."""
 
+from __future__ import annotations
+
+import glob
 import hashlib
 import logging
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -12,6 +15,7 @@ from urllib.parse import quote
 from ...fs.errors import Code, TideError
 from ...fs.process.identity import LOCK
 from ...fs.process.process import locked
+from ..coda.disconnected.backlog import QUARANTINE
 
 log = logging.getLogger(__name__)
 
@@ -23,6 +27,10 @@ OFFLINE_SUFFIX = "+alone"
 """The name suffix for mode ``coda``. A plus sign in the name of a mount point is quoted."""
 ELSEWHERE = "+elsewhere"
 """A subdirectory of the default directory, with a symbolic link to each ``-o cache_dir=`` path."""
+CONNECTIONS = "+connections"
+"""A subdirectory of the default directory, with the cache directories of the Python API."""
+LOST_PREFIX = f"{QUARANTINE}/lost-"
+"""The start of the paths of saved lost changes (`client/salvage_format.py`)."""
 
 
 def default_directory() -> str:
@@ -63,21 +71,42 @@ def cache_directory(
     same point finds its files again. BUSY if another mount uses it."""
     own = directory_of(directory, point, works_offline=works_offline)
     parent = os.path.dirname(own)
+    _check_visible(parent, point)
+    with locked(own, ROLE) as lock:
+        if directory is not None:
+            _register(parent, point, parent_directory(None))
+        yield LockedDirectory(own, lock)
+
+
+def salvage_directory(directory: str | None, point: str) -> Callable[[], str]:
+    """The ``locate`` of a mount's ``SalvageStore``. The paths are resolved now, because a process
+    must not access its own mount."""
+    own, default = directory_of(directory, point), ""
+    if directory is not None:
+        with suppress(RuntimeError):  # Path.home: the user has no home directory
+            default = parent_directory(None)
+
+    def locate() -> str:
+        _check_visible(own, point)
+        if default:
+            _register(os.path.dirname(own), point, default)
+        return own
+
+    return locate
+
+
+def _check_visible(parent: str, point: str) -> None:
     if Path(parent).is_relative_to(point):
         raise TideError(
             Code.INVALID,
             f"the cache would lie in {parent}, which the mount on {point} hides: choose a directory"
             " on a local disk (-o cache_dir=DIRECTORY)",
         )
-    with locked(own, ROLE) as lock:
-        if directory is not None:
-            _register(parent, point)
-        yield LockedDirectory(own, lock)
 
 
-def _register(parent: str, point: str) -> None:
+def _register(parent: str, point: str, default: str) -> None:
     """Let ``all_directories`` find the caches in ``parent``."""
-    links = Path(os.path.realpath(default_directory()), ELSEWHERE)
+    links = Path(default, ELSEWHERE)
     reason = "the mount hides it"
     if not links.is_relative_to(point):
         try:
@@ -112,7 +141,9 @@ def all_directories(directory: str | None = None) -> list[Path]:
     default = Path(default_directory())
     parents = [default, *_entries(default / ELSEWHERE), *([Path(directory)] if directory else [])]
     real = dict.fromkeys(Path(os.path.realpath(parent)) for parent in parents)
-    return [one for parent in real for one in directories_in(parent) if _is_own(one)]
+    found = [one for parent in real for one in directories_in(parent)]
+    found += filter(has_lost_changes, _entries(Path(os.path.realpath(default), CONNECTIONS)))
+    return [one for one in found if _is_own(one)]
 
 
 def directories_in(parent: Path) -> list[Path]:
@@ -123,7 +154,15 @@ def directories_in(parent: Path) -> list[Path]:
 def is_cache(directory: Path) -> bool:
     """Whether a mount has used the directory as its cache. A damaged cache may lack any file."""
     has = {name for name in (LOCK, "identity", "c", "journal") if os.path.lexists(directory / name)}
-    return {"identity", "c"} <= has or (bool(has) and "%2F" in directory.name)
+    if os.path.lexists(directory / QUARANTINE):
+        has.add(QUARANTINE)
+    is_named = "%2F" in directory.name
+    return {"identity", "c"} <= has or (bool(has) and is_named) or has_lost_changes(directory)
+
+
+def has_lost_changes(directory: Path) -> bool:
+    """Whether lost changes are saved in a cache directory."""
+    return any(glob.iglob(f"{LOST_PREFIX}*", root_dir=directory))
 
 
 def _is_own(directory: Path) -> bool:

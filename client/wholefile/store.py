@@ -90,6 +90,8 @@ class Containers:
         self.files = ContainerFiles(disk)
         self._unsent: dict[Container, None] = {}
         self.tails = Tails()
+        self.quarantine_watchers: list[Callable[[int, str, str], None]] = []
+        """In mode ``afs``, each gets the inode, path and cause of every quarantined container."""
         self._abandoned: dict[Container, str] = {}
         """The open containers whose writes cannot be published, with the reason."""
         self._invalidated: dict[Container, int] = {}
@@ -485,10 +487,16 @@ class Containers:
     def quarantine_outdated(self, container: Container) -> str:
         """Quarantine and report synced writes that are based on a superseded version."""
         path = self.quarantine(container)
-        if self.offline is not None:
-            cause = "it was changed elsewhere before synced local writes were published"
+        cause = "it was changed elsewhere before synced local writes were published"
+        if self.offline is None:
+            self._report_quarantined(container.inode, path, cause)
+        else:
             self.offline.report(container.inode, path, f"{cause}. They are kept as {path}")
         return path
+
+    def _report_quarantined(self, inode: int, path: str, cause: str) -> None:
+        for watcher in self.quarantine_watchers:
+            watcher(inode, path, cause)
 
     def _quarantine_damaged(self, container: Container) -> None:
         path = self.quarantine(container)
@@ -501,6 +509,7 @@ class Containers:
         cause = f"writes could not be published ({reason})"
         if self.offline is None:
             log.warning("inode %d: %s; they are in the cache, as %s", inode, cause, path)
+            self._report_quarantined(inode, path, reason)
         else:
             self.offline.report(inode, path, f"{cause}. They are kept as {path}", is_refused=True)
 

@@ -1,4 +1,4 @@
-"""``tidefs salvage``: find and export unsent work from the local cache."""
+"""``tidefs salvage``: find, export and discard unsent work from the local cache."""
 
 import itertools
 import os
@@ -7,14 +7,16 @@ from pathlib import Path
 
 import click
 
+from ...client.coda.disconnected.backlog import QUARANTINE
 from ...client.fuse import mountinfo
 from ...client.mount.caches import Cache, survey
 from ...client.wholefile.cache_dir import all_directories, directories_in, is_cache
+from ...fs.ports.disk_real import RealDisk
 from ...fs.process.quantities import format_size
 from ..admin.offline import unsent_work
-from ..admin.offline.cache_export import FILES, LIST, Export
+from ..admin.offline.cache_export import FILES, FRAGMENTS, LIST, Export
 from ..admin.progress import ProgressLines
-from ..console import count, on_one_line, table
+from ..console import confirm, count, on_one_line, table
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 
@@ -26,22 +28,37 @@ REPORT_S = 2
 @click.argument(
     "destination", metavar="[DESTINATION]]", required=False, type=click.Path(path_type=Path)
 )
+@click.option(
+    "--discard",
+    is_flag=True,
+    help="Delete the lost changes and quarantined files of CACHE. Work that a mount can still send"
+    " is retained.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
-def salvage(cache: str | None, destination: Path | None, as_json: bool) -> None:
+def salvage(
+    cache: str | None, destination: Path | None, discard: bool, yes: bool, as_json: bool
+) -> None:
     """List the caches that hold unsent work, or export that work to DESTINATION.
 
     CACHE is a mount point, a cache directory, or a directory that was given as `-o cache_dir=`
     (default: all caches of this user). DESTINATION is a new or empty directory. The command copies
     the unsent files to DESTINATION/files/, under their original paths, and lists all changes in
-    DESTINATION/changes.txt. Without DESTINATION, the caches are only listed.
+    DESTINATION/changes.txt. Files of which only parts were saved go to DESTINATION/fragments/.
+    Without DESTINATION, the caches are only listed.
 
     The command needs neither a server nor access to the cluster. The cache may be in use or
-    damaged, and is not changed.
+    damaged, and only --discard changes it.
 
     Exit code 8: some of the work could not be exported.
     """
+    if discard and (cache is None or destination is not None):
+        raise Failure(Exit.USAGE, "--discard needs CACHE and no DESTINATION: export first")
     found = survey(None if cache is None else _directories(cache), reads_mounted=True)
     found = [one for one in found if one.needs_attention]
+    if discard:
+        _discard(found, yes=yes, as_json=as_json)
+        return
     if destination is None:
         _print_list(found, as_json=as_json)
         return
@@ -78,12 +95,39 @@ def _print_list(found: list[Cache], *, as_json: bool) -> None:
         click.echo("no cache has unsent work, conflicts or preserved files")
         return
     rows = [
-        [one.point, "yes" if one.is_mounted else "no", ", ".join(one.phrases), str(one.directory)]
+        [
+            one.point or "(Python API)",
+            "yes" if one.is_mounted else "no",
+            ", ".join(one.phrases),
+            str(one.directory),
+        ]
         for one in found
     ]
     heading = ["MOUNT POINT", "MOUNTED", "CONTENT", "CACHE"]
     print_lines(table([heading, *([*map(on_one_line, row)] for row in rows)]))
     click.echo("export one with: tidefs salvage CACHE DESTINATION")
+
+
+def _discard(found: list[Cache], *, yes: bool, as_json: bool) -> None:
+    """Empty the quarantines. What a mount saves during the confirmation is retained."""
+    chosen = [one for one in found if one.has_discardable]
+    if found and not chosen:
+        raise Failure(Exit.FAILURE, f"nothing was discarded: {on_one_line(found[0].notice)}")
+    disks = [RealDisk(str(one.directory / QUARANTINE)) for one in chosen]
+    files = [(disk, name) for disk in disks for name in disk.names("")]
+    lines = [
+        f"{count(one.lost, 'lost change')} and {count(one.kept, 'quarantined file')} in"
+        f" {on_one_line(str(one.directory))}"
+        for one in chosen
+    ]
+    if chosen:
+        confirm([f"This deletes {line}. No server has this data." for line in lines], yes=yes)
+    for disk, name in files:
+        disk.remove(name)
+    if as_json:
+        print_json({"discarded": unsent_work.as_json(chosen)})
+    else:
+        print_lines([f"discarded {line}" for line in lines] or ["there is nothing to discard"])
 
 
 def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
@@ -98,13 +142,18 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
         ) from None
     if as_json:
         fields = {"files": export.files, "bytes": export.size_bytes, "problems": export.problems}
-        print_json({"cache": str(cache.directory), **fields})
+        print_json({"cache": str(cache.directory), **fields, "fragments": export.fragments})
     else:
         click.echo(
             f"exported {count(export.files, 'file')} ({format_size(export.size_bytes)}) to"
             f" {click.format_filename(destination)}: see {FILES.decode()}/, and {LIST.decode()} for"
             " all changes. The cache is unchanged"
         )
+        if export.fragments:
+            click.echo(
+                f"{FRAGMENTS.decode()}/ has {count(export.fragments, 'incomplete file')}:"
+                f" {LIST.decode()} lists the bytes that are present"
+            )
     if export.problems:
         problems = "".join(f"\n  {on_one_line(one)}" for one in export.problems)
         raise Failure(Exit.PARTIAL, f"the export may be incomplete:{problems}")

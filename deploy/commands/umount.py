@@ -62,6 +62,8 @@ def umount(mount_point: str, lazy: bool) -> None:
     except TideError as error:
         if error.code is Code.INVALID:
             raise Failure(Exit.FAILURE, error.detail) from None
+        for line in notices(one for one in caches() if one.point == point and one.has_discardable):
+            echo(line)
         raise
     unreported = [one for one in caches() if one.point != point or one.backlog not in reported]
     for line in notices(unreported):

@@ -79,7 +79,7 @@ class Served(NamedTuple):
     clock: Clock
     is_ending: Callable[[], bool]
     unwatched: Callable[[], AbstractContextManager[None]]
-    """A context in which the death of this process does not abort the connection."""
+    """A context in which the death of this process ends neither the connection nor sessions."""
     on_replaced: Callable[[], None]
     """Called just before the exit."""
 
@@ -268,6 +268,8 @@ class Predecessor:
         return sum(one.vfs.core.locks.manager.queued_count for one in self._clients.all)
 
     def _obstacle(self, pause: driver_takeover.Pause) -> str:
+        if self._clients.salvage.is_saving:
+            return "lost changes are being saved on the local disk"
         of_clients = map(clients_takeover.obstacle, self._clients.all)
         return pause.obstacle() or next(filter(None, of_clients), "")
 

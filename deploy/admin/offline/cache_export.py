@@ -21,11 +21,13 @@ from ....client.coda.disconnected.tree import DEPTH_MAX
 from ....client.coda.reintegration.prediction import described
 from ....client.mount.cache_contents import CacheContents, Origin, UnsentFile
 from ....client.mount.remembered import remembered_in
+from ....client.salvage_format import SavedChange
 from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory, MakeSymlink, RemoveXattr, SetAttributes, SetXattr
 from ....fs.replicated_limits import NAME_MAX_BYTES
 from ...api.files.pieces import sparse_pieces, write_pieces
 from ...console import on_one_line
+from .lost_files import LostFile, lost_files
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_EXCL
@@ -97,6 +99,7 @@ def _candidates(name: bytes) -> Iterator[bytes]:
 
 
 FILES, UNNAMED, LIST = b"files", b"unnamed", b"changes.txt"
+FRAGMENTS = b"fragments"
 SCANS_MAX = 5
 """A running mount renames its files, so the cache is rescanned for files that have vanished."""
 NS_PER_S = 10**9
@@ -108,6 +111,8 @@ class Export:
     def __init__(self, directory: Path, destination: Path, report: Callable[[str], None]) -> None:
         """``report`` is called before each file."""
         self.files = 0
+        self.fragments = 0
+        """How many of the files are incomplete."""
         self.size_bytes = 0
         self.problems: list[str] = []
         self._contents = CacheContents(directory)
@@ -116,6 +121,12 @@ class Export:
         self._report = report
         self._lines: list[str] = []
         self._done: set[UnsentFile] = set()
+        self._containers = {
+            change.container: change
+            for one in self._contents.batches
+            for change in one.batch.changes
+            if change.container
+        }
         volumes = remembered_in(directory).volumes
         roots = {one.root: (os.fsencode(name),) for name, one in volumes.items()}
         self._tops: dict[int, tuple[bytes, ...]] = {
@@ -134,10 +145,19 @@ class Export:
         ]
         self._make_directories()
         self._copy_all()
+        for lost_file in lost_files(self._contents.batches):
+            self._assemble(lost_file)
+        lost = [
+            f"{_time(one.batch.time_ns)}  {change.what} /{_shown(_saved_names(change)[1:])}:"
+            f" {_shown([change.cause])}"
+            for one in self._contents.batches
+            for change in one.batch.changes
+        ]
         sections = {
             "Problems": self.problems,
             "Exported files": self._lines,
             "Unsent changes, oldest first": changes,
+            "Lost changes, oldest first": lost,
             "Unresolved conflicts and refused changes": conflicts,
         }
         lines = [f"Unsent work in {self._contents.directory}"]
@@ -155,6 +175,31 @@ class Export:
                     self._directory.make_directory(names)
                 except OSError as error:
                     self.problems.append(f"{_shown(names)} cannot be created: {error.strerror}")
+
+    def _assemble(self, file: LostFile) -> None:
+        names, extent = _saved_names(file.last), "whole file"
+        if not file.is_whole:
+            names[0] = FRAGMENTS
+            ranges = ", ".join(f"{start}-{end - 1}" for start, end in file.present)
+            extent = f"only bytes {ranges} of {file.size or 'an unknown number'}"
+        if file.is_damaged:
+            self.problems.append(f"{_shown(names)}: some data was not saved, or is damaged")
+        if not (file.present or file.is_whole):
+            return
+        self._report(_shown(names))
+        try:
+            with (
+                self._directory.new_file(names) as (target, path),
+                open(target, "wb", closefd=False) as new,
+            ):
+                file.write_to(new)
+        except OSError as error:
+            self.problems.append(f"{_shown(names)} is missing or incomplete: {error.strerror}")
+            return
+        self.files += 1
+        self.fragments += not file.is_whole
+        self.size_bytes += file.present.bytes
+        self._lines.append(f"{_shown([path])}  ({extent})")
 
     def _copy_all(self) -> None:
         first = self._contents
@@ -228,6 +273,8 @@ class Export:
         """Return the path components of a file in the destination."""
         if file.origin is not Origin.ASIDE:
             return self._names(file.inode)
+        if (saved := self._containers.get(file.source)) is not None and saved.names:
+            return _saved_names(saved)
         own_name = [UNNAMED, os.fsencode(file.source.removeprefix(f"{QUARANTINE}/"))]
         conflict, tree = self._conflict_of(file), self._contents.journal.tree
         if not file.inode or conflict is None or conflict.path == "/":
@@ -275,8 +322,16 @@ class Export:
                 what += "".join(
                     f", {k} {value}" for k, value in values.items() if value is not None
                 )
-        when = datetime.fromtimestamp(change.time_ns // NS_PER_S).astimezone()
-        return f"{when.isoformat(sep=' ')}  {what}"
+        return f"{_time(change.time_ns)}  {what}"
+
+
+def _time(time_ns: int) -> str:
+    return datetime.fromtimestamp(time_ns // NS_PER_S).astimezone().isoformat(sep=" ")
+
+
+def _saved_names(change: SavedChange) -> list[bytes]:
+    """Return the path components of the file of a lost change in the destination."""
+    return [*((UNNAMED, b"inode-%d" % change.top) if change.top else (FILES,)), *change.names]
 
 
 def _shown(names: Iterable[bytes]) -> str:

@@ -28,12 +28,13 @@ def _with_counts(cache: Cache) -> Cache:
 
 def notices(found: Iterable[Cache], *, except_mounted: Iterable[str] = ()) -> list[str]:
     """A line for each cache that needs attention. ``except_mounted``: the mount points that the
-    command reports by itself."""
+    command reports by itself, apart from their quarantine."""
     excluded = set(except_mounted)
     return [
         on_one_line(one.notice)
         for one in found
-        if one.needs_attention and not (one.is_mounted and one.point in excluded)
+        if one.has_discardable
+        or (one.needs_attention and not (one.is_mounted and one.point in excluded))
     ]
 
 
@@ -48,6 +49,7 @@ def as_json(found: Iterable[Cache]) -> list[dict[str, Any]]:
             **one.backlog._asdict(),
             "unsent_files": one.files,
             "kept_files": one.kept,
+            "lost_changes": one.lost,
             "problems": list(one.problems),
         }
         for one in found

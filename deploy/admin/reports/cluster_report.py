@@ -257,6 +257,11 @@ def add_mount_findings(report: Report) -> None:
             )
         if status is not None and status.earlier_loss:
             report.notes.append(status.earlier_loss)
+        if status is not None and status.unsaved:
+            report.notes.append(
+                f"{point}: {status.unsaved}. The log of the mount names the files. Free space on"
+                " that disk, or mount with another -o cache_dir="
+            )
         if status is not None and status.lacks_space:
             report.notes.append(
                 f"{point} holds written data in memory because the chunkservers are full: delete"

@@ -5,7 +5,6 @@ import math
 import os
 import shutil
 import socket
-import tempfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
@@ -15,15 +14,17 @@ from contextlib import (
     suppress,
 )
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple, Self
 
 import trio
 
 from ....client.client import Client, Identity, open_client
+from ....client.coda.disconnected.backlog import QUARANTINE
 from ....client.modes import MODES, Mode
-from ....client.wholefile.cache_dir import IDENTITY, default_directory
+from ....client.salvage_store import SalvageStore
+from ....client.wholefile.cache_dir import CONNECTIONS, IDENTITY, has_lost_changes, parent_directory
 from ....fs.access.keyring import Keyring, Limits, client_network, keyring_directory
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
@@ -94,26 +95,40 @@ def _check_seconds(name: str, value: float) -> None:
         raise ValueError(f"{name} must be a positive number of seconds, not {value!r}")
 
 
-CACHE_PARENT = "+connections"
-"""A subdirectory of the user's cache directory. No mount point has such a name there."""
 CACHE_ROLE = "connection"
 
 
 @contextmanager
-def file_cache() -> Iterator[str]:
-    """A new locked directory for mode ``afs``, which lasts as long as the connection. Those of
+def file_cache(directory: str) -> Iterator[str]:
+    """Create and lock a directory for mode ``afs``, which lasts as long as the connection. Those of
     killed processes are removed first; a directory is locked before it gets its identity."""
-    parent = Path(default_directory(), CACHE_PARENT)
+    parent = Path(directory).parent
     parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     for identity in list(parent.glob(f"*/{IDENTITY}")):
         with suppress(TideError), locked(str(identity.parent), CACHE_ROLE):
-            shutil.rmtree(identity.parent, ignore_errors=True)
-    directory = tempfile.mkdtemp(dir=parent)
+            _remove_cache(identity.parent)
     with locked(directory, CACHE_ROLE):
         try:
             yield directory
         finally:
-            shutil.rmtree(directory, ignore_errors=True)
+            _remove_cache(Path(directory))
+
+
+def _remove_cache(directory: Path) -> None:
+    """Remove a cache directory, except for its lost changes."""
+    if not has_lost_changes(directory):
+        shutil.rmtree(directory, ignore_errors=True)
+        return
+    with suppress(OSError, TideError):
+        for name in set(os.listdir(directory)) - {QUARANTINE}:
+            RealDisk(str(directory)).remove(name)
+
+
+def _cache_directory(name: str) -> str:
+    try:
+        return os.path.join(parent_directory(None), CONNECTIONS, name)
+    except RuntimeError:  # from Path.home
+        raise TideError(Code.NO_ENTRY, "the user has no home: set XDG_CACHE_HOME") from None
 
 
 TIMEOUT_S = SOFT_TIMEOUT_MS / 1000
@@ -248,17 +263,25 @@ async def _tree_of(target: Target, settings: Settings, caches: ExitStack) -> Asy
     identity = Identity(addresses, host, os.getpid(), readdress, target.memory())
     ports = real_ports()
     network = client_network(ports, target.connection_settings.identity)
+    locate = partial(_cache_directory, ports.randomness.bytes(8).hex())
+    salvage = SalvageStore(ports._replace(disk=RealDisk("/")), locate)
+
+    @cache  # a client that fails to connect is opened again
+    def cache_disk() -> RealDisk:
+        return RealDisk(caches.enter_context(file_cache(locate())))
 
     async def open_in(tasks: trio.Nursery, mode: Mode) -> Client:
         if mode is CLOSE_TO_OPEN:  # the first client
             tasks.start_soon(network.keep_renewed, addresses)
         with connection_errors():
-            disk = RealDisk(caches.enter_context(file_cache())) if mode.sessions else ports.disk
+            disk = cache_disk() if mode.sessions else ports.disk
         options = options_for(mode, settings.timeout_ms, read_only=read_only)
         timeout_ms = round(settings.connect_timeout * 1000)
         own_ports = ports._replace(network=network, disk=disk)
         await wait_resolved(addresses)
-        return await open_client(own_ports, identity, options, tasks, timeout_ms=timeout_ms)
+        return await open_client(
+            own_ports, identity, options, tasks, timeout_ms=timeout_ms, salvage=salvage
+        )
 
     view = View(limits.volume or ROOT, settings.mode, read_only, settings.follow_symlinks)
     async with open_tree(open_in, view, ports.randomness) as tree:

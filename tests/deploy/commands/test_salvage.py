@@ -145,3 +145,11 @@ def test_no_name_escapes_the_destination_or_replaces_a_file(tmp_path):
             pass
     assert (os.listdir(tmp_path), os.listdir(out.parent)) == (["a"], ["out"])
     assert sum(len(files) for _, _, files in os.walk(out)) == len(paths) + 2
+
+
+def test_the_cache_of_a_coda_mount_is_not_discarded(cache):
+    (cache / "aside").mkdir(exist_ok=True)
+    (cache / "aside/inode-9.1").write_text("the local version of a conflict")
+    before = files_in(cache)
+    assert salvage("--discard", "--yes", POINT).exit_code == Exit.FAILURE
+    assert files_in(cache) == before

@@ -1,0 +1,70 @@
+"""The file format of lost changes in the quarantine. A file is written once, and has one batch.
+
+    first line   TideFS lost changes 1
+    head         u64 length and u64 checksum of the index
+    index        msgpack: ``Batch``
+    data         the pieces, in the order of the index
+
+The index comes first, so that a file on a full disk still says what is missing.
+"""
+
+import os
+from pathlib import Path
+from struct import Struct
+
+from ..fs.codec import checksum, decode, pack
+from ..fs.errors import Code, TideError
+from ..fs.messages.base import Message
+
+FIRST_LINE = b"TideFS lost changes 1\n"
+_HEAD = Struct(f"<{len(FIRST_LINE)}sQQ")
+
+
+class Piece(Message):
+    """Written data. ``position`` counts from the end of the index."""
+
+    offset: int
+    length: int
+    position: int
+    checksum: int
+
+
+class SavedChange(Message):
+    """A ``LostChange``. ``names`` is its path below the directory ``top``, which is 0 for the mount
+    point. ``container`` is the quarantined file that has the data, if any."""
+
+    inode: int
+    top: int
+    names: list[bytes]
+    what: str
+    cause: bytes
+    size: int | None = None
+    pieces: list[Piece] = []  # noqa: RUF012
+    container: str = ""
+
+
+class Batch(Message):
+    """Changes that were lost together. ``point`` is empty for the Python API. Inode numbers are
+    comparable between batches of the same ``writer``."""
+
+    point: bytes
+    cluster: str
+    writer: str
+    time_ns: int
+    changes: list[SavedChange]
+
+
+def encode_index(batch: Batch) -> bytes:
+    """The part of a file before the data."""
+    index = pack(batch)
+    return _HEAD.pack(FIRST_LINE, len(index), checksum(index)) + index
+
+
+def read_index(path: Path) -> tuple[Batch, int]:
+    """The batch of a file, and the offset of its data. Raises OSError or MALFORMED."""
+    with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+        line, length, expected = _HEAD.unpack(file.read(_HEAD.size).ljust(_HEAD.size))
+        index = file.read(min(length, os.fstat(file.fileno()).st_size))
+    if line != FIRST_LINE or checksum(index) != expected:
+        raise TideError(Code.MALFORMED, str(path))
+    return decode(Batch, index), _HEAD.size + length

@@ -1,0 +1,136 @@
+"""Lost changes, from the store of a client to ``tidefs salvage``."""
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+import trio
+from tidefs.client.cache.dentries import DentryCache
+from tidefs.client.salvage import LostChange
+from tidefs.client.salvage_store import SalvageStore
+from tidefs.client.wholefile.cache_dir import default_directory, directory_of, salvage_directory
+from tidefs.deploy.admin.offline.unsent_work import caches, notices
+from tidefs.deploy.exits import Exit
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.ids import ROOT
+from tidefs.fs.ports.real import real_ports
+from tidefs.tests.deploy.commands.test_salvage import LATIN, POINT, files_in, salvage
+from tidefs.tests.sim.crash_disk import CrashDisk
+
+CAUSE = TideError(Code.LAYOUT_CHANGED, "another client was first")
+OLD = 5
+
+
+def lost(inode, *pieces, what="write", size=None, entry=None):
+    return LostChange(inode, what, CAUSE, pieces, size, entry)
+
+
+def save(*batches, parent=None, point=POINT, disk=None):
+    """Save each batch in a cancelled client."""
+    ports, names = real_ports("/"), DentryCache()
+    locate = salvage_directory(parent and str(parent), point)
+    store = SalvageStore(ports._replace(disk=disk or ports.disk), locate, point)
+    store.serve("cluster", names)
+
+    async def main():
+        for batch in batches:
+            names.see(ROOT, 1, own=0)
+            names.put(ROOT, b"old", OLD, 1)
+            names.see(ROOT, 2, own=0)  # another client has changed the directory
+            async with trio.open_nursery() as tasks:
+                for change in batch:
+                    store.add(tasks, change)
+                tasks.cancel_scope.cancel()
+
+    trio.run(main)
+    return store
+
+
+def export(out, exit_code=Exit.OK):
+    assert salvage(POINT, out).exit_code == exit_code
+    files = files_in(out)
+    return files, files.pop("changes.txt").decode()
+
+
+def test_whole_files_and_fragments_are_exported_apart(tmp_path):
+    save(
+        [lost(10, what="mkdir", entry=(ROOT, b"d")), lost(11, what="create", entry=(10, b"tmp"))],
+        [lost(11, (0, b"one, three"), size=10), lost(11, size=5), lost(OLD, (2, b"xy"), size=6)],
+        [lost(11, (5, b"two"), size=8), lost(11, what="rename", entry=(10, os.fsencode(LATIN)))],
+        [lost(12, what="remove", entry=(ROOT, b"stays")), lost(13, (0, b"a"), size=1)],
+        [lost(14, (0, b"start"))],
+    )
+    files, text = export(tmp_path / "out")
+    assert files == {
+        f"files/d/{LATIN}": b"one, two",
+        "fragments/old": b"\0\0xy\0\0",
+        "unnamed/inode-13": b"a",
+        "fragments/inode-14": b"start",
+    }
+    assert "fragments/old  (only bytes 2-3 of 6)" in text
+    assert f"remove /stays: {CAUSE}" in text
+
+
+def test_a_later_loss_hides_no_earlier_one(tmp_path):
+    save([lost(OLD, (0, b"first"), size=5)], [lost(OLD, (0, b"again"), size=5)])
+    save([lost(OLD, (5, b"next mount"), size=15)])
+    assert export(tmp_path / "out")[0] == {
+        "files/old": b"again",
+        "files/old (2)": b"first",
+        "fragments/old": bytes(5) + b"next mount",
+    }
+
+
+@pytest.mark.parametrize("point", [POINT, "/" + "long" * 60], ids=["short", "long"])
+def test_changes_are_private_and_reported_until_they_are_discarded(tmp_path, point):
+    top = tmp_path / "new"
+    save(parent=top / "cache", point=point)
+    assert not top.exists()
+    assert not os.path.exists(default_directory())
+    save([lost(n, (0, b"x")) for n in range(10, 3010)], parent=top / "cache", point=point)
+    assert not any(one.stat().st_mode & 0o077 for one in (top, *top.rglob("*")))
+    assert len(files_in(top)) == 1
+    assert salvage("--discard", point).exit_code == Exit.USAGE
+    assert salvage("--discard", "--yes").exit_code == Exit.USAGE
+    assert salvage("--discard", "--yes", point, tmp_path / "out").exit_code == Exit.USAGE
+    (notice,) = notices(caches())
+    assert f"on {point} has 3,000 lost changes" in notice
+    done = salvage("--discard", "--yes", "--json", point)
+    assert json.loads(done.stdout)["discarded"][0]["lost_changes"] == 3000
+    assert (notices(caches()), files_in(top)) == ([], {})
+
+
+def test_a_file_that_was_cut_short_yields_what_it_has(tmp_path):
+    save([lost(OLD, (0, b"one"), (3, b"two"), size=6)])
+    (path,) = Path(directory_of(None, POINT)).glob("aside/*")
+    os.truncate(path, path.stat().st_size - 1)
+    assert export(tmp_path / "data", Exit.PARTIAL)[0] == {"fragments/old": b"one\0\0\0"}
+    for size in (50, 0):
+        os.truncate(path, size)
+        assert "is incomplete" in export(tmp_path / str(size), Exit.PARTIAL)[1]
+    assert salvage("--discard", "--yes", POINT).exit_code == Exit.OK
+    assert not path.exists()
+
+
+def test_saved_changes_survive_a_power_cut():
+    randomness = real_ports().randomness
+    for _ in range(20):
+        disk = CrashDisk(randomness)
+        save([lost(OLD, (0, b"precious"))], disk=disk)
+        disk.crash(randomness)
+        (path,) = disk.paths()
+        assert disk.content(path).endswith(b"precious")
+
+
+def test_a_full_disk_is_reported(caplog):
+    disk = CrashDisk(real_ports().randomness, capacity_bytes=8192)
+    store = save([lost(OLD, (0, bytes(100_000)))], disk=disk)
+    assert store.failure.startswith("1 lost change could not be saved")
+    assert f"{store.failure}; check ['old']" in caplog.text
+
+
+def test_nothing_is_saved_below_the_mount_point(tmp_path):
+    store = save([lost(OLD)], parent=tmp_path / "cache", point=str(tmp_path))
+    assert "-o cache_dir=" in store.failure
+    assert not (tmp_path / "cache").exists()
