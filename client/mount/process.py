@@ -47,13 +47,14 @@ from .access_log import AccessFile, AccessLog
 from .clients import Clients
 from .conflict_notifier import log_other_caches
 from .control import Control
+from .dead_sessions import end_sessions, keep_listed
 from .monitor import export_metrics
 from .point import check_machine, free_point
 from .progress import LossRecord, Progress
 from .remembered import note_end
 from .request import MountRequest
 from .snapshot_view import find_snapshot
-from .status_file import StatusFile
+from .status_file import StatusFile, sessions_of_killed
 from .sync_socket import serve_syncs
 from .takeover.predecessor import Predecessor, Served, listening
 from .takeover.successor import Inherited, Successor, adopt, contact
@@ -168,6 +169,8 @@ class _Process:
         """Create a new mount, and serve it."""
         request, clients = self._request, self._clients
         await clients.open(request.options.mode)
+        for dead in sessions_of_killed(request.point):
+            self._nursery.start_soon(end_sessions, clients.own.meta, dead)
         self._start_metrics()
         async with self._using_clients():
             # Before mounting: the mount may cover a cache, and this process must not read its own
@@ -261,6 +264,7 @@ class _Process:
         request, clients, inherited = self._request, self._clients, self._inherited
         status_file = StatusFile(mount, name, request.words)
         self._progress.status_file = status_file
+        nursery.start_soon(keep_listed, clients.all, status_file)
         listener = None
         if isinstance(driver, KernelDriver):
             listener = ending.enter_context(listening(status_file.takeover_socket))
@@ -283,6 +287,7 @@ class _Process:
         @contextmanager
         def unwatched() -> Iterator[None]:
             watching.close()
+            status_file.set_sessions(None)
             try:
                 yield
             finally:
