@@ -92,6 +92,11 @@ async def test_a_late_local_call_needs_a_frozen_log(autojump_clock, monkeypatch)
     assert caught.value.case.fault == "late local"
 
 
+async def test_a_conflict_in_flight_keeps_its_directory_private(autojump_clock):
+    (tree, listed), _ = await run(Case(("rm d/c", "chmod d 755"), ("write d/c",), "late local", 1))
+    assert (tree["d"][1], listed) == ("0o700", ["remove/update", "update/update"])
+
+
 @pytest.mark.xfail(strict=True, raises=WIDENS, reason="only a part of a subtree has guards")
 async def test_a_late_write_in_a_large_directory_stays_private(autojump_clock, monkeypatch):
     monkeypatch.setattr(privacy, "GUARDED_MAX", 1)

@@ -150,8 +150,8 @@ class Ledger:
             self._log.renamed(*name)
         for moved in effects.moved_copies:
             self._local.conflicts.moved(*moved)
-        for conflict in conflicts:
-            self._local.conflicts.add(conflict)
+        for conflict in conflicts:  # the log can have grown since the plan
+            self._local.conflicts.add(replace(conflict, until=self._log.end))
         for directory in effects.diverged:
             self._tree.mark_incomplete(directory)
         for refused in effects.refused_entries:
