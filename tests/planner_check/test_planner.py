@@ -70,12 +70,13 @@ async def test_a_seeded_defect_is_found(
         ("write d/c", "chmod d 755", "access widens"),
         ("chmod d 755", "write d/c", "access widens"),
         ("mv d/c a", "write d/c", "access widens"),
+        ("ln a n", "mv a d/n; write d/n", "access widens"),
     ],
 )
 async def test_a_late_remote_call_needs_the_guards(
     autojump_clock, monkeypatch, local, remote, message
 ):
-    case = Case((local,), (remote,))
+    case = Case((local,), tuple(remote.split("; ")))
     await check(case)
     monkeypatch.setattr(reintegrate, "_holds", lambda *_: True)
     with pytest.raises(AssertionError, match=message) as caught:

@@ -318,6 +318,8 @@ class NameRules:
         elif is_readable and opened_ancestor(draft, inode) not in (0, *self._local.upwards(old[0])):
             cause = "gave more users access to that directory"
         else:
+            if is_moved:
+                draft.guard(draft.existing(inode), contents=True)
             if is_leaving:
                 conceal_superseded(draft, inode)
             return False
