@@ -4,7 +4,7 @@ random FIRST COUNT``. `docs/design/offline-operation.md` lists the properties.""
 import sys
 from collections import Counter
 from functools import cache
-from itertools import islice, product
+from itertools import islice, pairwise, product
 from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
@@ -77,6 +77,7 @@ class Side:
     def __init__(self, name, machine, case):
         self.name, self._machine = name, machine
         self.once_public, self.removed_late, self.shown_late = set(), set(), set()
+        self._public_after = []
         calls = getattr(case, name)
         self._early = len(calls) - (1 if case.fault == f"late {name}" else 0)
         self._late = calls[self._early :]
@@ -84,7 +85,16 @@ class Side:
         self.seen = seen(machine)
 
     def _note_public(self):
-        self.once_public |= seen(self._machine).public
+        public = seen(self._machine).public
+        self.once_public |= public
+        self._public_after.append((self._machine.clock.now_ns, public))
+
+    def hidden_at(self, time_ns):
+        """The tokens from which the call at this time has taken readers."""
+        for (start_ns, before), (end_ns, after) in pairwise(self._public_after):
+            if start_ns < time_ns <= end_ns:
+                return before - after
+        return set()
 
     def call_late(self):
         if not self._late:
@@ -102,6 +112,45 @@ class Side:
         )
 
 
+class Race:
+    """Makes the late call, and notes the readers that the transactions before it justify."""
+
+    def __init__(self, case, laptop, local, remote):
+        self._case, self._laptop, self._local, self._remote = case, laptop, local, remote
+        self._released = set()
+        self.opened = set()
+        """The tokens of already listed conflicts that the late local call would also show on a
+        connected mount."""
+
+    def before_send(self):
+        case, laptop = self._case, self._laptop
+        # The plan in flight precedes a local call. Its guards put it behind a remote call.
+        if (case.fault, laptop.plans) in (("late local", case.at + 1), ("late remote", case.at)):
+            self._released = self._local.once_public & seen(laptop.servers).public
+        if laptop.plans == case.at:
+            if case.fault == "late local" and self._conflicts():
+                self.opened = self._shown_when_connected()
+            self._local.call_late()
+            self._remote.call_late()
+
+    def not_withdrawn(self):
+        """The tokens that their author had made public on the servers before the late call, if the
+        call that hides them is listed as a conflict."""
+        hidden = (self._local.hidden_at(one.time_ns) for one in self._conflicts())
+        return self._released & set().union(*hidden)
+
+    def _conflicts(self):
+        return [one for _, one in self._laptop.local.conflicts.all()]
+
+    def _shown_when_connected(self):
+        servers = self._laptop.servers
+        copy, before = Servers(dict(servers.tables.kv.scan(b"")), servers.session), seen(servers)
+        play(copy, self._case.local[-1:], "connected")
+        paths = {one.path.lstrip("/") for one in self._conflicts()} & before.tree.keys()
+        listed = {token for path in paths for token in before.tree[path][0] or ()}
+        return listed & (seen(copy).public - before.public)
+
+
 async def run(case):
     """Reintegrate, and check the result. Return it, with the faults that the run has places for."""
     pairs, session, journal = _start()
@@ -109,13 +158,8 @@ async def run(case):
     laptop = Cache(servers, journal)
     local, remote = Side("local", laptop, case), Side("remote", servers, case)
     servers.kill_at = case.fault.startswith("killed") and (case.at, case.fault.endswith("after"))
-
-    def call_late():
-        if laptop.plans == case.at:
-            local.call_late()
-            remote.call_late()
-
-    laptop.before_send = call_late
+    race = Race(case, laptop, local, remote)
+    laptop.before_send = race.before_send
 
     def check_safety(is_complete=False):
         """An incomplete history may show what its author has shown for a while."""
@@ -124,9 +168,10 @@ async def run(case):
         assert wanted <= now.tokens, f"a version vanishes: {wanted - now.tokens}, {now.tree}"
         for side in local, remote:
             leaked = {one for one in now.public - side.seen.public if one.startswith(side.name)}
-            leaked -= remote.shown_late | (set() if is_complete else local.once_public)
+            leaked -= remote.shown_late | race.opened
+            leaked -= race.not_withdrawn() if is_complete else local.once_public
             assert not leaked, f"access widens: {leaked}, {now.tree}"
-        leaked = now.public - ours.public - theirs.public - local.once_public
+        leaked = now.public - ours.public - theirs.public - local.once_public - race.opened
         assert not leaked, f"old data gets readers: {leaked}, {now.tree}"
         return now
 

@@ -98,6 +98,23 @@ async def test_a_conflict_in_flight_keeps_its_directory_private(autojump_clock):
     assert (tree["d"][1], listed) == ("0o700", ["remove/update", "update/update"])
 
 
+@pytest.mark.parametrize(
+    ("local", "remote", "fault", "at", "kinds", "public"),
+    [
+        ("write a; mv a d/n", "mv a n", "late remote", 2, "moved/moved", "n"),
+        ("write e/n; chmod e 700", "chmod e 775", "late remote", 2, "update/update", "e/n"),
+        ("ln d/c n; append n; rm n", "rm d/c", "late local", 1, "remove/update update/remove", "n"),
+        ("rm d/c; write a; chmod d 755", "write d/c", "late local", 2, "remove/update", "d/c"),
+    ],
+)
+async def test_a_late_call_follows_the_applied_transactions(
+    autojump_clock, local, remote, fault, at, kinds, public
+):
+    (tree, listed), _ = await run(Case(local.split("; "), (remote,), fault, at, is_stepwise=True))
+    assert listed == kinds.split()
+    assert all(int(tree[one][1], 8) & 0o004 for one in (public, public.partition("/")[0]))
+
+
 @pytest.mark.xfail(strict=True, raises=WIDENS, reason="only a part of a subtree has guards")
 async def test_a_late_write_in_a_large_directory_stays_private(autojump_clock, monkeypatch):
     monkeypatch.setattr(privacy, "GUARDED_MAX", 1)
