@@ -176,6 +176,13 @@ GROUPS = (
             ),
             "locks_held": Description("File locks that clients hold."),
             "locks_waiting": Description("File locks that clients wait for."),
+            "silent_sessions": Description("Sessions that are retained after their lease ended."),
+            "silent_sessions_ended_total": Description(
+                "Silent sessions that ended without being reclaimed, while this metaserver led."
+            ),
+            "lock_revocations_total": Description(
+                "Times that a silent session lost its locks on a file, while this metaserver led."
+            ),
             "promises_held": Description("Cache leases that clients hold; 0 on a follower."),
             "recalls_waiting": Description("Lease recalls in progress; 0 on a follower."),
             "recalls_sent_total": Description("Lease recalls sent."),

@@ -199,9 +199,11 @@ class Leader:
             if effect.heir:
                 log.info("session %d continues as session %d", effect.session, effect.heir)
             else:
+                self.view.silent_sessions_ended += 1
                 self.sessions.orphans.expect_space()
             self.sessions.close_files(effect.session, effect.heir)
         elif isinstance(effect, LocksRevoked):
+            self.view.lock_revocations += 1
             recorder.record(effect.inode, "locks revoked", session=effect.session)
             log.warning("silent session %d loses its locks on inode %d", *effect)
         elif isinstance(effect, LocksGranted):

@@ -38,6 +38,8 @@ class MemberView:
         self.duplicates = duplicates
         self.server = config.server
         self.recalls = RecallStatistics()
+        self.lock_revocations = 0
+        self.silent_sessions_ended = 0
         self._config = config
         self._driver = driver
         self._checkpointer = checkpointer
@@ -125,6 +127,9 @@ class MemberView:
             "session_lease_told_ms": totals.lease_ms,
             "locks_held": totals.locks_held,
             "locks_waiting": totals.locks_waiting,
+            "silent_sessions": self._driver.state.tables.sessions.silent.count(),
+            "silent_sessions_ended_total": self.silent_sessions_ended,
+            "lock_revocations_total": self.lock_revocations,
             **self.recalls.values(leads=core.role is Role.LEADER),
             "checkpoint_index": self._checkpointer.checkpoint_index,
             "checkpoint_age_s": age_ns // 10**9 if self._checkpointer.checkpoint_ns else -1,

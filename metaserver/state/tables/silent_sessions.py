@@ -31,6 +31,9 @@ class SilentSessions:
     def __bool__(self) -> bool:
         return next(self.all(), None) is not None
 
+    def count(self) -> int:
+        return sum(1 for _ in self._kv.scan(keys.SILENT))
+
     def get(self, session: int) -> SilentSession | None:
         if not 0 < session <= keys.NUMBER_MAX:
             return None
