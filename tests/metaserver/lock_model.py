@@ -55,6 +55,7 @@ class LockModel:
         self.held = {}  # (place, owner) -> {cell number: Cell}
         self.queue = []
         self.lost = set()
+        self.silent = set()
         self.index = 0
         self.granted = []
 
@@ -119,12 +120,16 @@ class LockModel:
         now = [own.get(number) for number in wish.cells]
         if all(cell and cell.exclusive == wish.exclusive for cell in now):
             return "held", max(c.token for c in now), any(c.after_loss for c in now)
+        against = {who[1] for who in self.holders_against(wish)}
+        is_deadlock = kind is LockKind.RANGE and self.is_deadlock(wish)
+        if not is_deadlock if wait else against <= self.silent:
+            self.revoke(against, wish.place[0])
         if kind is LockKind.WHOLE and own:
             del self.held[wish.place, wish.owner]
             self.settle()
         elif not wait and self.holders_against(wish):
             raise RefusedError(Code.WOULD_BLOCK)
-        elif wait and kind is LockKind.RANGE and self.is_deadlock(wish):
+        elif wait and is_deadlock:
             raise RefusedError(Code.DEADLOCK)
         if self.may_have(wish) if wait else not self.holders_against(wish):
             cell = self.grant(dataclasses.replace(wish, ticket=0))
@@ -164,6 +169,28 @@ class LockModel:
                 if expired and any(cell.exclusive or cell.after_loss for cell in cells.values()):
                     self.lost.add(place[0])
         self.settle()
+
+    def silence(self, session):
+        self.silent.add(session)
+        self.queue = [wish for wish in self.queue if wish.owner[0] != session]
+        for wish in self.queue:
+            if wish.place[1] is not LockKind.APPEND:
+                self.revoke({who[1] for who in self.holders_against(wish)}, wish.place[0])
+        self.lose(lambda place, owner: (place[1], owner[0]) == (LockKind.APPEND, session))
+        self.settle()
+
+    def revoke(self, sessions, inode):
+        self.lose(lambda place, owner: place[0] == inode and owner[0] in sessions & self.silent)
+
+    def lose(self, is_lost):
+        for place, owner in [at for at in self.held if is_lost(*at)]:
+            cells = self.held.pop((place, owner))
+            if any(cell.exclusive or cell.after_loss for cell in cells.values()):
+                self.lost.add(place[0])
+
+    def inherit(self, heir, silent):
+        for place, owner in [at for at in self.held if at[1][0] == silent]:
+            self.held[place, (heir, owner[1])] = self.held.pop((place, owner))
 
     def reap(self, inode):
         self.queue = [wish for wish in self.queue if wish.place[0] != inode]

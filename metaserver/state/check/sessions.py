@@ -25,6 +25,11 @@ def check_sessions(tables: Tables) -> Iterator[Finding]:
             yield found(f"slots of session {session}", "the session has ended")
     for session in set(tables.quotas.budgets.sessions()) - set(nonces.values()):
         yield found(f"budgets of session {session}", "the session has ended")
+    silent = {one.record.session for one in tables.sessions.silent.all()}
+    for session in silent.intersection(nonces.values()):
+        yield found(f"session {session}", "it is both live and silent")
+    if silent != {keys.last_number(key) for key, _ in tables.kv.scan(keys.SILENT_FILES)}:
+        yield found("silent sessions", "the lists of open files do not match them")
     yield from _write_back_logs(tables)
 
 

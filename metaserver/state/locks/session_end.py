@@ -43,9 +43,11 @@ def silent_blockers(
     locks: Locks, silent: Container[int], wanted: LockRecord, *, waits: bool
 ) -> list[int]:
     """The silent sessions that must lose their locks on the file of a request. None must for a
-    request that fails anyway."""
+    request that fails because of a live session."""
     blockers = {one.session for one in Arbiter(locks).blockers(wanted)} if silent else set()
     found = sorted(one for one in blockers if one in silent)
+    if found and waits and wanted.kind is LockKind.RANGE and Arbiter(locks).would_deadlock(wanted):
+        return []
     return found if waits or len(found) == len(blockers) else []
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
 from ....fs.messages.locks import LockAnswer, LockKind, SetLock, Unlock, Withdraw
@@ -33,14 +36,35 @@ def set_lock(tables: Tables, request: SetLock, session: int) -> Perform:
     else:
         inode = tables.inodes.require(request.inode)
     wanted = _wanted(request, session)
+    decide = partial(_decide, tables, inode, wanted, wait=request.wait)
+    decide = partial(_within_file_limit, tables, wanted, decide)
     silent = silent_blockers(tables.locks, tables.sessions.silent, wanted, waits=request.wait)
-    if not silent:
-        return _decide(tables, inode, wanted, wait=request.wait)
+    return _after_revoking(tables, silent, wanted, decide) if silent else decide()
 
+
+class _FileLimitError(TideError):
+    """A file has the maximum number of held locks."""
+
+
+def _within_file_limit(tables: Tables, lock: LockRecord, decide: Callable[[], Perform]) -> Perform:
+    """Decide a request. Silent sessions lose their locks if the file has too many."""
+    try:
+        return decide()
+    except _FileLimitError:
+        holders = {one.session for one in tables.locks.held(*resource_of(lock))}
+        silent = sorted(one for one in holders if one in tables.sessions.silent)
+        if not silent:
+            raise
+    return _after_revoking(tables, silent, lock, decide)
+
+
+def _after_revoking(
+    tables: Tables, silent: list[int], lock: LockRecord, decide: Callable[[], Perform]
+) -> Perform:
     def revoke_first(context: Context) -> Message | TideError:
-        context.effects.extend(revoke_locks(tables.locks, silent, request.inode))
+        context.effects.extend(revoke_locks(tables.locks, silent, lock.inode))
         try:
-            perform = _decide(tables, inode, wanted, wait=request.wait)
+            perform = decide()
         except TideError as error:
             return error
         return perform(context)
@@ -76,6 +100,10 @@ def unlock(tables: Tables, request: Unlock, session: int) -> Perform:
     if tables.inodes.get(request.inode) is None:
         return lambda context: Done()
     given = _wanted(request, session)
+    return _within_file_limit(tables, given, partial(_decide_unlock, tables, given))
+
+
+def _decide_unlock(tables: Tables, given: LockRecord) -> Perform:
     arbiter = Arbiter(tables.locks)
     own = arbiter.own(given)
     left = carve(own, given.start, given.end)
@@ -182,15 +210,15 @@ def _check_limits(
     """Raise NO_LOCKS if the additional locks would exceed the limit of the inode or the session."""
     resource, what = resource_of(lock), f"inode {lock.inode}"
     of_session = tables.locks.count(lock.session)
-    for count, more, most, where in (
-        (tables.locks.count_held(*resource), held, LOCKS_PER_INODE_MAX, f"locks on {what}"),
-        (len(arbiter.waiting(resource)), waiting, LOCK_WAITS_PER_INODE_MAX, f"waiting on {what}"),
-        (of_session, held + waiting, LOCKS_PER_SESSION_MAX, f"locks of session {lock.session}"),
+    of_file, queued = tables.locks.count_held(*resource), len(arbiter.waiting(resource))
+    whose = f"locks of session {lock.session}"
+    for count, more, most, where, error in (
+        (of_file, held, LOCKS_PER_INODE_MAX, f"locks on {what}", _FileLimitError),
+        (queued, waiting, LOCK_WAITS_PER_INODE_MAX, f"waiting on {what}", TideError),
+        (of_session, held + waiting, LOCKS_PER_SESSION_MAX, whose, TideError),
     ):
         if more > 0 and count + more > most:
-            raise TideError(
-                Code.NO_LOCKS, f"{count} {where}, and {most} can be; give some back first"
-            )
+            raise error(Code.NO_LOCKS, f"{count} {where}, and {most} can be; give some back first")
 
 
 def _would_block(arbiter: Arbiter, wanted: LockRecord) -> TideError:

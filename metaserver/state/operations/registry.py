@@ -12,9 +12,9 @@ the changes and cannot fail. So an error changes nothing, and a precheck is the 
             return Removed(...)
         return perform
 
-One operation can fail after a change: ``SetLock`` may not get its lock after it has released the
-flock(2) lock that it converts, or revoked those of silent sessions. Its perform phase returns that
-error instead of raising it.
+Only a lock operation can fail after a change: after it has released the flock(2) lock that it
+converts, or revoked the locks of silent sessions. Its perform phase returns that error instead of
+raising it.
 
 The texts of errors that can occur at cluster version 0 must not change: see ``ERROR_CODES_ONLY`` in
 ``versions.py``.

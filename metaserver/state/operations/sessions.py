@@ -13,6 +13,7 @@ from ..records import SessionRecord
 from ..tables.catalog import Tables
 from ..tables.sessions import MACHINE_BYTES, NONCE_BYTES, check_nonce
 from ..tables.silent_sessions import SilentSession
+from ..versions import SILENT_SESSIONS
 from .registry import Perform, operation, unconditional
 
 HOST_MAX_BYTES = 255
@@ -66,7 +67,7 @@ def end_session(tables: Tables, request: EndSession, context: Context) -> None:
 def silence_session(tables: Tables, request: SilenceSession, context: Context) -> None:
     """End all of a session that its client can acquire again, or that others wait for."""
     session, sessions = request.session, tables.sessions
-    if (record := sessions.get(session)) is not None:
+    if tables.totals.version >= SILENT_SESSIONS and (record := sessions.get(session)) is not None:
         silent = SilentSession(record, context.cluster_ns)
         sessions.silent.add(silent, request.open_inodes)
         granted = silence_locks(tables.locks, session, context.log_index)
@@ -89,7 +90,8 @@ def inherit_session(tables: Tables, request: InheritSession, context: Context) -
     if request.silent not in sessions.silent or sessions.get(heir) is None:
         return
     if tables.locks.count(heir):
-        end_locks(tables.locks, request.silent, expired=True, token=context.log_index)
+        for inode in tables.locks.inodes_of(request.silent):
+            context.effects.extend(revoke_locks(tables.locks, [request.silent], inode))
     else:
         move_locks(tables.locks, request.silent, heir)
     sessions.drop_silent(request.silent)
@@ -100,4 +102,5 @@ def inherit_session(tables: Tables, request: InheritSession, context: Context) -
 def revoke(tables: Tables, request: RevokeLocks, context: Context) -> None:
     """Revoke the locks that another session has tested."""
     silent = [one for one in request.sessions if one in tables.sessions.silent]
-    context.effects.extend(revoke_locks(tables.locks, silent, request.inode))
+    if tables.inodes.get(request.inode) is not None:
+        context.effects.extend(revoke_locks(tables.locks, silent, request.inode))

@@ -25,8 +25,8 @@ class SilentSessions:
     def __init__(self, kv: KeyValue) -> None:
         self._kv = kv
 
-    def __contains__(self, session: int) -> bool:
-        return self.get(session) is not None
+    def __contains__(self, session: object) -> bool:
+        return isinstance(session, int) and self.get(session) is not None
 
     def __bool__(self) -> bool:
         return next(self.all(), None) is not None

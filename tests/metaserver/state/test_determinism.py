@@ -21,7 +21,15 @@ from tidefs.fs.messages.meta import (
     Unlink,
 )
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.entries import EndSession, GrantChunk, Reap, ReserveHandles
+from tidefs.metaserver.state.entries import (
+    EndSession,
+    GrantChunk,
+    InheritSession,
+    Reap,
+    ReserveHandles,
+    RevokeLocks,
+    SilenceSession,
+)
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
@@ -74,6 +82,13 @@ def busy_log(cluster):
         two.lock(7, start % 3 == 0, start + 2, start + 6, wait=True)
     one.unlock(7, 0, 10)
     cluster.do(EndSession(one.session, True))
+    two.flock(8, True)
+    two.flock(9, True)
+    cluster.do(SilenceSession(two.session, [7, 8]))
+    cluster.do(RevokeLocks(8, [two.session]))
+    assert Process(cluster, session, 9).flock(9, True) == "held"
+    cluster.do(InheritSession(cluster.session(b"p" * 16), two.session))
+    cluster.do(SilenceSession(session, [9]))
     return cluster.log
 
 

@@ -3,14 +3,26 @@
 import hypothesis.strategies as st
 import pytest
 from hypothesis import settings
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.locks import LockKind, SetLock, Unlock, Withdraw
 from tidefs.fs.messages.meta import Unlink
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import LocksGranted
-from tidefs.metaserver.state.entries import EndSession, Reap
+from tidefs.metaserver.state.entries import (
+    EndSession,
+    InheritSession,
+    Reap,
+    RevokeLocks,
+    SilenceSession,
+)
 from tidefs.tests.depth import deep
 
 from ..lock_model import LAST, Cell, LockModel, RefusedError, Wish, cells_of
@@ -113,7 +125,9 @@ class LocksMachine(RuleBasedStateMachine):
     @rule(data=st.data(), start=STARTS, length=LENGTHS, all_of_it=OFTEN)
     def unlock(self, data, start, length, all_of_it):
         """Unlock, usually as an owner that holds a lock on the file."""
-        held = sorted(at for at, cells in self.model.held.items() if cells)
+        held = sorted(
+            at for at, cells in self.model.held.items() if cells and at[1][0] in self.sessions
+        )
         held.append(((self.inodes[0], LockKind.RANGE), (self.sessions[0], 2)))
         (inode, kind), (session, owner) = data.draw(st.sampled_from(held))
         if self.one_wait_each and any(
@@ -156,6 +170,35 @@ class LocksMachine(RuleBasedStateMachine):
         self.model.end_session(ended, expired=expired)
         self.told()
         self.sessions[session] = self.new_session()
+
+    @rule(at=st.integers(0, 2))
+    def fall_silent(self, at):
+        session = self.sessions[at]
+        if not self.cluster.state.tables.locks.count(session):
+            return
+        self.model.begin(self.cluster.index + 1)
+        self.cluster.do(SilenceSession(session, []))
+        self.model.silence(session)
+        self.told()
+        self.sessions[at] = self.new_session()
+
+    @precondition(lambda self: self.model.silent)
+    @rule(data=st.data(), fate=st.sampled_from(["reclaimed", "tested", "ended"]))
+    def decide_silence(self, data, fate):
+        silent = data.draw(st.sampled_from(sorted(self.model.silent)))
+        heir = data.draw(st.sampled_from(self.sessions))
+        self.model.begin(self.cluster.index + 1)
+        if fate == "tested":
+            self.cluster.do(RevokeLocks(self.inodes[0], [silent, heir]))
+            self.model.revoke({silent, heir}, self.inodes[0])
+        else:
+            if fate == "reclaimed" and not self.cluster.state.tables.locks.count(heir):
+                self.model.inherit(heir, silent)
+            entry = EndSession(silent, False) if fate == "ended" else InheritSession(heir, silent)
+            self.cluster.do(entry)
+            self.model.end_session(silent, expired=True)
+            self.model.silent.remove(silent)
+        self.told()
 
     @rule(at=st.integers(0, 1), really=SELDOM)
     def unlink_and_reap(self, at, really):
