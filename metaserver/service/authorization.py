@@ -305,14 +305,18 @@ class PathAuthorization:
         named = [*request.open_inodes, *request.claims]
         verified = {*filter(is_verified, named[:VERIFIED_MAX])}
         earlier = self._unverified.get(session, ())
-        exists = self._state.tables.sessions.holder
-        self._unverified = {one: of for one, of in self._unverified.items() if exists(one)}
+        self._forget_ended()
         self._unverified[session] = {*named} - verified | {
             inode for inode in earlier if self._has_lease(session, inode)
         }
 
+    def _forget_ended(self) -> None:
+        exists = self._state.tables.sessions.holder
+        self._unverified = {one: of for one, of in self._unverified.items() if exists(one)}
+
     def reclaiming(self, session: int, silent: int) -> None:
         """An open file that was not verified stays so in the next session."""
+        self._forget_ended()
         unverified = self._unverified.setdefault(session, set())
         unverified.update(self._unverified.get(silent, ()))
         if silent in self._sessions.silence.of_earlier_terms:

@@ -17,6 +17,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.base import Done, Request
 from ...fs.messages.check import CheckState, RepairState, StateRepaired
 from ...fs.messages.hello import METASERVER
+from ...fs.messages.locks import TestLock
 from ...fs.messages.monitoring import GetActivity, GetSamples
 from ...fs.messages.raft import (
     ChangeMembers,
@@ -137,6 +138,7 @@ class Router:
         if (
             is_local
             and type(incoming.request) in READS
+            and type(incoming.request) is not TestLock  # it may revoke a lock
             and self._driver.core.role is not Role.LEADER
         ):
             return self._read(incoming)

@@ -40,6 +40,9 @@ class SilentRequests:
 
     async def reclaim(self, request: ReclaimSession, peer: Peer) -> Answer:
         """Answer ``ReclaimSession``."""
+        self._check_alive(request.session)
+        if request.silent == request.session:
+            raise TideError(Code.INVALID, f"session {request.session} cannot reclaim itself")
         self._authorization.check_continues(peer, request.session)
         self._sessions.renew(request.session)
         self._silence(request.silent, peer)
@@ -55,6 +58,7 @@ class SilentRequests:
         first loses its lock. ``again`` repeats the request."""
         tables = self._state.tables
         if tables.sessions.silent and (holders := silent_holders(tables, request)):
+            self._check_alive(request.session)  # a delayed test of a silent session revokes nothing
             return self._after(RevokeLocks(request.inode, holders), again)
         return READS[TestLock](self._state, request)
 
@@ -62,6 +66,10 @@ class SilentRequests:
         await self._driver.perform(revocation)
         found = again()
         return found if isinstance(found, Answer) else await found
+
+    def _check_alive(self, session: int) -> None:
+        if not self._sessions.session_leases.is_alive(session):
+            raise TideError(Code.SESSION_EXPIRED, f"session {session}")
 
     def _machine(self, peer: Peer) -> int:
         access = self._authorization.limits(peer)
