@@ -15,7 +15,7 @@ class ClientSession(Message):
     held and waiting ones. ``ending``: it is refused, and ends within ``lease_left_ms``.
 
     ``silent``: its lease has ended, and it ends within ``lease_left_ms`` unless its client returns.
-    ``held_bytes``: the data of the deleted files that a silent session has open.
+    ``held_bytes``: the data of the deleted files that only silent sessions have open.
     """
 
     session: int

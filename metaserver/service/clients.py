@@ -30,7 +30,7 @@ from ...fs.messages.meta import CheckHistory, HistoryChecked, Position
 from ...fs.replicated_limits import NAME_MAX_BYTES
 from ...fs.rpc.peer import Peer
 from ..sessions.leases import NO_SESSION
-from ..state.entries import NameTerm
+from ..state.entries import EndSession, NameTerm
 from ..state.keys import NUMBER_MAX
 from ..state.read_requests import Answer
 from ..state.records import SessionRecord
@@ -92,8 +92,8 @@ class ClientAdministration:
             )
         return Answer(FileClients(clients, end=len(found) <= CLIENTS_LISTED_MAX))
 
-    def evict(self, request: EvictClient) -> Answer:
-        """Answer an ``EvictClient``."""
+    async def evict(self, request: EvictClient) -> Answer:
+        """Answer an ``EvictClient``. A silent session has ended before the reply."""
         session = request.session
         record = self._leader.state.tables.sessions.holder(session)
         if record is not None:
@@ -108,6 +108,8 @@ class ClientAdministration:
             self._leader.sessions.silence.exclude(session)
             if peer := self._leader.connections.peer_of(session):
                 peer.close(_sentence(session))
+            if session in self._leader.state.tables.sessions.silent:
+                await self._leader.driver.perform(EndSession(session, expired=True))
         return Answer(Done())
 
     def check_not_evicted(self, peer: Peer, session: int) -> None:
@@ -161,7 +163,7 @@ class ClientAdministration:
             ending=is_ending,
             lease_left_ms=0 if is_ending else max(0, SILENT_SESSION_MS - silent_ms),
             silent=True,
-            held_bytes=sum(one.stored_bytes for one in sessions.silence.held_files(session)),
+            held_bytes=sessions.silence.held.sums().bytes_by_session.get(session, 0),
         )
 
 

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from ...fs.attributes import Kind
 from ...fs.messages.health import NOTICE
 from ...fs.messages.meta import GetSpace, Space, Status
+from ...fs.messages.quotas import Owner, OwnerKind
 from ...fs.messages.volumes import Volume
 from ...fs.process.quantities import format_size
 from ..sessions.coherence import Answered
@@ -12,10 +13,12 @@ from ..state.quota_reads import free_bytes_of_owners, owner_notes
 from ..state.read_requests import Answer
 from ..state.snapshot_reads import live_inode_for
 from ..state.snapshots.held_space import TOTAL
+from ..state.tables.inode import Inode
 from . import chunkservers
 from .health.checks import alerts
 from .leader import Leader
 from .server_list import all_servers
+from .trash_purger import is_full
 
 QUOTA_NEARLY_USED = 0.95
 
@@ -34,7 +37,8 @@ async def _space_when_known(leader: Leader, request: GetSpace) -> Answer:
 
 
 def space(leader: Leader, request: GetSpace) -> Space:
-    """The free space. It includes what the trash and the pins of backups give up on demand."""
+    """The free space. It includes what the trash, the pins of backups and silent sessions give up
+    on demand."""
     tables, trash = leader.state.tables, leader.state.tables.trash
     number = live_inode_for(leader.state, request.inode)
     volume = tables.volumes.without_trash(leader.state.volume_of(number))
@@ -42,29 +46,42 @@ def space(leader: Leader, request: GetSpace) -> Space:
     servers = leader.chunks.servers.all()
     total_bytes = sum(server.total_bytes for server in servers) // replica_count
     free_bytes = sum(server.free_bytes for server in servers if server.connected) // replica_count
-    free_bytes = min(total_bytes, free_bytes + trash.stored_bytes() + tables.pins.held_bytes)
+    held = leader.sessions.silence.held.sums()
+    in_volume = held.of(Owner(volume.root, OwnerKind.VOLUME, 0))
+    spare_bytes = trash.stored_bytes() + tables.pins.held_bytes + held.stored_bytes
+    free_bytes = min(total_bytes, free_bytes + spare_bytes)
     free_inodes, by_quota = -1, False
     if volume.bytes_max and not request.without_quotas:
         total_bytes = volume.bytes_max
-        left_bytes = max(0, total_bytes - volume.stored_bytes)
+        left_bytes = max(0, total_bytes - volume.stored_bytes + in_volume.stored_bytes)
         by_quota = left_bytes <= free_bytes
         free_bytes = min(free_bytes, left_bytes)
     if tables.quotas.limits_in(volume.root) and not request.without_quotas:
         inode = tables.inodes.require(number)
         if inode.kind is not Kind.FILE:
             by_quota = True
-        elif (left := free_bytes_of_owners(tables, inode)) is not None and left <= free_bytes:
+        elif (
+            left := free_bytes_of_owners(tables, inode, held.of)
+        ) is not None and left <= free_bytes:
             free_bytes, by_quota = left, True
+    inodes = volume.inodes - in_volume.inodes
     if volume.inodes_max:
-        free_inodes = max(0, volume.inodes_max - volume.inodes)
+        free_inodes = max(0, volume.inodes_max - inodes)
     grows_soon = request.was_refused and _makes_space(leader)
-    return Space(total_bytes, free_bytes, volume.inodes, free_inodes, by_quota, grows_soon)
+    return Space(total_bytes, free_bytes, inodes, free_inodes, by_quota, grows_soon)
 
 
 def _makes_space(leader: Leader) -> bool:
     """Whether full disks are about to have space. The trash gives it up before silent sessions."""
-    is_full = leader.trash.is_disk_full
-    return leader.trash.frees_space or (is_full() and leader.sessions.silence.release_disk_space())
+    state, full = leader.state, [*filter(is_full, leader.chunks.servers.up())]
+
+    def helps(inode: Inode) -> bool:
+        return any(
+            any(handle in server.replicas for server in full) and not state.is_in_snapshot(handle)
+            for handle in state.handles_of(inode.number)
+        )
+
+    return leader.trash.frees_space or leader.sessions.silence.release_disk_space(helps)
 
 
 def status(leader: Leader, *, limited: bool) -> Status:

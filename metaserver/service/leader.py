@@ -169,6 +169,7 @@ class Leader:
         for effect in effects:
             if isinstance(effect, Orphaned):
                 self.sessions.orphans.orphaned(effect.inode)
+                self.sessions.silence.held.orphaned(effect.inode)
             elif isinstance(effect, ChunksDropped):
                 self.chunks.delete(effect.handles)
             elif isinstance(effect, ChunksDoubted):
@@ -178,6 +179,7 @@ class Leader:
                 self.chunks.truncations.examine(effect.handle, self.state.chunk(effect.handle))
             elif isinstance(effect, AccessChanged):
                 self.capabilities.access_changed()
+                self.sessions.silence.access_changed()
             elif isinstance(effect, ChunkserversChanged):
                 self.chunks.servers_changed()
             elif isinstance(effect, FeedGrown):

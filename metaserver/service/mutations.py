@@ -31,7 +31,8 @@ from ..sessions.coherence import Coherence, PendingChange
 from ..sessions.orphan_reaper import REAP_TIMEOUT_MS
 from ..sessions.session_manager import SessionManager
 from ..state.machine import State
-from ..state.tables.quotas import ReservedError
+from ..state.operations.reintegrate import foreseen_errors
+from ..state.tables.quotas import QuotaError, ReservedError
 from .snapshot_schedule import SnapshotScheduler
 from .validation import check_files, for_log, validate
 from .volume_removal import VolumeRemover
@@ -225,18 +226,30 @@ class Mutations:
         except ReservedError as error:
             raise self._budgets.recall_budgets(error) from None
         except TideError as error:
-            if error.code is Code.OVER_QUOTA and self._may_fit_soon(mutation, request):
+            if error.code is Code.OVER_QUOTA and (
+                self._may_fit_soon(mutation) or self._makes_space(error)
+            ):
                 raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS) from None
             raise
         check_files(self._state, request)
 
-    def _may_fit_soon(self, mutation: Mutation, request: Change[Any]) -> bool:
+    def _makes_space(self, error: TideError) -> bool:
+        """Whether silent sessions give up the space for a change that exceeds a quota."""
+        return isinstance(error, QuotaError) and self._sessions.silence.release_excess(error)
+
+    def _make_space_for_batch(self, session: int, batch: Reintegrate, payload: Buffer) -> None:
+        """Raise BUSY while silent sessions give up space for a batch that no budget covers, because
+        its reply is final."""
+        tables, silence = self._state.tables, self._sessions.silence
+        log = tables.write_back_logs.get(batch.log) if silence.held.is_under_quota() else None
+        if log is not None and (batch.guards is not None or log.session != session):
+            for error in foreseen_errors(tables, batch, payload, session):
+                if self._makes_space(error):
+                    raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS)
+
+    def _may_fit_soon(self, mutation: Mutation) -> bool:
         """Whether recently deleted files are about to release space, which a local file system does
         immediately. A mutation waits for that only once, and briefly."""
-        inode = getattr(request, "parent", 0) or getattr(request, "inode", 0)
-        owners = getattr(request, "uid", None), getattr(request, "gid", None)
-        if self._sessions.silence.release_quota(inode, *owners):
-            return True
         now_ns, slot = self._clock.now_ns(), (mutation.session, mutation.slot)
         sequence, since_ns = self._over_quota.get(slot, (0, 0))
         if sequence != mutation.sequence:
@@ -252,6 +265,10 @@ class Mutations:
             self._coherence.end(in_flight.pending)
             if isinstance(outcome, ReservedError):
                 outcome = self._budgets.recall_budgets(outcome)
+            elif isinstance(outcome, QuotaError) and self._state.tables.sessions.silent:
+                if self._makes_space(outcome):
+                    outcome = TideError(Code.BUSY, outcome.detail, delay_ms=BUSY_DELAY_MS)
+                self._remember(mutation, outcome)
             if isinstance(outcome, TideError):
                 if index == 0:
                     self._remember(mutation, outcome)
@@ -263,6 +280,7 @@ class Mutations:
             in_flight.answer(outcome)
 
         if isinstance(request, Reintegrate):
+            self._make_space_for_batch(mutation.session, request, payload)
             created = [
                 one.inode for one in request.changes if isinstance(one.request, CREATING_CHANGES)
             ]

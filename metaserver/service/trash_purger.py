@@ -21,6 +21,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.snapshots import SetTrash
 from ...fs.ports.clock import Clock
 from ..chunks.chunk_manager import ChunkManager
+from ..chunks.locations import Chunkserver
 from ..replication.driver import Driver
 from ..state.entries import EmptyBin, EndPins, Noop, PurgeHour
 from ..state.machine import State
@@ -35,7 +36,7 @@ from ..state.versions import PROTOCOL_2_FIELDS, SNAPSHOTS
 
 POLL_S = 1
 TICK_S = 60
-"""The longest time without an entry in the log while the trash is not empty."""
+"""The longest time without an entry in the log while the trash or a silent session ages."""
 SETTLES_S = 5
 """The time until chunkservers have reported the space that a purge has freed."""
 SAMPLED_EVERY = 100
@@ -97,7 +98,7 @@ class TrashPurger:
 
     async def _end_pins(self) -> None:
         live = self._state.tables.pins.live
-        if live and self._has_data() and self.is_disk_full() and not self._is_purging():
+        if live and self._has_data() and self._is_disk_full() and not self._is_purging():
             await self._driver.perform(EndPins(live[-1].index, FOR_SPACE))
             self._purged_s = trio.current_time()
         elif live and self._state.totals.time_ns - live[0].created_ns >= self._pin_ns:
@@ -112,7 +113,8 @@ class TrashPurger:
                 await self._set_default()
                 await self._end_pins()
                 oldest = self._oldest()
-                if (oldest or self._has_data()) and self._is_idle():
+                is_ageing = oldest or self._has_data() or self._state.tables.sessions.silent
+                if is_ageing and self._is_idle():
                     await self._driver.perform(Noop())
                 for one, reason in self._due(oldest):
                     volumes = self._state.tables.volumes
@@ -137,7 +139,7 @@ class TrashPurger:
             isinstance(purge, PurgeHour)
             and self._state.totals.version >= PROTOCOL_2_FIELDS
             and 2 * oldest.age_ns < (tables.trash.retention_s(oldest.volume) or 0) * 10**9
-            and (self._is_over_quota(oldest.volume) or self.is_disk_full())
+            and (self._is_over_quota(oldest.volume) or self._is_disk_full())
         ):
             await self._driver.perform(purge)
             return
@@ -189,7 +191,7 @@ class TrashPurger:
         for one in oldest:
             if self._is_over_quota(one.volume):
                 due[one] = "is purged early: it does not fit into the quota"
-        if self.is_disk_full():
+        if self._is_disk_full():
             largest = max(oldest, key=lambda one: trash.of(one.volume).stored_bytes)
             due[largest] = "is purged early: a disk is nearly full"
         fullest = max(oldest, key=lambda one: trash.of(one.volume).inodes)
@@ -219,18 +221,22 @@ class TrashPurger:
             or (trash.inodes and 0 < volume.inodes_max < volume.inodes)
         )
 
-    def is_disk_full(self) -> bool:
+    def _is_disk_full(self) -> bool:
         """Whether a chunkserver's disk is full, or this member's disk, which stores the small
         files."""
         space = None if self._driver.space is None else self._driver.space.space()
         if space is not None and space.spare_bytes < space.reserve_bytes:
             return True
-        return any(
-            server.free_bytes * FREE_PARTS < server.total_bytes
-            or not server.candidate.has_space
-            or server.is_short_of_space
-            for server in self._chunks.servers.up()
-        )
+        return any(map(is_full, self._chunks.servers.up()))
+
+
+def is_full(server: Chunkserver) -> bool:
+    """Whether a chunkserver needs the space that can be given up on demand."""
+    return (
+        server.free_bytes * FREE_PARTS < server.total_bytes
+        or not server.candidate.has_space
+        or server.is_short_of_space
+    )
 
 
 # --- trash shares --------------------------------------------------------------------------------

@@ -90,6 +90,10 @@ class OrphanReaper:
             return False
         return True
 
+    def is_upload(self, inode: int) -> bool:
+        """Whether an inode is a staging file that is retained for any machine."""
+        return self._uploads.machine_of(inode) is not None
+
     def is_retained_for(self, machine: int, inode: int) -> bool:
         """Whether an inode is a staging file that is retained for this machine."""
         return self._uploads.machine_of(inode) == machine

@@ -45,9 +45,9 @@ class SessionManager:
             state.sessions(), state.sessions_with_logs(), self.leases, state.totals.next_inode
         )
         self.open_files = OpenFiles(self.grace_period)
-        self.silence = Silence(state, driver, self.open_files, clock.now_ns)
         self.session_leases = self._new_session_leases(lease_ms)
         self.orphans = OrphanReaper(state, driver, self.open_files, self.leases, clock.now_ns)
+        self.silence = Silence(state, driver, self.open_files, self.orphans, clock.now_ns)
         self.internal_errors: dict[int, InternalErrors | None] = {}
         """By session, what its last KeepAlive has reported."""
         self._leases_changed = trio.Event()
@@ -81,7 +81,8 @@ class SessionManager:
     def opened(self, session: int) -> None:
         """Record that the client has opened the session, perhaps in a retry, and has nothing to
         reclaim."""
-        self.renew(session)
+        if self._state.session(session) is not None:  # the next entry may have ended it
+            self.renew(session)
         self.grace_period.reclaimed(session)
         self.orphans.sweep()
 

@@ -4,7 +4,7 @@ See `docs/design/outages.md`. The open files of a silent session stay in ``OpenF
 """
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
 from itertools import islice
 
 import trio
@@ -15,12 +15,17 @@ from ..replication.driver import Driver
 from ..state.entries import EndSession, SilenceSession
 from ..state.machine import State
 from ..state.tables.inode import Inode
+from ..state.tables.quotas import QuotaError
 from ..state.versions import SILENT_SESSIONS
+from .held_files import HeldFile, HeldFiles, HeldSums
 from .open_files import OpenFiles
+from .orphan_reaper import OrphanReaper
 
 POLL_S = 1.0
 FREED_WITHIN_MS = 5_000
 """How long the chunkservers may take to delete a file, and to report the space."""
+ASSUMED_OPEN_MAX = 250_000
+"""The most files that are assumed open in all the sessions that miss one failover together."""
 _MS = 10**6
 
 log = logging.getLogger(__name__)
@@ -30,7 +35,12 @@ class Silence:
     """The silent sessions under one leader. ``now_ns`` is the leader's clock."""
 
     def __init__(
-        self, state: State, driver: Driver, open_files: OpenFiles, now_ns: Callable[[], int]
+        self,
+        state: State,
+        driver: Driver,
+        open_files: OpenFiles,
+        orphans: OrphanReaper,
+        now_ns: Callable[[], int],
     ) -> None:
         self._state = state
         self._driver = driver
@@ -38,6 +48,10 @@ class Silence:
         self._now_ns = now_ns
         self._since_ns: dict[int, int] = {}
         """When each session fell silent, the earliest first."""
+        self.held = HeldFiles(state, open_files, self._since_ns, orphans.is_upload, now_ns)
+        self._orphans = orphans
+        self._first_new_inode = state.totals.next_inode
+        self._assumed_max = ASSUMED_OPEN_MAX // max(1, len(state.sessions()))
         self._excluded: set[int] = set()
         self._ending: dict[int, str] = {}
         """The sessions to end now, each with the reason."""
@@ -63,9 +77,12 @@ class Silence:
         """The entry for the end of a session lease. ``has_resumed``: its open files are known."""
         if not self.applies_to(session):
             return EndSession(session, expired=True)
+        # A locked file is open, even if its client has opened it under a lease.
+        opened = {*self._open_files.of(session), *self._state.tables.locks.inodes_of(session)}
+        inodes = sorted(opened, key=lambda one: (not self._state.is_orphan(one), one))
         if not has_resumed:
-            return SilenceSession(session, [*islice(self._state.orphans(), SILENT_OPEN_FILES_MAX)])
-        inodes = sorted(self._open_files.of(session), key=self._state.is_orphan, reverse=True)
+            orphans = islice(self._state.tables.inodes.orphans(), self._assumed_max)
+            inodes += [one for one in orphans if one < self._first_new_inode and one not in opened]
         return SilenceSession(session, inodes[:SILENT_OPEN_FILES_MAX])
 
     # --- effects
@@ -77,11 +94,24 @@ class Silence:
             self._open_files.open(session, inode)
         if session in self._excluded:
             self.exclude(session)
+        self.held.examine(self._open_files.of(session))
+        self._check_access(session)
         self._work.set()
+
+    def access_changed(self) -> None:
+        """End the silent sessions of limited machines that have lost their access."""
+        for session in self._since_ns:
+            self._check_access(session)
+
+    def _check_access(self, session: int) -> None:
+        machine = self._state.tables.sessions.machine(session)
+        if machine and self._state.access(machine) is None:
+            self._end(session, "its machine has no access any more")
 
     def ended(self, session: int) -> None:
         """Forget a session that is neither live nor silent."""
-        self._since_ns.pop(session, None)
+        if self._since_ns.pop(session, None) is not None:
+            self.held.examine(self._open_files.of(session))
         self._ending.pop(session, None)
         self._excluded.discard(session)
 
@@ -94,44 +124,59 @@ class Silence:
     def is_ending(self, session: int) -> bool:
         return session in self._ending
 
-    def held_files(self, session: int) -> Iterator[Inode]:
-        """The files without a name that a session has open."""
-        orphans = filter(self._state.is_orphan, self._open_files.of(session))
-        return filter(None, map(self._state.tables.inodes.get, orphans))
-
-    def _release(self, helps: Callable[[Inode], bool]) -> bool:
-        """End the oldest session that holds a file whose deletion ``helps``, and that no live
-        session has open. Return whether there is one."""
-        for session in self._since_ns:
-            for inode in filter(helps, self.held_files(session)):
-                if all(one in self._since_ns for one in self._open_files.holders(inode.number)):
-                    self._end(session, "the space of its deleted files is needed")
-                    return True
-        return False
-
-    def release_disk_space(self) -> bool:
-        """Release space for a write that full disks have refused. Return whether more space is
-        about to be free."""
-        if self._now_ns() >= self._freed_by_ns and self._release(lambda one: one.stored_bytes > 0):
-            self._freed_by_ns = self._now_ns() + FREED_WITHIN_MS * _MS
+    def release_disk_space(self, helps: Callable[[Inode], bool]) -> bool:
+        """Release a file whose deletion ``helps`` a write that full disks have refused. Return
+        whether more space is about to be free."""
+        if self._now_ns() >= self._freed_by_ns:
+            files = self._oldest_first(self.held.all())
+            if (file := next((one for one in files if helps(one.inode)), None)) is not None:
+                self._release(file)
+                self._freed_by_ns = self._now_ns() + FREED_WITHIN_MS * _MS
         return self._now_ns() < self._freed_by_ns
 
-    def release_quota(self, number: int, uid: int | None = None, gid: int | None = None) -> bool:
-        """Release space for an inode that has exceeded a quota. ``uid`` and ``gid``: of the
-        file that is to be created in it, or its new owners."""
-        tables = self._state.tables
-        wanted = tables.inodes.get(number)
-        if wanted is None:
+    def release_quota(self, inode: int) -> bool:
+        """``release_excess`` for a file that is about to grow."""
+        try:
+            self._state.check_space(inode)
+        except QuotaError as error:
+            return self.release_excess(error)
+        return True
+
+    def release_excess(self, error: QuotaError) -> bool:
+        """Release held files until a refused change fits all its quotas, or none if it cannot fit.
+        Return whether it is about to fit."""
+
+        def suffice(sums: HeldSums) -> bool:
+            return all(max(over.minus(sums.of(one))) <= 0 for one, over in error.excess.items())
+
+        if not (suffice(self.held.sums()) or self._orphans.frees_space):
             return False
-        volume = tables.volumes.get(wanted.volume)
-        uid, gid = wanted.uid if uid is None else uid, wanted.gid if gid is None else gid
+        is_trashed = self._state.tables.inodes.is_trashed  # the trash is charged to no quota
+        files = [one for one in self.held.all() if not is_trashed(one.inode.number)]
+        if not suffice(HeldSums(files)):
+            return False
+        for owner, excess in error.excess.items():
+            left = excess
+            for file in self._oldest_first(one for one in files if owner in one.owners):
+                if any(min(amounts) > 0 for amounts in zip(left, file.used, strict=True)):
+                    self._release(file)
+                    left = left.minus(file.used)
+        return True
 
-        def shares_quota(held: Inode) -> bool:
-            return held.volume == wanted.volume and bool(
-                volume.bytes_max or volume.inodes_max or held.uid == uid or held.gid == gid
-            )
+    def _oldest_first(self, files: Iterable[HeldFile]) -> list[HeldFile]:
+        """Sort files by the newest session that must end. Files that need no more come first."""
 
-        return self._release(shares_quota)
+        def since_ns(file: HeldFile) -> list[int]:
+            remaining = (one for one in file.sessions if one not in self._ending)
+            return sorted((self._since_ns[one] for one in remaining), reverse=True)
+
+        return sorted(files, key=since_ns)
+
+    def _release(self, file: HeldFile) -> None:
+        """During the grace period a missing session may have the file open, so the request only
+        waits."""
+        for session in file.sessions if self._open_files.settled else ():
+            self._end(session, "the space of its deleted files is needed")
 
     def _end(self, session: int, reason: str) -> None:
         if session not in self._ending:

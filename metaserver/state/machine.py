@@ -22,7 +22,7 @@ from .operations.registry import decide, logged_request
 from .queries import Queries
 from .records import SlotRecord
 from .tables.catalog import Tables
-from .tables.quotas import ReservedError
+from .tables.quotas import QuotaError, ReservedError
 from .tables.sessions import cacheable
 from .versions import CHANGE_FEEDS
 
@@ -42,7 +42,7 @@ class State(Queries):
         """Apply the next entry. Its index must follow the applied index.
 
         An error in a request is returned as the reply, never raised. It changes only the slot, so a
-        retransmission gets the same error, unless that is a ``ReservedError``.
+        retransmission gets the same error, except as ``ReservedError`` and ``QuotaError`` state.
         """
         totals = self.tables.totals
         assert entry.index == totals.applied_index + 1, (entry.index, totals.applied_index)
@@ -91,7 +91,7 @@ class State(Queries):
         except TideError as error:
             return error
         reply = self._execute(entry, effects)
-        if isinstance(reply, ReservedError):
+        if isinstance(reply, ReservedError) or (isinstance(reply, QuotaError) and sessions.silent):
             return reply
         answer = cacheable(reply, self.tables.totals.version)
         sessions.remember(entry.session, entry.slot, entry.sequence, entry.method, answer)

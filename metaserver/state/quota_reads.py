@@ -1,11 +1,11 @@
 """Read requests about quotas. Pure."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.leases import Scope
-from ...fs.messages.quotas import ListQuotas, Owner, Quota, Quotas, charged_owners
+from ...fs.messages.quotas import ListQuotas, Owner, Quota, Quotas, Used, charged_owners
 from ...fs.process.quantities import format_size
 from .keys import NUMBER_MAX
 from .tables.catalog import Tables, check_migrated
@@ -52,12 +52,15 @@ def scope_of(tables: Tables, inode: int) -> Scope:
     return Scope(volume, tables.quotas.kinds_in(volume))
 
 
-def free_bytes_of_owners(tables: Tables, inode: Inode) -> int | None:
-    """How much the quotas of its user and its group let a file grow; None: they set no limit."""
+def free_bytes_of_owners(
+    tables: Tables, inode: Inode, spare: Callable[[Owner], Used]
+) -> int | None:
+    """How much the quotas of its user and its group let a file grow; None: they set no limit.
+    ``spare`` returns the usage that is given up on demand."""
     quotas = tables.quotas
     _, *owners = charged_owners(inode.volume, inode.uid, inode.gid)
     free = [
-        max(0, bytes_max - quotas.used(owner).stored_bytes)
+        max(0, bytes_max - quotas.used(owner).minus(spare(owner)).stored_bytes)
         for owner in owners
         if (bytes_max := quotas.limit(owner).stored_bytes)
     ]

@@ -114,6 +114,24 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
     return perform
 
 
+def foreseen_errors(
+    tables: Tables, request: Reintegrate, payload: Buffer, session: int
+) -> list[TideError]:
+    """The errors of the changes of a new batch, if it were the next entry. Changes nothing."""
+    log, totals = tables.write_back_logs.get(request.log), tables.totals
+    if log is None or request.batch != log.batch + 1:
+        return []
+    if not all(_holds(tables, guard) for guard in request.guards or ()):
+        return []
+    _check(log, request, payload)
+    scratch, todo = Tables(Overlay(tables.kv)), [(one, one.request) for one in request.changes]
+    index, wall_ns = totals.applied_index + 1, totals.wall_ns
+    context = Context(index, wall_ns, [], 0, totals.time_ns, wall_ns, session)
+    with scratch.quotas.drawing_on(log.session):
+        errors, _ = _apply_batch(scratch, copy(log), todo, request, memoryview(payload), context)
+    return [error for _, error in (errors if request.guards is None else errors[:1])]
+
+
 def _check(log: WriteBackLogRecord, request: Reintegrate, payload: Buffer) -> None:
     if request.batch != log.batch + 1:
         raise TideError(

@@ -116,6 +116,18 @@ class ReservedError(TideError):
         self.owners = owners
 
 
+class QuotaError(TideError):
+    """A change exceeds quotas. ``excess``: by how much, for each owner whose quota it exceeds.
+
+    While sessions are silent, this error is not stored in the reply cache: the leader may free
+    their space, and let the client repeat the request.
+    """
+
+    def __init__(self, excess: Mapping[Owner, Used], detail: str) -> None:
+        super().__init__(Code.OVER_QUOTA, detail)
+        self.excess = excess
+
+
 class Credit(NamedTuple):
     """Usage that a change releases from a user and a group."""
 
@@ -219,17 +231,33 @@ class Quotas:
     ) -> None:
         """Check that the volume, the user and the group may use these additional amounts.
 
-        OVER_QUOTA, as a ReservedError if sessions have budgets for that owner. NO_ENTRY for new
+        A QuotaError, or a ReservedError if sessions have budgets for that owner. NO_ENTRY for new
         inodes in a removed volume. A change that adds nothing is never refused, even if the usage
         exceeds a quota.
         """
         credited = () if credit is None else charged_owners(volume, credit.uid, credit.gid)
+        needs = {}
         for owner in charged_owners(volume, uid, gid):
             needed = Used(stored_bytes, inodes)
             if credit is not None and owner in credited:
                 needed = needed.minus(credit.amount)
             if max(needed) > 0:
+                needs[owner] = needed
+        try:
+            for owner, needed in needs.items():
                 self._check(owner, needed)
+        except TideError as error:
+            if error.code is not Code.OVER_QUOTA or isinstance(error, ReservedError):
+                raise
+            raise QuotaError(dict(self._excess(needs)), error.detail) from None
+
+    def _excess(self, needs: Mapping[Owner, Used]) -> Iterator[tuple[Owner, Used]]:
+        for owner, needed in needs.items():
+            used, limit = self.used(owner), self.limit(owner)
+            in_bytes, in_inodes = _exceeded(used, needed, limit)
+            over = used.plus(needed).minus(limit)
+            if in_bytes or in_inodes:
+                yield owner, Used(in_bytes * over.stored_bytes, in_inodes * over.inodes)
 
     def check_unreserved(self, volume: int) -> None:
         """Raise ReservedError while a session has a budget in the volume: no limit may change

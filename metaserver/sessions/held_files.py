@@ -1,0 +1,105 @@
+"""Tracks the deleted files that exist only because silent sessions have them open."""
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import NamedTuple
+
+from ...fs.messages.quotas import Owner, Used, charged_owners
+from ..state.machine import State
+from ..state.tables.inode import Inode
+from .open_files import OpenFiles
+
+SUMS_TTL_NS = 10**9
+"""How long the sums may miss that a live session has opened or closed such a file."""
+
+
+class HeldFile(NamedTuple):
+    """A file that is deleted when these silent sessions have ended. There may be none left."""
+
+    inode: Inode
+    sessions: list[int]
+
+    @property
+    def owners(self) -> tuple[Owner, ...]:
+        return charged_owners(self.inode.volume, self.inode.uid, self.inode.gid)
+
+    @property
+    def used(self) -> Used:
+        return Used(self.inode.stored_bytes, 1)
+
+
+class HeldSums:
+    """The usage of held files. A file of several sessions counts for each."""
+
+    def __init__(self, files: Iterable[HeldFile]) -> None:
+        self.stored_bytes = 0
+        self.by_owner: dict[Owner, Used] = defaultdict(Used)
+        self.bytes_by_session: dict[int, int] = defaultdict(int)
+        for file in files:
+            self.stored_bytes += file.inode.stored_bytes
+            for owner in file.owners:
+                self.by_owner[owner] = self.by_owner[owner].plus(file.used)
+            for session in file.sessions:
+                self.bytes_by_session[session] += file.inode.stored_bytes
+
+    def of(self, owner: Owner) -> Used:
+        return self.by_owner.get(owner, Used())
+
+
+class HeldFiles:
+    """The held files under one leader. ``silent`` is a live view of the silent sessions.
+    ``is_upload`` tests whether a file is retained without any session."""
+
+    def __init__(
+        self,
+        state: State,
+        open_files: OpenFiles,
+        silent: Collection[int],
+        is_upload: Callable[[int], bool],
+        now_ns: Callable[[], int],
+    ) -> None:
+        self._state = state
+        self._open_files = open_files
+        self._silent = silent
+        self._is_upload = is_upload
+        self._now_ns = now_ns
+        self._orphans: set[int] = set()
+        """The orphans that a silent session has or had open."""
+        self._sums: HeldSums | None = None
+        self._summed_ns = 0
+        self._has_released = False
+
+    def examine(self, inodes: Iterable[int]) -> None:
+        """Examine the open files of a session whose silence begins or ends."""
+        self._orphans.update(filter(self._state.is_orphan, {*inodes} - self._orphans))
+        self._sums = None
+
+    def orphaned(self, inode: int) -> None:
+        """Handle an inode that has just lost its last name."""
+        if self._silent and any(one in self._silent for one in self._open_files.holders(inode)):
+            self.examine([inode])
+
+    def all(self) -> Iterator[HeldFile]:
+        """The held files at this moment, by number."""
+        self._orphans = {*filter(self._state.is_orphan, self._orphans)}
+        for number in sorted(self._orphans):
+            sessions = self._open_files.holders(number)
+            if all(one in self._silent for one in sessions) and not self._is_upload(number):
+                yield HeldFile(self._state.tables.inodes.require(number), sessions)
+
+    def is_under_quota(self) -> bool:
+        """Whether a held file, or one that was just released, may count against a quota."""
+        volumes = {owner.volume for owner in self.sums().by_owner}
+        tables = self._state.tables
+        return self._has_released or any(
+            tables.volumes.exists(one) and tables.quotas.kinds_in(one) for one in volumes
+        )
+
+    def sums(self) -> HeldSums:
+        """The usage of the files that still have a session. Cached, because statfs(2) needs it."""
+        if self._sums is None or self._now_ns() - self._summed_ns >= SUMS_TTL_NS:
+            files = list(self.all())
+            self._sums = HeldSums(one for one in files if one.sessions)
+            self._has_released = not all(one.sessions for one in files)
+            self._summed_ns = self._now_ns()
+        return self._sums
