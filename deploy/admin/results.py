@@ -197,8 +197,10 @@ class ClientSession:
 
     ``access``: the name that `tidefs access add` gave its machine, if any. ``address`` is empty
     while it has no connection. ``caches``: it accepts leases. ``locks``: held and waiting ones.
-    ``ending``: it is evicted, and ends within ``lease_left_ms``. ``state``: connected, disconnected
-    or ending.
+    ``ending``: it is evicted, and ends within ``lease_left_ms``. ``state``: connected,
+    disconnected, silent or ending. ``silent``: its session lease has ended, and it is retained for
+    up to ``lease_left_ms``. ``held_bytes``: the data of its deleted files that only silent sessions
+    have open.
     """
 
     session: int
@@ -215,6 +217,8 @@ class ClientSession:
     ending: bool
     lease_left_ms: int
     state: str
+    silent: bool = False
+    held_bytes: int = 0
 
 
 @dataclass(frozen=True)
@@ -225,7 +229,8 @@ class Lock:
     ``end`` is exclusive; None: the lock extends to any future end of the file. ``state``: held or
     waiting. ``pid`` is the process on ``host`` that requested the lock. ``token`` is the fencing
     token for writes (docs/reference/locks.md). It is 0 while the request waits; ``position`` is
-    then the position in the file's wait queue, counted from 1.
+    then the position in the file's wait queue, counted from 1. ``silent``: its session is silent,
+    so a conflicting request revokes the lock.
     """
 
     paths: tuple[str, ...]
@@ -241,6 +246,7 @@ class Lock:
     session: int
     owner: int
     token: int
+    silent: bool = False
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import click
 
-from ...fs.process.quantities import in_largest_unit
+from ...fs.process.quantities import format_size, in_largest_unit
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.client_sessions import LOSS
@@ -14,7 +14,7 @@ from ..api.admin.commands import without_session
 from ..console import confirm, count, echo, on_one_line, table
 from .common import as_json_fields, json_option, print_json, source_argument
 
-HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN"
+HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN HELD"
 
 
 @click.group(help=f"List the clients of a cluster, or evict one.\n\nSOURCE is {HELP}.")
@@ -27,6 +27,8 @@ def clients() -> None:
 @json_option
 def list_all(source: str, as_json: bool) -> None:
     """List the client sessions with their numbers of leases, locks and open files.
+
+    HELD is the space of the deleted files that a silent session retains.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
     """
@@ -91,6 +93,7 @@ def _row(one: ClientSession) -> list[str]:
         str(one.leases) if one.caches else "-",
         str(one.locks),
         str(one.open_files),
+        format_size(one.held_bytes) if one.silent else "-",
     ]
 
 

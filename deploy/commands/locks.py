@@ -62,12 +62,13 @@ def _lines(reports: list[Lock]) -> list[str]:
 
 
 def _row(one: Lock) -> list[str]:
+    state = "held, silent" if one.silent else one.state
     return [
         " = ".join(one.paths) or f"inode {one.inode}",
         one.kind,
         one.mode,
         _bytes(one),
-        f"waiting, position {one.position}" if one.position else one.state,
+        f"waiting, position {one.position}" if one.position else state,
         str(one.token) if one.token else "-",
         one.host,
         str(one.pid),

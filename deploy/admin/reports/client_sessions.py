@@ -42,8 +42,8 @@ async def list_file_clients(leader: RequestSender, inode: int, name: bytes) -> l
 
 
 def _session(one: clients.ClientSession) -> ClientSession:
-    state = "ending" if one.ending else "connected" if one.address else "disconnected"
-    return ClientSession(**msgspec.structs.asdict(one), state=state)
+    state = "silent" if one.silent else "connected" if one.address else "disconnected"
+    return ClientSession(**msgspec.structs.asdict(one), state="ending" if one.ending else state)
 
 
 def sessions_named(sessions: Sequence[ClientSession], selector: str) -> list[ClientSession]:
@@ -82,14 +82,19 @@ async def evict_sessions(
     ``on_wait`` is called once if a client does not confirm, with the longest wait in seconds.
     """
     began, has_reported = trio.current_time(), False
+    asked: set[int] = set()
     while True:
         left = [one for one in await list_sessions(leader) if one.session in sessions]
         if not left:
             return
         for one in left:
-            if not one.ending:
+            # A session that is ending for another reason would become silent.
+            if not one.ending or one.session not in asked:
+                asked.add(one.session)
                 await leader.call(EvictClient(one.session))
-        if on_wait and not has_reported and trio.current_time() - began > PROGRESS_AFTER_MS / 1000:
+        waits_ms = [one.lease_left_ms for one in left if not one.silent]
+        is_slow = trio.current_time() - began > PROGRESS_AFTER_MS / 1000
+        if on_wait and waits_ms and is_slow and not has_reported:
             has_reported = True
-            on_wait(-(-max(one.lease_left_ms for one in left) // 1000))
+            on_wait(-(-max(waits_ms) // 1000))
         await trio.sleep(POLL_MS / 1000)

@@ -61,4 +61,5 @@ def _report(lock: Lock, paths: list[str], position: int) -> results.Lock:
         session=lock.session,
         owner=lock.owner,
         token=lock.token,
+        silent=lock.is_silent,
     )

@@ -1,7 +1,9 @@
 """`tidefs locks`: holders and waiters, by the paths of their files."""
 
 import json
+import re
 import shlex
+from contextlib import suppress
 
 import pytest
 import trio
@@ -9,19 +11,24 @@ from tidefs.deploy.admin.leader.rpc_client import ConnectionSettings, run_with_c
 from tidefs.deploy.admin.reports.locks import lock_reports
 from tidefs.deploy.exits import Exit
 from tidefs.fs.attributes import Kind
+from tidefs.fs.errors import TideError
 from tidefs.fs.limits import LOCK_END, NAMES_SCANNED_MAX
 from tidefs.fs.messages.locks import Lock, LockKind, SetLock
 from tidefs.fs.messages.meta import (
     Change,
+    Commit,
     Create,
+    GetReply,
     Link,
     MakeDirectory,
     OpenSession,
+    Patch,
     Rename,
     Unlink,
 )
 from tidefs.fs.rpc.connection import Mutation
 from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.metaserver.live import eventually
 
 pytestmark = pytest.mark.timeout(400)
 """These tests start dozens of processes, and each start takes seconds on a busy machine."""
@@ -41,16 +48,24 @@ class Session:
 
     async def open(self):
         nonce = self._host.encode().ljust(16, b"-")
-        opened = await self._client.call(self._addresses, OpenSession(nonce, self._host, 42))
+        opened = await self._client.call(
+            self._addresses, OpenSession(nonce, self._host, 42, reclaims=True)
+        )
         self.id = opened.session
         return self
 
-    async def do(self, change, slot=0):
+    async def do(self, change, slot=0, payload=()):
         assert isinstance(change, Change)
         peer = await self._client._reach(self._addresses, 10_000)
         self._sequences[slot] += 1
         mutation = Mutation(self.id, slot, self._sequences[slot])
-        return await peer.call(change, mutation=mutation)
+        return await peer.call(change, payload=payload, mutation=mutation)
+
+    async def is_silent(self):
+        """The question for a reply ends the session lease."""
+        with suppress(TideError):
+            return (await self._client.call(self._addresses, GetReply(self.id, 0, 99))).is_known
+        return False
 
     async def files(self, parent, names):
         """Create many files concurrently."""
@@ -166,6 +181,30 @@ def test_an_address_is_accepted_and_a_missing_path_is_reported(group, tidefs_com
         assert done.returncode == Exit.FAILURE
         assert path in done.stderr
         assert "Traceback" not in done.stderr
+
+
+def test_a_silent_session_is_shown_and_evicted(group, tidefs_command):
+    async def fall_silent(one, two):
+        inode = await one.file(1, b"file")
+        await one.do(
+            Commit(inode, 2048, None, [Patch(0, 2048)], [], 0, False), payload=[bytes(2048)]
+        )
+        await one.lock(inode, LockKind.WHOLE, exclusive=True)
+        await two.do(Unlink(1, b"file"))
+        await eventually(one.is_silent)
+
+    def clients(command, *arguments):
+        return tidefs_command("clients", command, group.directory, *arguments).stdout
+
+    group.run(fall_silent)
+    [held] = listed(tidefs_command, group)
+    assert (held["state"], held["silent"]) == ("held", True)
+    assert "held, silent" in tidefs_command("locks", group.directory).stdout
+    found = json.loads(clients("list", "--json"))["clients"]
+    assert [(one["silent"], one["held_bytes"]) for one in found] == [(True, 2048), (False, 0)]
+    assert re.search(r"alpha .* silent .* 2(\.0)? KiB", clients("list"))
+    assert "released 1 lock" in clients("evict", "alpha", "--yes")
+    assert listed(tidefs_command, group) == []
 
 
 def lock(inode, token, start=0, end=LOCK_END, kind=LockKind.RANGE, ticket=0):

@@ -3,12 +3,12 @@
 import { post, session } from "../lib/api.js";
 import { ask, toast } from "../lib/dialogs.js";
 import { h } from "../lib/dom.js";
-import { duration, number } from "../lib/format.js";
+import { duration, number, size } from "../lib/format.js";
 import { liveBox } from "../lib/live.js";
 import { pagedTable } from "../lib/table.js";
 import { badge, button, card, facts, heading, name, notice } from "../lib/widgets.js";
 
-const TONES = { connected: "good", disconnected: "warn", ending: "bad" };
+const TONES = { connected: "good", disconnected: "warn", silent: "warn", ending: "bad" };
 const LOSS =
   "Programs on an evicted mount lose their locks, and may lose writes that are not synced. A running mount opens a" +
   " new session. If the client does not answer, the eviction lasts until its session lease ends.";
@@ -59,6 +59,7 @@ export function show(root, parameters, signal) {
     { ...numeric("Leases", "leases"), cell: (one) => (one.caches ? number(one.leases) : "–") },
     numeric("Locks", "locks"),
     numeric("Open files", "open_files"),
+    { ...numeric("Held", "held_bytes"), cell: (one) => (one.silent ? size(one.held_bytes) : "–") },
     ...evictionColumns(),
   ];
   const nothing = "No mount or program has a session.";

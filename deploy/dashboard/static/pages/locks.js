@@ -19,13 +19,17 @@ function rangeOf({ start, end }) {
   return `${number(start)}–${number(BigInt(end) - 1n)}`;
 }
 
-const stateOf = (one) => (one.position ? badge("warn", `waiting, position ${one.position}`) : badge("good", "held"));
+function stateOf({ position, silent }) {
+  if (position) return badge("warn", `waiting, position ${position}`);
+  return silent ? badge("warn", "held, silent") : badge("good", "held");
+}
+
 const sessionOf = (one) => h("a", { href: link("clients", { filter: one.session }) }, one.session);
 
 export function show(root, parameters, signal) {
   const columns = [
     { title: "File", cell: fileOf, value: (one) => one.paths.join(" ") },
-    { title: "State", cell: stateOf, value: (one) => one.state },
+    { title: "State", cell: stateOf, value: (one) => (one.silent ? "held, silent" : one.state) },
     { title: "Lock", cell: (one) => `${one.kind}, ${one.mode}`, value: (one) => `${one.kind} ${one.mode}` },
     { title: "Bytes", cell: rangeOf },
     { title: "Process", cell: processOf, value: (one) => `${one.host} ${one.pid}` },
