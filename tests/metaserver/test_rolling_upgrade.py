@@ -9,6 +9,7 @@ import pytest
 import trio
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta, raft
+from tidefs.fs.messages.clients import ListClients
 from tidefs.metaserver.state.versions import NEWEST, PROTOCOL_2_FIELDS
 from tidefs.tests.metaserver.live import until
 from tidefs.tests.metaserver.test_group_process import SERVERS, Caller, Processes
@@ -16,6 +17,8 @@ from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
+LAST_VERSION = 4
+"""The cluster version of the last release."""
 RUN = "from tidefs.metaserver import server; server.metaserver()"
 
 
@@ -96,17 +99,34 @@ async def work(group, caller, name, version):
 
 
 async def test_members_agree_in_any_mix_with_any_leader(group, nursery):
-    await group.create(nursery, NEWEST)
+    await group.create(nursery, LAST_VERSION)
     caller = Caller(group)
-    for upgraded in SERVERS:
+    for upgraded in SERVERS[:-1]:
         await group.replace(upgraded, None)
         for leader in SERVERS:
             await group.lead(leader)
-            await work(group, caller, f"{upgraded}-{leader}", NEWEST)
+            await work(group, caller, f"{upgraded}-{leader}", LAST_VERSION)
 
+    await group.lead(1)
+    assert not await is_retained(group, caller)
     await group.replace(1, LAST_RELEASE)
     await group.lead(1)
-    await work(group, caller, "rolled back", NEWEST)
+    await work(group, caller, "rolled back", LAST_VERSION)
+
+    for upgraded in (1, SERVERS[-1]):
+        await group.replace(upgraded, None)
+    await group.reaches(NEWEST)
+    await work(group, caller, "upgraded", NEWEST)
+    assert await is_retained(group, caller)
+
+
+async def is_retained(group, caller):
+    """Whether a session that asks for it becomes silent. All members must agree."""
+    request = meta.OpenSession(os.urandom(16), "here", 1, retains_replies=True, reclaims=True)
+    session = (await group.ask(await group.leader(), request)).session
+    await caller.call(meta.GetReply(session, 0, 1))
+    await group.digests_agree()
+    return any(one.session == session for one in (await caller.call(ListClients(0, 9))).sessions)
 
 
 async def test_old_rules_apply_until_the_last_member_is_back(group, nursery):
@@ -122,8 +142,8 @@ async def test_old_rules_apply_until_the_last_member_is_back(group, nursery):
 
     group.releases[3] = None
     await group.start(3)
-    await group.reaches(NEWEST)
-    await work(group, caller, "after", NEWEST)
+    await group.reaches(LAST_VERSION)
+    await work(group, caller, "after", LAST_VERSION)
 
     with pytest.raises(AssertionError, match=r"Totals|MALFORMED|start the release"):
         await group.replace(1, "0.3")
