@@ -8,7 +8,7 @@ from tidefs.fs.codec import unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import GetReply, Position, Publish, Punch, SetAttributes, StoredReply
-from tidefs.metaserver.service.clients import get_reply
+from tidefs.metaserver.service.silent_sessions import SilentRequests
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import (
@@ -34,8 +34,10 @@ def used_session(cluster, letter=b"a", *, retains=True):
 
 def ask(cluster, session, sequence=2, machine=0):
     manager = SimpleNamespace(expire_now=lambda one: cluster.do(EndSession(one, True)))
-    leader = SimpleNamespace(state=cluster.state, sessions=manager)
-    return get_reply(leader, GetReply(session, 0, sequence), machine).message
+    manager.silence = SimpleNamespace(applies_to=lambda one: False)
+    limits = SimpleNamespace(limits=lambda peer: SimpleNamespace(number=machine))
+    leader = SimpleNamespace(state=cluster.state, driver=None, sessions=manager)
+    return SilentRequests(leader, limits).get_reply(GetReply(session, 0, sequence), None).message
 
 
 def test_a_request_counts_as_not_applied_only_after_its_session(cluster):
