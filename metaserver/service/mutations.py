@@ -241,8 +241,9 @@ class Mutations:
         """Raise BUSY while silent sessions give up space for a batch that no budget covers, because
         its reply is final."""
         tables, silence = self._state.tables, self._sessions.silence
-        log = tables.write_back_logs.get(batch.log) if silence.held.is_under_quota() else None
-        if log is not None and (batch.guards is not None or log.session != session):
+        log = tables.write_back_logs.get(batch.log) if silence.held.may_exist else None
+        is_uncovered = log is not None and (batch.guards is not None or log.session != session)
+        if is_uncovered and silence.held.is_under_quota():
             for error in foreseen_errors(tables, batch, payload, session):
                 if self._makes_space(error):
                     raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS)

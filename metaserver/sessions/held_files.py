@@ -79,6 +79,10 @@ class HeldFiles:
         if self._silent and any(one in self._silent for one in self._open_files.holders(inode)):
             self.examine([inode])
 
+    @property
+    def may_exist(self) -> bool:
+        return bool(self._orphans)
+
     def all(self) -> Iterator[HeldFile]:
         """The held files at this moment, by number."""
         self._orphans = {*filter(self._state.is_orphan, self._orphans)}
