@@ -32,6 +32,7 @@ from tidefs.metaserver.state.entries import (
 )
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
+from tidefs.metaserver.state.versions import SILENT_SESSIONS
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 
 from ..lockers import Process
@@ -82,6 +83,8 @@ def busy_log(cluster):
         two.lock(7, start % 3 == 0, start + 2, start + 6, wait=True)
     one.unlock(7, 0, 10)
     cluster.do(EndSession(one.session, True))
+    if cluster.state.totals.version < SILENT_SESSIONS:
+        return cluster.log
     two.flock(8, True)
     two.flock(9, True)
     cluster.do(SilenceSession(two.session, [7, 8]))
