@@ -107,7 +107,7 @@ WITHOUT_EVENTS = {
     *("CreateSnapshot", "RemoveSnapshot", "SetSchedule", "SetLock", "Unlock", "Withdraw"),
     *("ReserveHandles", "GrantChunk", "CutTail", "CopyOnWrite", "BeginLog", "AddWriter"),
     *("SetQuota", "ReserveBudgets", "ReleaseBudgets", "KeepFeed", "TrimFeed"),
-    *("NameTerm", "PinChunks", "EndPins"),
+    *("NameTerm", "PinChunks", "EndPins", "SilenceSession", "InheritSession", "RevokeLocks"),
     *("FormatCluster", "Noop", "StartSession", "EndSession", "SetSessionLease", "RaiseVersion"),
     *("Migrate", "PropagateSizes", "CorrectCounts", "CorrectUsage", "RaiseNumbers"),
     *("AdmitServer", "SetMembers", "DrainServers", "ForgetServers", "SetWindows"),
