@@ -2,7 +2,7 @@
 ``conditions.py`` can look for a fault that explains the error."""
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import wraps
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
@@ -18,13 +18,16 @@ Method = Callable[..., Awaitable[Any]]
 
 class Call(NamedTuple):
     """``unreported_s``: the call can report the loss of buffered changes since then. ``opened_s``:
-    when its descriptor was opened. Both are ``began_s`` where they do not apply."""
+    when its descriptor was opened. Both are ``began_s`` where they do not apply. ``inode``:
+    that of the descriptor, or 0. ``overwrites``: it is a write(2) without O_APPEND."""
 
     file: str
     host: str
     began_s: float
     unreported_s: float
     opened_s: float
+    inode: int
+    overwrites: bool
 
 
 def call_of(error: TideError) -> Call:
@@ -34,7 +37,12 @@ def call_of(error: TideError) -> Call:
 
 @contextmanager
 def calling(
-    file: str, unreported_s: float | None = None, opened_s: float | None = None
+    file: str,
+    unreported_s: float | None = None,
+    opened_s: float | None = None,
+    inode: int = 0,
+    *,
+    overwrites: bool = False,
 ) -> Iterator[None]:
     """The context of one call."""
     now_s = trio.current_time()
@@ -42,7 +50,7 @@ def calling(
         yield
     except TideError as error:
         times = (now_s if one is None else one for one in (unreported_s, opened_s))
-        error.call = Call(file, HOST.get(), now_s, *times)
+        error.call = Call(file, HOST.get(), now_s, *times, inode, overwrites)
         raise
 
 
@@ -65,12 +73,16 @@ class Reports:
             inode, self.opened_s if first_s is None else first_s
         )
 
+    def calling(self, *, overwrites: bool = False) -> AbstractContextManager[None]:
+        """The context of a call on the descriptor."""
+        return calling(self.file, self.since_s, self.opened_s, self._inode, overwrites=overwrites)
+
     @contextmanager
     def syncing(self) -> Iterator[None]:
         """The context of an fsync(2), which reports all earlier errors."""
         began_s = trio.current_time()
         try:
-            with calling(self.file, self.since_s, self.opened_s):
+            with self.calling():
                 yield
         finally:
             self.since_s = self._of_mount[self._inode] = began_s
@@ -81,7 +93,7 @@ def on_descriptor(method: Method) -> Method:
 
     @wraps(method)
     async def call(self: Any, *arguments: Any, **named: Any) -> Any:
-        with calling(self.reports.file, self.reports.since_s, self.reports.opened_s):
+        with self.reports.calling():
             return await method(self, *arguments, **named)
 
     return call

@@ -82,7 +82,6 @@ class ClientHost(Process):
         """Whether the client must reconnect before applications resume. Otherwise an application
         that repeats an in-flight operation conflicts with itself. The servers may also still apply
         that operation, because it may be waiting for other clients."""
-        self._died_at_s = 0.0
         self.lost_power = False
         """Whether the last run of the process ended in a power loss."""
         self.when_it_dies: list[Callable[[], None]] = []
@@ -133,7 +132,7 @@ class ClientHost(Process):
         if is_behind(self.cluster, self.host):
             self.cluster.trace.note("fault", f"{self.host} had not noted its last changes")
             self._is_behind = True
-        self._died_at_s, self.lost_power = trio.current_time(), machine
+        self.lost_power = machine
         super().stop(machine=machine)
         if machine:
             self._crashes += 1
@@ -168,7 +167,7 @@ class ClientHost(Process):
     async def _serve(self, vfs: FileSystem) -> None:
         self.mounted = True
         if self._is_behind:
-            await trio.sleep_until(self._died_at_s + RESTART_AFTER_S)
+            await trio.sleep_until(self.died_s + RESTART_AFTER_S)
             await catch_up(self.cluster, self.host, vfs)
             self._is_behind = False
         async with trio.open_nursery() as nursery:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import trio
 from tidefs.chunkserver.storage.chunk_format import unpack_header
+from tidefs.client.modlog.log import WriteBackLog
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CLOCK_DRIFT_PARTS
 from tidefs.fs.messages.locations import ServerAddress
@@ -75,7 +76,7 @@ class Cluster:
         self.postman = Postman()
         self.network = SimulatedNetwork(self.postman, f"{seed} network", trace, split, frames)
         self.network.weather = Weather(scatter=0.1)
-        self.conditions = Conditions()
+        self.conditions = Conditions(expiries=watch.expiries)
         self.watch = watch
         self.on_power_loss: list[Callable[[], None]] = []
         self.lives = 0
@@ -86,6 +87,8 @@ class Cluster:
         self.callers: list[Caller] = []
         self.mounts: dict[str, Client] = {}
         """The latest instance of each client that can work offline, by host."""
+        self.logs: dict[str, WriteBackLog] = {}
+        """The write-back log of the latest mount of each host."""
         self.states = self.conditions.timeline.states
         """The connectivity transitions of those clients: (time, host, new state)."""
         self.accesses: dict[str, Access] = {}
@@ -130,6 +133,7 @@ class Process:
         self.port: HostNetwork | None = None
         self.lives = 0
         self.began_s = 0.0
+        self.died_s = 0.0
         self._scope: trio.CancelScope | None = None
 
     @property
@@ -192,6 +196,7 @@ class Process:
         assert self._scope is not None
         assert self.port is not None
         self.resume()
+        self.died_s = trio.current_time()
         if machine:
             uptime_s = self.cluster.random.uniform(0, UPTIME_MAX_S)
             self.clock = SimulatedClock(self.drift, self.clock.wall_offset_s, uptime_s)

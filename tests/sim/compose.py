@@ -178,6 +178,7 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
                 nursery,
                 timeout_ms=TIMEOUT_MS,
             )
+            cluster.logs[host] = client.vfs.core.write_back._log
             if client.disconnection is not None:
                 cluster.mounts[host] = client
                 note_states(cluster, host, client.disconnection)
@@ -198,7 +199,8 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
                     await client.close()
             except TideError as error:  # the unmount reports the errors that no call has received
                 is_full = error.code in (Code.NO_SPACE, Code.OVER_QUOTA)
-                if not (is_full and cluster.conditions.excuse(error, data=True)):
+                is_excused = is_full and cluster.conditions.excuse(error, data=True)
+                if not (is_excused or cluster.conditions.reports_loss(error)):
                     raise
 
     return life

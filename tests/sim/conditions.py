@@ -5,7 +5,12 @@ from dataclasses import astuple, dataclass, field
 from math import inf
 
 import trio
-from tidefs.deploy.fstest.stress.checkers.excused import EXPIRED, LATE_ERROR, NOT_CACHED
+from tidefs.deploy.fstest.stress.checkers.excused import (
+    EXPIRED,
+    LATE_ERROR,
+    LOST_CHANGE,
+    NOT_CACHED,
+)
 from tidefs.deploy.fstest.stress.checkers.excuses import Excuse, ExcuseLedger, Scope
 from tidefs.deploy.fstest.stress.checkers.exposure import Exposure
 from tidefs.deploy.fstest.stress.model import Fault
@@ -13,7 +18,10 @@ from tidefs.fs.errors import Code, TideError
 
 from .calls import call_of
 from .excused import LACK_OF_SPACE
+from .expiries import Expiries, Session
 from .timeline import Timeline
+
+_NO_SPACE = (Code.NO_SPACE, Code.OVER_QUOTA)
 
 
 class ViolationError(AssertionError):
@@ -62,12 +70,14 @@ class Conditions:
     """Mounts can work offline, and may then lack data that only the servers have."""
 
     timeline: Timeline = field(default_factory=Timeline)
+    expiries: Expiries = field(default_factory=Expiries)
     full_disks: Periods = field(default_factory=Periods)
     quotas: Periods = field(default_factory=Periods)
     power_losses: Periods = field(default_factory=Periods)
     """Of chunkservers, until they serve again."""
     isolations: Periods = field(default_factory=Periods)
-    """Of clients, for longer than a session lease, until they have renewed a session."""
+    """Of clients, for longer than a session lease, until they have renewed a session and sent
+    their buffered changes."""
     flipped_bits: dict[tuple[str, int], float] = field(default_factory=dict)
     """When a replica was damaged, by its host and the handle of the chunk."""
 
@@ -75,6 +85,8 @@ class Conditions:
         """Whether a call may fail with this error, without effect. ``data``: the call accesses file
         data, any of which may then be missing."""
         call = call_of(error)
+        if data and self.reports_loss(error):
+            return True
         match error.code:
             case Code.NO_SPACE:
                 return self._use(LACK_OF_SPACE, error, self.full_disks.meet(call.unreported_s, inf))
@@ -90,10 +102,58 @@ class Conditions:
         return False
 
     def lost_session(self, error: TideError) -> bool:
-        """Whether the session may have ended during the call, or while its file was open."""
+        """Whether the session expired during the call or while its file was open, and the leader
+        has recorded a revocation, or another client's change of a file that was being written."""
         call = call_of(error)
         since_s = min(call.unreported_s, call.opened_s)
-        return self._use(EXPIRED, error, self.isolations.meet(since_s, inf, [call.host]))
+        now_s, contested = trio.current_time(), self.expiries.was_contested
+        revoked = any(contested(one, (), now_s) for one in self._expired(call.host, since_s))
+        interrupted = call.overwrites and any(
+            contested(one, [call.inode], now_s) for one in self._expired(call.host, call.began_s)
+        )
+        return self._use(EXPIRED, error, revoked or interrupted)
+
+    def reports_loss(self, error: TideError) -> bool:
+        """Whether the error is that of a change which the mount has given to salvage, or that of
+        a removal or a lock holder after it. ``check_losses`` demands a cause for each loss."""
+        call = call_of(error)
+        losses = (one for one in self.expiries.losses[call.host] if one.at_s >= call.unreported_s)
+        found = any(
+            error.code in (one.change.cause.code, Code.DEVICE_ERROR, Code.FENCED) for one in losses
+        )
+        return self._use(LOST_CHANGE, error, found and error.code not in _NO_SPACE)
+
+    def check_losses(self) -> None:
+        """Raise a violation if a mount has lost a change without a revocation, a conflict, an
+        earlier loss in the same outage, or a fault of the disks."""
+        for host, losses in self.expiries.losses.items():
+            last_s = -inf
+            for at_s, change, subjects in losses:
+                is_contested = any(
+                    one.expired_s <= last_s or self.expiries.was_contested(one, subjects, at_s)
+                    for one in self._expired(host, at_s)
+                )
+                if is_contested:
+                    last_s = at_s
+                elif not self._is_of_disks(change.cause, at_s):
+                    raise ViolationError(
+                        f"{host} has lost {change.what} of inode {change.inode} {change.entry} at"
+                        f" {at_s:.3f} s without a revocation or a conflict: {change.cause!r}"
+                    )
+                self.excuses.use(LOST_CHANGE, Scope(f"#{change.inode}", host, at_s, at_s))
+
+    def _is_of_disks(self, cause: TideError, at_s: float) -> bool:
+        if cause.code in _NO_SPACE:
+            return self.lacked_space(0, at_s)
+        return cause.code in (Code.DEVICE_ERROR, Code.BAD_CHECKSUM) and self.power_losses.meet(
+            0, at_s
+        )
+
+    def _expired(self, host: str, since_s: float) -> list[Session]:
+        """The sessions that expired in an isolation of the host that lasted until this time."""
+        periods = Periods(one for one in self.isolations if since_s <= one.ended_s)
+        sessions = self.expiries.of(host)
+        return [one for one in sessions if periods.meet(one.expired_s, one.expired_s, [host])]
 
     def unclear(self, error: TideError) -> bool:
         """Whether this error leaves the outcome of a call in doubt."""

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from .conditions import ViolationError
 from .determinism import HOST
+from .expiries import Expiries
 from .lock_watch import LockWatch
 from .trace import Trace
 
@@ -27,6 +28,7 @@ class GroupWatch:
 
     def __init__(self, trace: Trace) -> None:
         self.locks = LockWatch(trace)
+        self.expiries = Expiries()
         self._trace = trace
         self._leaders: dict[int, str] = {}
         self._applied: dict[int, Applied] = {}

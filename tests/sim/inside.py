@@ -1,4 +1,4 @@
-"""Instruments the running members for ``group_watch.py``.
+"""Instruments the running members and mounts for ``group_watch.py``.
 
 This file and ``compose.py`` are the only ones that use internal names of the metaserver.
 """
@@ -6,7 +6,12 @@ This file and ``compose.py`` are the only ones that use internal names of the me
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
+from unittest import mock
 
+import trio
+from tidefs.client.modlog.log import Record
+from tidefs.client.salvage import LostChange
+from tidefs.client.vfs.core import Core, Environment
 from tidefs.fs.codec import checksum, convert, pack
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.base import METHODS
@@ -15,7 +20,7 @@ from tidefs.metaserver.raft.contract import Role
 from tidefs.metaserver.raft.core import Member
 from tidefs.metaserver.replication.driver import Driver
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.effects import Applied
+from tidefs.metaserver.state.effects import Applied, SessionStarted
 from tidefs.metaserver.state.entries import (
     EndSession,
     Entry,
@@ -25,10 +30,14 @@ from tidefs.metaserver.state.entries import (
     SilenceSession,
 )
 from tidefs.metaserver.state.machine import State
+from tidefs.metaserver.state.tables.dentries import Names
+from tidefs.metaserver.state.tables.inode import Inode
+from tidefs.metaserver.state.tables.inodes import Inodes
 
 from .cluster import Cluster
 from .conditions import ViolationError
 from .determinism import HOST
+from .expiries import Expiries, Loss, Subject
 from .group_watch import GroupWatch
 from .lock_ledger import Owner, Range
 
@@ -42,11 +51,17 @@ ABOUT_LOCKS = frozenset(
 def observed(watch: GroupWatch) -> Iterator[None]:
     """Within this context, report each applied entry and each leader to ``watch``."""
     apply, ready, begin = State.apply, Member.ready, Driver.__init__
+    changed: list[Subject] = []
 
     def seen_apply(self: State, entry: Entry) -> Any:
         first = watch.applied(entry.index, checksum(pack(entry)))
         again = _is_repeated(self, entry) if first and entry.method in ABOUT_LOCKS else True
+        changed.clear()
         applied = apply(self, entry)
+        if first:
+            _tell_of_sessions(watch.expiries, self, applied)
+            for subject in changed:
+                watch.expiries.changed(entry.session, subject)
         if not again:
             _tell_of_locks(watch, self, entry, applied)
         return applied
@@ -68,10 +83,66 @@ def observed(watch: GroupWatch) -> Iterator[None]:
     State.apply, Member.ready = seen_apply, seen_ready  # type: ignore[method-assign]
     Driver.__init__ = seen_begin  # type: ignore[method-assign, assignment]
     try:
-        yield
+        with _changes_noted(changed), _losses_noted(watch.expiries):
+            yield
     finally:
         State.apply, Member.ready = apply, ready  # type: ignore[method-assign]
         Driver.__init__ = begin  # type: ignore[method-assign]
+
+
+@contextmanager
+def _changes_noted(changed: list[Subject]) -> Iterator[None]:
+    """Collect the inodes and names that the state machine stores."""
+    put = Inodes.put
+
+    def seen_put(self: Inodes, inode: Inode) -> None:
+        changed.append(inode.number)
+        put(self, inode)
+
+    def seen(method: Any) -> Any:
+        def change_name(self: Names, directory: Inode, name: bytes, *more: Any) -> None:
+            changed.append((directory.number, name))
+            method(self, directory, name, *more)
+
+        return change_name
+
+    names = {name: seen(getattr(Names, name)) for name in ("add", "remove", "replace")}
+    with mock.patch.object(Inodes, "put", seen_put), mock.patch.multiple(Names, **names):
+        yield
+
+
+@contextmanager
+def _losses_noted(expiries: Expiries) -> Iterator[None]:
+    """Record what each mount gives to salvage."""
+    begin, for_salvage = Core.__init__, Record.for_salvage
+    replaced: list[int] = []
+
+    def seen_for_salvage(self: Record, cause: TideError) -> LostChange:
+        replaced[:] = [self.deleted.inode] if self.deletes_in else []
+        return for_salvage(self, cause)
+
+    def seen_begin(self: Core, environment: Environment, *more: Any) -> None:
+        def salvage(change: LostChange) -> None:
+            subjects = {change.inode, change.entry or change.inode, *replaced}
+            replaced.clear()
+            loss = Loss(trio.current_time(), change, frozenset(subjects))
+            expiries.losses[environment.host].append(loss)
+            environment.salvage(change)
+
+        begin(self, environment._replace(salvage=salvage), *more)
+
+    with (
+        mock.patch.object(Core, "__init__", seen_begin),
+        mock.patch.object(Record, "for_salvage", seen_for_salvage),
+    ):
+        yield
+
+
+def _tell_of_sessions(expiries: Expiries, state: State, applied: Applied) -> None:
+    for effect in applied.effects:
+        if isinstance(effect, SessionStarted):
+            expiries.started(effect.session, state.session(effect.session).host)
+        expiries.happened(effect)
 
 
 def _is_repeated(state: State, entry: Entry) -> bool:

@@ -24,6 +24,7 @@ class Faults:
         self._random = random.Random(seed)
         self._undo: dict[int, Callable[[], None]] = {}
         self._count = 0
+        self._is_healed = False
         self._cut_after_s: dict[str, float] = {}
         self._isolated: tuple[str, str] | None = None
         """One link of the client that was partitioned for longer than its session lease."""
@@ -33,6 +34,7 @@ class Faults:
     def heal(self) -> None:
         """End all active faults."""
         self._note("heal")
+        self._is_healed = True
         for undo in list(self._undo.values()):
             undo()
         self._undo.clear()
@@ -47,6 +49,9 @@ class Faults:
 
     def _for_a_while(self, most_s: float, undo: Callable[[], None]) -> None:
         """Call ``undo`` after at most ``most_s``, or at ``heal``."""
+        self._undo_after(self._random.uniform(0.05, 1.0) * most_s, undo)
+
+    def _undo_after(self, delay_s: float, undo: Callable[[], None]) -> None:
         self._count += 1
         number = self._count
         self._undo[number] = undo
@@ -55,7 +60,7 @@ class Faults:
             if self._undo.pop(number, None) is not None:
                 undo()
 
-        self._cluster.postman.after(self._random.uniform(0.05, 1.0) * most_s, end)
+        self._cluster.postman.after(delay_s, end)
 
     def _note(self, text: str) -> None:
         self._cluster.trace.note("fault", text)
@@ -85,13 +90,15 @@ class Faults:
 
     def _isolating(self, host: str) -> Callable[[], None]:
         """Record that the session of a client can end from now on. Call the result at the repair:
-        the period ends when the client has a lease that began after the repair."""
+        the period ends when the client has a lease that began after the repair, and an empty
+        write-back log."""
         cluster = self._cluster
         period = cluster.conditions.isolations.begin(host)
 
         def look(repaired_s: float) -> None:
             now_s = trio.current_time()
-            if cluster.watch.locks.has_renewed(host, now_s - repaired_s):
+            is_sent = host not in cluster.logs or not cluster.logs[host].count
+            if is_sent and cluster.watch.locks.has_renewed(host, now_s - repaired_s):
                 period.ended_s = now_s
             else:
                 cluster.postman.after(LOOK_AGAIN_S, partial(look, repaired_s))

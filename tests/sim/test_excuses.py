@@ -4,8 +4,15 @@ from pathlib import Path
 
 import pytest
 import trio
+from tidefs.client.salvage import LostChange
 from tidefs.deploy.fstest.stress.checkers.excuses import Excuse
 from tidefs.fs.errors import Code, TideError
+from tidefs.metaserver.state.effects import (
+    LocksRevoked,
+    SessionEnded,
+    SessionSilenced,
+    SilenceEnded,
+)
 from tidefs.tests.docs.test_pages import anchors_of
 
 from . import excused
@@ -13,6 +20,7 @@ from .calls import Reports, calling
 from .conditions import Conditions, ViolationError
 from .determinism import HOST
 from .disconnection import check_agreement
+from .expiries import Loss
 from .stage import play
 from .test_databases import lose_power
 
@@ -26,9 +34,52 @@ def failure(code, context, host="c0"):
     return raised.value
 
 
-async def test_an_isolation_excuses_one_mount_until_it_ends(autojump_clock):
+def outage(*effects):
+    """Session 1 is that of the isolated host c0, and session 2 that of c1."""
     conditions = Conditions()
     conditions.isolations.begin("c0")
+    conditions.expiries.started(1, "c0")
+    conditions.expiries.started(2, "c1")
+    for effect in effects:
+        conditions.expiries.happened(effect)
+    return conditions
+
+
+async def test_a_reclaimed_session_excuses_only_an_overwrite_of_a_changed_file(autojump_clock):
+    conditions = outage(SessionSilenced(1), SilenceEnded(1, heir=3))
+
+    def is_excused(**call):
+        return conditions.lost_session(failure(Code.DEVICE_ERROR, calling("/a", inode=7, **call)))
+
+    conditions.expiries.changed(1, 7)
+    conditions.expiries.changed(2, 8)
+    assert not is_excused(overwrites=True)
+    conditions.expiries.changed(2, 7)
+    assert is_excused(overwrites=True)
+    assert not is_excused()
+
+
+async def test_a_lost_change_needs_a_conflict(autojump_clock):
+    conditions = outage(SessionSilenced(1), SilenceEnded(1, heir=3))
+    change = LostChange(7, "create", TideError(Code.EXISTS, ""))
+    conditions.expiries.losses["c0"].append(Loss(0, change, frozenset({7, (1, b"a")})))
+    conditions.expiries.changed(2, (1, b"b"))
+    with pytest.raises(ViolationError, match="without a revocation or a conflict"):
+        conditions.check_losses()
+    conditions.expiries.changed(2, (1, b"a"))
+    conditions.check_losses()
+
+
+@pytest.mark.parametrize(
+    "effects",
+    [
+        [SessionEnded(1, expired=True)],
+        [SessionSilenced(1), SilenceEnded(1, heir=0)],
+        [SessionSilenced(1), LocksRevoked(1, 7), SilenceEnded(1, heir=3)],
+    ],
+)
+async def test_a_revocation_excuses_one_mount_until_its_isolation_ends(autojump_clock, effects):
+    conditions = outage(*effects)
     assert conditions.unclear(failure(Code.SESSION_EXPIRED, calling("/a")))
     assert not conditions.unclear(failure(Code.SESSION_EXPIRED, calling("/a"), "c1"))
     conditions.isolations.end("c0")

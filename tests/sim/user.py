@@ -59,7 +59,10 @@ async def settled(answer: MaybeAwaitable[T]) -> T:
 class OpenFile:
     """An open file of a user."""
 
-    def __init__(self, vfs: FileSystem, inode: int, handle: int, name: str = "") -> None:
+    def __init__(
+        self, vfs: FileSystem, inode: int, handle: int, name: str = "", flags: int = 0
+    ) -> None:
+        self._flags = flags
         self.reports = Reports(vfs, inode, name)
         self._vfs = vfs
         self.inode = inode
@@ -71,10 +74,10 @@ class OpenFile:
     async def read(self, offset: int, length: int) -> bytes:
         return bytes(await settled(self._vfs.read(self.handle, offset, length)))
 
-    @on_descriptor
     async def write(self, offset: int, data: bytes) -> None:
         async with changing(self._vfs, self.inode):
-            count = await settled(self._vfs.write(self.handle, offset, data))
+            with self.reports.calling(overwrites=not self._flags & os.O_APPEND):
+                count = await settled(self._vfs.write(self.handle, offset, data))
         assert count == len(data), f"write took {count} of {len(data)} bytes"
 
     async def fsync(self) -> None:
@@ -336,7 +339,7 @@ class User:
         """open(2)."""
         attributes = await self.look(path)
         opened = await settled(self.vfs.open(attributes.inode, flags))
-        return OpenFile(self.vfs, attributes.inode, opened.handle, self.name_of(path))
+        return OpenFile(self.vfs, attributes.inode, opened.handle, self.name_of(path), flags)
 
     async def read_all(self, path: Path) -> tuple[Attributes, bytes]:
         """Open, read to the end, close; with the attributes as seen through the open file."""
