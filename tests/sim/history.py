@@ -59,4 +59,5 @@ class History:
 
     def _next_moment(self) -> int:
         self._moment += 1
+        self.lives.look(self._moment)
         return self._moment

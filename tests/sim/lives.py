@@ -10,16 +10,42 @@ A client's reads after that point may reflect lost changes, and are ignored.
 
 Data that needs chunks is outside that order: as on a local disk, only a sync orders it before later
 changes. Also as on a local disk, a close may report that there was no space for some of it.
+
+The changes that a running mount has buffered when its session expires take effect late, by the time
+its log is empty. They may be lost only if the mount gives a change to salvage meanwhile
+(``docs/design/outages.md``). Its reads in that period may reflect them, and are ignored.
 """
 
+from collections import deque
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from math import inf
+from typing import NamedTuple
 
-from tidefs.deploy.fstest.stress.checkers.linearizability import NEVER, Operation, Verdict
+from tidefs.deploy.fstest.stress.checkers.linearizability import NEVER, PERHAPS, Operation, Verdict
 
 Judge = Callable[[Sequence[Operation]], Verdict]
 DONE = "ok"
 """The result of a successful change."""
+
+
+class Backlog(NamedTuple):
+    """The counts of a mount: changes that have entered and left its write-back log, expired
+    sessions, and changes given to salvage."""
+
+    added: int = 0
+    taken: int = 0
+    expiries: int = 0
+    losses: int = 0
+
+
+@dataclass
+class Delay:
+    """A period in which the buffered changes of a mount were not protected by leases."""
+
+    since: float
+    until: float = inf
+    has_losses: bool = False
 
 
 class Life:
@@ -28,12 +54,32 @@ class Life:
     ``refused``: the intervals in which data was written that was later refused for lack of space.
     """
 
-    __slots__ = ("died", "refused", "synced")
-
-    def __init__(self) -> None:
+    def __init__(self, backlog: Callable[[], Backlog]) -> None:
+        self.delays: list[Delay] = []
+        self._backlog = backlog
+        self._last = backlog()
+        self._unsent: deque[tuple[float, int]] = deque()
+        """The moments before which a change is still buffered, each with ``added`` at that time."""
         self.synced = 0.0
         self.died = inf
         self.refused: list[tuple[float, float]] = []
+
+    def look(self, now: float) -> None:
+        """Update ``delays``."""
+        before, backlog = self._last, self._backlog()
+        self._last, has_lost = backlog, backlog.losses > before.losses
+        if backlog.added > backlog.taken:
+            self._unsent.append((now, backlog.added))
+        is_delayed = bool(self.delays) and self.delays[-1].until == inf
+        if not is_delayed and self._unsent and (has_lost or backlog.expiries > before.expiries):
+            self.delays.append(Delay(self._unsent[0][0]))
+            is_delayed = True
+        while self._unsent and self._unsent[0][1] <= backlog.taken:
+            self._unsent.popleft()
+        if is_delayed:
+            self.delays[-1].has_losses |= has_lost
+            if not self._unsent:
+                self.delays[-1].until = now
 
     def lost_some(self, now: float) -> None:
         """Record that a close reported lost data. Any unsynced write may be affected."""
@@ -54,9 +100,15 @@ class Lives:
         self._mounts: dict[Hashable, Life] = {}
         self._of: dict[float, Life] = {}
 
-    def of(self, mount: Hashable) -> Life:
+    def of(self, mount: Hashable, backlog: Callable[[], Backlog] = Backlog) -> Life:
         """The ``Life`` of a mount."""
-        return self._mounts.setdefault(mount, Life())
+        return self._mounts.setdefault(mount, Life(backlog))
+
+    def look(self, now: float) -> None:
+        """Look at the running mounts. Call it at every moment of the history."""
+        for life in self._mounts.values():
+            if life.died == inf:
+                life.look(now)
 
     def note(self, called: float, life: Life) -> None:
         """Assign the operation that was called at ``called`` to ``life``."""
@@ -64,7 +116,7 @@ class Lives:
 
     def judge(self, history: Sequence[Operation], judge: Judge) -> Verdict:
         """The verdict, if each dead client lost the suffix that best explains the other results."""
-        history = [self._as_told(each) for each in history]
+        history = [self._as_told(each) for each in self._delayed(history)]
         verdict = judge(history)
         return (
             verdict
@@ -74,7 +126,7 @@ class Lives:
 
     def least(self, history: Sequence[Operation]) -> list[Operation]:
         """The weakest history: what must be linearizable however much was lost."""
-        return list(self._without(map(self._as_told, history), self._dead, None))
+        return list(self._without(map(self._as_told, self._delayed(history)), self._dead, None))
 
     @property
     def _dead(self) -> list[Life]:
@@ -103,6 +155,19 @@ class Lives:
                 found |= {each.called - 0.5, each.returned or inf}
         return sorted((end for end in found if life.synced <= end <= life.died), reverse=True)
 
+    def _delayed(self, history: Iterable[Operation]) -> Iterator[Operation]:
+        for each in history:
+            life = self._of.get(each.called)
+            delays = () if life is None or each.returned is None else life.delays
+            delay = next((one for one in delays if one.since <= each.returned < one.until), None)
+            if delay is None:
+                yield each
+            elif self._changes(each) and delay.until == inf:
+                yield each._replace(returned=None, answer=NEVER)
+            elif self._changes(each):
+                returned = delay.until - 1 / (2 + each.called)  # timestamps are distinct
+                yield each._replace(returned=returned, answer=PERHAPS if delay.has_losses else DONE)
+
     def _as_told(self, each: Operation) -> Operation:
         """Make a write optional if a close has reported that it may be lost."""
         life = self._of.get(each.called)
@@ -127,7 +192,7 @@ class Lives:
                 yield each._replace(returned=None, answer=NEVER)
 
     def _changes(self, operation: Operation) -> bool:
-        return operation.answer in (DONE, NEVER) and not self._only_looks(operation.what)
+        return operation.answer in (DONE, NEVER, PERHAPS) and not self._only_looks(operation.what)
 
 
 def _by(operation: Operation, end: float) -> bool:

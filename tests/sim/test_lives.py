@@ -2,7 +2,7 @@
 
 from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, Verdict, check
 from tidefs.deploy.fstest.stress.checkers.register import NO_ATTRIBUTE, OK, Read, Write
-from tidefs.tests.sim.lives import Lives
+from tidefs.tests.sim.lives import Backlog, Lives
 from tidefs.tests.sim.objects import only_looks, tree
 
 DIED = 30
@@ -103,3 +103,20 @@ def test_a_close_may_report_lost_data():
     assert judge(lost, "b") is Verdict.OK
     assert judge(synced, "a") is Verdict.VIOLATION
     assert judge(later, "c") is Verdict.VIOLATION, "it was written afterwards"
+
+
+def test_an_expiry_delays_a_buffered_change_and_only_a_reported_loss_drops_it():
+    def may_miss(read_at, *, expiries, losses=0):
+        lives = Lives(only_looks)
+        counts = Backlog(), Backlog(1), Backlog(1, 0, expiries), Backlog(1, 1, expiries, losses)
+        lives.note(1, lives.of("mount", iter(counts).__next__))
+        for moment in 5, 10, 30:
+            lives.look(moment)
+        write = Operation("silent", Write("r", 1), 1, 5, OK)
+        read = Operation("other", Read("r"), read_at, read_at + 1, NO_ATTRIBUTE)
+        return lives.judge([write, read], lambda some: check(some, tree())) is Verdict.OK
+
+    assert not may_miss(20, expiries=0)
+    assert may_miss(20, expiries=1)
+    assert not may_miss(40, expiries=1)
+    assert may_miss(40, expiries=1, losses=1)

@@ -19,8 +19,9 @@ from tidefs.fs.errors import Code, TideError
 
 from .cluster import Cluster
 from .conditions import ViolationError
+from .determinism import HOST
 from .history import History
-from .lives import Life
+from .lives import Backlog, Life
 from .model import Path
 from .objects import NO_ENTRY, only_looks
 from .sharers import LOST, LostError, Sharer
@@ -63,7 +64,11 @@ class Witness(Sharer):
 
     async def attach(self, user: User) -> None:
         await super().attach(user)
-        self._life = self._history.lives.of(user.vfs)
+        host, expiries = HOST.get(), self._cluster.conditions.expiries
+        log, expired, losses = self._cluster.logs[host], expiries.of(host), expiries.losses[host]
+        self._life = self._history.lives.of(
+            user.vfs, lambda: Backlog(log.end, log.taken, len(expired), len(losses))
+        )
 
     def client_died(self) -> None:
         """Record the death: a suffix of the unsynced changes may be lost, and nothing else."""
@@ -76,6 +81,7 @@ class Witness(Sharer):
         await super().finish()
         with suppress(LostError):
             await self._sync()
+        self._history.passed()
         self._life = None
 
     async def work(self, steps: int) -> None:
