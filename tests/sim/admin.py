@@ -7,12 +7,14 @@ healthy group must eventually complete them.
 
 import random
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Request
 from tidefs.fs.messages.chunkservers import DrainChunkservers
+from tidefs.fs.messages.clients import EvictClient
 from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
 from tidefs.fs.messages.raft import ChangeMembers, GetMember, TransferLeadership
 from tidefs.fs.ports import Ports
@@ -62,6 +64,7 @@ class Admin(Process):
         self._idle = trio.Event()
         self._idle.set()
         self._peers: dict[str, Peer] = {}
+        self._send: Callable[[Request[Any]], Awaitable[None]]
         self._doing = "nothing"
         self._members_before = 0
         """The member count before the change in progress; 0 if there is no such change."""
@@ -74,6 +77,7 @@ class Admin(Process):
             async with trio.open_nursery() as nursery:
                 if self.cluster.chunkservers:
                     nursery.start_soon(self._empty_chunkservers, ports, nursery)
+                self._send = partial(self._until_done, ports, nursery)
                 await self._work(ports, nursery)
 
         self.cluster.nursery.start_soon(self.live, scope, life)
@@ -83,6 +87,11 @@ class Admin(Process):
         if self.idle:
             self._idle = trio.Event()
             self._asked.set()
+
+    async def evict(self, session: int) -> None:
+        """Evict a session."""
+        self._note(f"evict session {session}")
+        await self._send(EvictClient(session))
 
     @property
     def idle(self) -> bool:

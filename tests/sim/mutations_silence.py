@@ -5,6 +5,7 @@ from typing import Any
 import trio
 from tidefs.client.file_io.file import File
 from tidefs.client.modlog import write_back
+from tidefs.client.modlog.guards import Guards
 from tidefs.client.modlog.write_back import WriteBack
 from tidefs.client.servers.maybe_awaitable import MaybeAwaitable
 from tidefs.client.vfs.append import Appender
@@ -99,8 +100,18 @@ def _truncates_at_once(_set_in_order: Any) -> Any:
 
 MAIL = {**TWO, "mailers": 4, "steps": 20, "think_max_s": 0.3}
 IDLE = {**MAIL, "mode": "strict", "clients": 1, "mailers": 1, "passersby": 2, "think_max_s": 5.0}
+MOVING = {**TWO, "mode": "strict", "movers": 2, "steps": 25, "think_max_s": 1.0} | {
+    "faults": ("outage",),
+    "pause_max_s": 4.0,
+}
 
 BROKEN_SILENCE: dict[str, Mutation] = {
+    "removes-after-a-loss": Mutation(
+        patched=patching(Guards, "_follows_loss", nothing), options=MOVING
+    ),
+    "removes-unseen-versions": Mutation(
+        patched=patching(Guards, "_is_unseen", nothing), options=MOVING
+    ),
     "forgets-who-was-idle": Mutation(
         patched=patching(WriteBack, "_move_to_new_log", _gives_up),
         set_up=all_of(

@@ -10,8 +10,12 @@ The faults, and why each is survivable:
   session lease, and the same client at most once per session lease. A longer partition ends the
   session, which a mount may expose to its applications.
 - ``isolate``: a client cannot reach the metaservers for longer than its session lease (with no
-  membership change meanwhile, or it could not find the members). It opens a new session. An
-  operation in progress ends in doubt, and open orphans are deleted; nothing else is affected.
+  membership change meanwhile, or it could not find the members). A mount reclaims its session, and
+  loses only what another client has needed. For other clients, a call in progress ends in doubt.
+- ``outage``: a client is suspended or partitioned from all servers until its session has expired,
+  often with a request in flight, and sometimes again during its return.
+- ``evict_silent``: the administrator ends a silent session. Its calls in progress end in doubt, its
+  locks are lost, and its open orphans are deleted.
 - ``kill_metaserver``, ``kill_leader``, ``kill_chunkserver``: kill -9. The machine's page cache
   survives, and the clients' connections are closed or reset. The clients find another leader, or
   wait for the server to return.
@@ -46,9 +50,9 @@ The faults, and why each is survivable:
   everything else continues.
 - ``flip_bit``: one bit in one chunk file is corrupted, at most once per chunk, and only if all
   servers with the chunk are up and hold the same synced data. Another replica serves the read.
-- ``freeze_client``, ``strand_client``, ``strand_writer`` (only with locks): a client is suspended,
+- ``freeze_client``, ``strand_client``, ``strand_writer``: a client is suspended,
   or its traffic is held, for longer than its session lease. Then it resumes, and the held traffic
-  arrives. Other clients hold its locks by then, and its late writes must be refused.
+  arrives. Other clients may hold its locks by then, and its late writes must be refused.
 - ``pass_days``: the wall clocks of all machines advance by days, as if the cluster had been idle.
   Sessions survive as if they had been renewed, which would take too long to simulate.
 - ``jump_clock``: a wall clock is set up to an hour forward or back. Leases do not depend on it.
@@ -66,8 +70,8 @@ from tidefs.fs.limits import SESSION_LEASE_MS
 from .cluster import DISK_LATENCY_S, handle_of
 from .crash_disk import TOTAL_BYTES
 from .nemesis_base import PARTITION_MAX_S
-from .nemesis_disconnection import DisconnectionFaults
 from .nemesis_group import GROUP_FAULTS
+from .nemesis_outages import OutageFaults
 from .network import Weather
 
 if TYPE_CHECKING:
@@ -95,7 +99,7 @@ POWER_FAULTS = ("crash_metaservers", "crash_chunkservers")
 """The faults that lose all unsynced data, everywhere at once."""
 
 
-class Nemesis(DisconnectionFaults):
+class Nemesis(OutageFaults):
     """Injects faults into one cluster until it is healed."""
 
     def __init__(

@@ -11,6 +11,7 @@ from tidefs.fs.limits import RAFT_PATIENCE_MS
 from .nemesis import CHUNK_FAULTS, FAULTS, POWER_FAULTS
 from .nemesis_disconnection import DISCONNECTION_FAULTS
 from .nemesis_locks import LOCK_FAULTS
+from .nemesis_outages import EVICTION, OUTAGE
 
 KIB = 1024
 LOCKS_IN = 0.3
@@ -30,6 +31,9 @@ MAIL_IN = 0.1
 
 MAPPINGS_IN = 0.1
 """The share of the other runs that map files."""
+
+OUTAGES_IN = 0.1
+"""The share of the remaining runs in which outages of clients follow each other."""
 
 ELECTION_PATIENCES_MS = (0, 0, 500, RAFT_PATIENCE_MS, RAFT_PATIENCE_MS)
 """Without patience, short faults cause elections too."""
@@ -57,7 +61,7 @@ OFFLINE_FEATURES = {
 WORKERS = (
     *("callers", "lock_callers", "applications", "rivals", "lockers", "counters", "appenders"),
     *("name_witnesses", "byte_witnesses", "attribute_witnesses", "home_witnesses", "visitors"),
-    *("mappers", "travellers", "authors", "walkers"),
+    *("mappers", "travellers", "authors", "walkers", "movers"),
 )
 
 COHERENT = tuple(name for name, mode in MODES.items() if not mode.disconnects)
@@ -128,6 +132,8 @@ class Options:
     """The run ends with threads on modelled kernels (``linux_programs.py``)."""
     walkers: int = 0
     """Applications that walk, change and remove parts of one tree, on mounts with leases."""
+    movers: int = 0
+    """Applications that copy, save and remove files, each on a mount with write-back."""
     travellers: int = 0
     """Applications that change the same files, each on a mount that can work offline."""
     volumes: bool = False
@@ -172,16 +178,12 @@ class Options:
     def writes_back(self) -> bool:
         """Whether mounts may use write-back.
 
-        If a running mount loses its session, its buffered changes may be refused later, which is
-        reported to the operator and not to applications. Runs with such faults therefore disable
-        write-back. (Exceptions: a sync does report the loss, which mailers rely on, and travellers
-        track what a dead mount had not sent.)
+        The data in the file cache of a dead client reappears later, which only some workloads
+        track.
         """
-        mode, lost = mode_named(self.mode), {*LOCK_FAULTS, "isolate"}
-        if mode.sessions:  # data in the file cache reappears later
-            lost |= {*DEATHS, *POWER_OF_CLIENTS, "die_writing"}
+        mode, deaths = mode_named(self.mode), {*DEATHS, *POWER_OF_CLIENTS, "die_writing"}
         knows = self.mailers + self.travellers + self.authors > 0
-        return mode.write_back and (knows or lost.isdisjoint(self.faults))
+        return mode.write_back and (knows or not mode.sessions or deaths.isdisjoint(self.faults))
 
     @classmethod
     def draw(
@@ -373,6 +375,35 @@ class Options:
             faults=tuple(fault for fault in faults if fault not in lost),
         )
 
+    def with_outages(self, chance: random.Random) -> "Options":
+        """A run in which sessions expire again and again, with few other faults."""
+        clients = chance.choice((2, 2, 3))
+        modes, workers = chance.choice(
+            (
+                (("strict", "strict", "afs"), {"movers": clients}),
+                (("strict",), {"movers": clients}),
+                (("strict",), {"home_witnesses": clients}),
+                (COHERENT, {"applications": clients}),
+                (COHERENT, {"lockers": clients, "counters": 2}),
+                (COHERENT, {"appenders": clients}),
+            )
+        )
+        others = ("kill_leader", "reset", "weather", "kill_chunkserver", "strand_writer", EVICTION)
+        return replace(
+            self,
+            **dict.fromkeys(WORKERS, 0) | workers,
+            mode=chance.choice(modes),
+            members=chance.choice((1, 1, 1, 3)),
+            chunkservers=self.replicas,
+            clients=clients,
+            wandering=False,
+            volumes=False,
+            steps=chance.choice((30, 50)),
+            think_max_s=chance.choice((0.5, 1.0)),
+            pause_max_s=chance.choice((1.0, 3.0)),
+            faults=(OUTAGE, *chance.sample(others, chance.choice((0, 1, 2)))),
+        )
+
     def _with_deaths(self, chance: random.Random) -> "Options":
         """In some write-back runs, kill clients instead of partitioning them for long."""
         mode = mode_named(self.mode)
@@ -404,7 +435,7 @@ class Options:
         """Use only these faults (names, or ``power`` for all machines at once), with a short think
         time."""
         faults = POWER_FAULTS if names == "power" else tuple(names.split(","))
-        unknown = {*faults} - {*FAULTS, *LOCK_FAULTS, *DISCONNECTION_FAULTS}
+        unknown = {*faults} - {*FAULTS, *LOCK_FAULTS, OUTAGE, EVICTION, *DISCONNECTION_FAULTS}
         assert not unknown, f"unknown: {unknown}"
         return replace(self, faults=faults, think_max_s=0.1)
 

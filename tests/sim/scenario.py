@@ -37,7 +37,9 @@ from .housekeeper import Housekeeper, new_volume
 from .inside import check_state, orphans, what_is_left
 from .linux_programs import share_directory
 from .lock_callers import LockCaller
+from .movers import make_movers
 from .nemesis import Nemesis
+from .nemesis_outages import OUTAGE
 from .objects import tree
 from .offline_setup import OfflineSetup, slow_down
 from .options import Options
@@ -141,6 +143,7 @@ class Scenario:
             nemesis = await self._work_under_faults(cluster)
             await self._majority_goes_on(cluster, nemesis)
             await self._finish(cluster)
+        cluster.conditions.check_losses()
         self._check_history()
         await self._check(cluster)
         if self._options.kernels:
@@ -201,16 +204,27 @@ class Scenario:
             for number in range(self._options.authors)
         ]
         walkers = make_walkers(cluster, self._options)
-        for several in (witnesses, visitors, mappers, travellers, authors, walkers):
+        movers = make_movers(cluster, self._options)
+        for several in (witnesses, visitors, mappers, travellers, authors, walkers, movers):
             for number, one in enumerate(several):
                 self._place(one, [clients[number % len(clients)]])
 
     def _place(self, worker: Worker | Rival | Sharer, route: list[ClientHost]) -> None:
         stay = self._chance.choice((5, 20))
-        pause = partial(self._chance.uniform, 0.0, self._options.think_max_s)
+        pause = partial(self._pause_s, route[0])
         application = Application(worker, self._options.steps, route, stay, pause)
         self._applications.append(application)
         route[0].receive(application)
+
+    def _pause_s(self, client: ClientHost) -> float:
+        """The time before an application's next step. In runs with outages, it saves most of its
+        steps until the session of the other client has expired."""
+        pause_s = self._chance.uniform(0.0, self._options.think_max_s)
+        if OUTAGE in self._options.faults and self._chance.random() < 0.5:
+            for one in client.cluster.conditions.isolations[-1:]:
+                if one.subject != client.host:
+                    pause_s += max(0, one.began_s + SESSION_LEASE_MS / 1000 - trio.current_time())
+        return pause_s
 
     def _make_callers(self, cluster: Cluster, places: Places) -> None:
         for number in range(self._options.callers):
@@ -368,10 +382,18 @@ class Scenario:
         """Check that orphans are deleted once no file is open, while the mounts are still
         running."""
         with trio.move_on_after(ORPHANS_MAX_S):
-            while cluster.clients and orphans(cluster):  # noqa: ASYNC110 - the state tells nobody
+            while cluster.clients and orphans(cluster):
+                await self._evict_the_dead(cluster)
                 await trio.sleep(1.0)
             return
         raise ViolationError(f"nobody has these files open, and they are kept: {orphans(cluster)}")
+
+    async def _evict_the_dead(self, cluster: Cluster) -> None:
+        """End the silent sessions of clients that have died. All others must be reclaimed."""
+        died_s = {one.host: one.died_s for one in cluster.processes()}
+        for number, session in cluster.conditions.expiries.silent().items():
+            if session.began_s <= died_s.get(session.host, 0):
+                await cluster.admin.evict(number)
 
     def _waiting(self, cluster: Cluster) -> list[str]:
         """The unfinished workloads and their activities; or else the unmounting and the
@@ -446,6 +468,7 @@ class Scenario:
         for _ in range(round((SESSIONS_END_S - SESSIONS_END_MIN_S) / LOOK_AGAIN_S)):
             if not what_is_left(cluster):
                 break
+            await self._evict_the_dead(cluster)
             await trio.sleep(LOOK_AGAIN_S)
 
     async def _visit(self, cluster: Cluster, host: str, work: Any) -> None:

@@ -9,12 +9,13 @@ from .lock_book import Book
 from .lockers import Locker
 from .mail import Mailer, Spool
 from .nemesis_locks import LOCK_FAULTS
+from .nemesis_outages import OUTAGE
 from .options import DEATHS, Options
 from .sharers import Sharer
 from .tallies import Counter, Tally
 
 POWER_LOSSES = frozenset({"crash_chunkserver", "crash_chunkservers"})
-UNSAFE = POWER_LOSSES | {*DEATHS, *LOCK_FAULTS, "isolate"}
+UNSAFE = POWER_LOSSES | {*DEATHS, *LOCK_FAULTS, OUTAGE, "isolate"}
 """The faults under which data that is closed but not synced may be lost."""
 
 

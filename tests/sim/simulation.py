@@ -19,7 +19,7 @@ from .group_watch import GroupWatch
 from .inside import observed
 from .mutation import Mutation
 from .mutations import MUTATIONS
-from .options import ELECTION_PATIENCES_MS, MAIL_IN, MAPPINGS_IN, VOLUMES_IN, Options
+from .options import ELECTION_PATIENCES_MS, MAIL_IN, MAPPINGS_IN, OUTAGES_IN, VOLUMES_IN, Options
 from .scenario import Scenario
 from .trace import Trace
 
@@ -140,6 +140,8 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
         of_mappings = random.Random(f"{seed} mappings")
         if of_mappings.random() < MAPPINGS_IN:
             options = options.with_mappings(of_mappings)
+        elif (of_outages := random.Random(f"{seed} outages")).random() < OUTAGES_IN:
+            options = options.with_outages(of_outages)
     if not how.mutation:
         patience_ms = random.Random(f"{seed} patience").choice(ELECTION_PATIENCES_MS)
         options = replace(options, election_patience_ms=patience_ms)
