@@ -18,8 +18,8 @@ OLD, NEW = b"a" * 64 * KIB, b"b" * 64 * KIB
 PARKED_S = 8
 SETTLED_S = PARKED_LEASE_MS / 1000 + 10
 KINDS = [
-    *(("strict", kind) for kind in ("extend", "append", "create", "save")),
-    *((mode, kind) for mode in ("afs", "coda") for kind in ("create", "save")),
+    *(("strict", kind) for kind in ("extend", "append", "create", "touch")),
+    *((mode, kind) for mode in ("afs", "coda") for kind in ("create", "touch")),
 ]
 
 
@@ -27,7 +27,7 @@ async def accept_on_full_disks(stage: Stage, mode="strict", kind="extend"):
     """Return a mount that has written and closed a file with OLD + NEW."""
     user = await stage.mount("c0", mode)
     await trio.sleep(5)  # all chunkservers register
-    is_new = kind in ("create", "save")
+    is_new = kind in ("create", "touch", "save")
     for path, data in ((BALLAST, b"x" * MIB), ((b"1",), b""), ((b"2",) if is_new else PATH, OLD)):
         file = await user.create(path, 0o644)
         await file.write(0, data)
@@ -46,8 +46,9 @@ async def accept_on_full_disks(stage: Stage, mode="strict", kind="extend"):
         file = await user.open(PATH, os.O_WRONLY | os.O_APPEND * (kind == "append"))
     await file.write(len(OLD), NEW)
     await file.close()
+    if kind == "touch":
+        await user.change(PATH, NewAttributes(mtime_ns=7))
     if kind == "save":
-        await user.change((b"new",), NewAttributes(mtime_ns=7))
         await user.rename((b"new",), PATH, 0)
     await trio.sleep(PARKED_S)
     assert user.vfs.unwritten_bytes >= len(NEW)
@@ -78,10 +79,25 @@ def test_closed_data_survives_when_the_disks_fill_up(mode, kind, replicas):
         for reader in (user, await stage.mount("c1")):
             attributes, data = await reader.read_all(PATH)
             assert data == OLD + NEW
-            assert attributes.mtime_ns == (7 if kind == "save" else shown.mtime_ns)
+            assert attributes.mtime_ns == (7 if kind == "touch" else shown.mtime_ns)
         await user.vfs.close()  # it reports no loss
 
     play(scene, chunkservers=replicas, replicas=replicas)
+
+
+@pytest.mark.parametrize("mode", ["strict", "afs", "coda"])
+def test_a_rename_does_not_overtake_data_that_waits_for_space(mode):
+    async def scene(stage: Stage) -> None:
+        user, other = await accept_on_full_disks(stage, mode, "save"), await stage.mount("c1")
+        await fails(Code.NO_ENTRY, other.look(PATH))
+        add_space(stage)
+        await trio.sleep(PARKED_S)
+        for reader in (user, other):
+            await fails(Code.NO_ENTRY, reader.look(PATH))
+            assert (await reader.read_all((b"new",)))[1] == OLD + NEW
+        await fails(Code.NO_SPACE, user.vfs.close())
+
+    play(scene)
 
 
 @pytest.mark.parametrize("kind", ["extend", "create"])
@@ -148,7 +164,7 @@ def test_the_waiting_file_can_be_removed(removal, is_own):
     play(scene)
 
 
-@pytest.mark.parametrize("kind", ["extend", "save"])
+@pytest.mark.parametrize("kind", ["extend", "touch"])
 def test_the_data_outlives_its_write_lease(kind):
     async def scene(stage: Stage) -> None:
         user, other = await accept_on_full_disks(stage, kind=kind), await stage.mount("c1")
@@ -162,7 +178,7 @@ def test_the_data_outlives_its_write_lease(kind):
     play(scene)
 
 
-@pytest.mark.parametrize("kind", ["extend", "save"])
+@pytest.mark.parametrize("kind", ["extend", "touch"])
 @pytest.mark.parametrize("fault", [reconnection, new_leader, expiry])
 def test_an_unmount_waits_for_space_across_a_fault(fault, kind):
     async def scene(stage: Stage) -> None:

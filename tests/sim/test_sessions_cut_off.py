@@ -7,6 +7,7 @@ from tidefs.client.wholefile.publish import Publisher
 from tidefs.client.wholefile.transfer import Transfers
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import SESSION_LEASE_MS
+from tidefs.fs.messages.clients import EvictClient
 from tidefs.metaserver.state.tables.sessions import Sessions
 
 from .stage import Stage, play
@@ -59,6 +60,8 @@ def test_published_data_that_was_replaced_does_not_reappear(
                 assert await content(other) == mine
                 if replaced:
                     await put(other, theirs)
+                if not is_retained:
+                    await other.vfs.core.meta.call(EvictClient(user.vfs.core.meta.session))
                 await trio.sleep(2 * LEASE_S)
         assert errors == [Code.SESSION_EXPIRED] * (not is_retained)
         for each in (user, other):

@@ -411,7 +411,7 @@ def test_a_mount_without_locks_tracks_nothing():
 
 def test_a_reported_loss_does_not_fail_the_next_process():
     async def scene(stage):
-        holder, successor, database, _ = await holding(stage, "strict", b"data" * 10_000)
+        holder, successor, database, second = await holding(stage, "strict", b"data" * 10_000)
         files = [database, await holder.open(b"db-journal")]
         for file in files:
             await holder.write(file, b"mine")
@@ -420,6 +420,7 @@ def test_a_reported_loss_does_not_fail_the_next_process():
             for file in files:
                 await holder.write(file, b"lost")
             await trio.sleep(2 * SESSION_LEASE_MS / 1000)
+            await (await locked_database(second)).close()
         await stage.seen("c0>m1", "OpenSession#")
         for file in files:
             with fails_with(errno.EIO):
@@ -443,6 +444,7 @@ def test_another_process_can_rename_a_file_that_the_holder_has_written():
         with stage.kept_back("c0", "m1"):
             await bystander.rename(b"old", b"new")
             await trio.sleep(2 * SESSION_LEASE_MS / 1000)
+            await locked_database(second)
         await trio.sleep(10)
         assert (await second.read_all((b"new",)))[1] == b"mine"
 

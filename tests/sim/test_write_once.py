@@ -122,13 +122,13 @@ def test_a_write_fails_if_its_only_replica_dies_between_the_data_and_the_receipt
     play(scene)
 
 
-def test_a_write_is_not_resent_after_the_expiry_of_its_session():
+def test_a_write_applies_once_across_the_expiry_of_its_session():
     async def scene(stage):
         _, ours = await synced_file(stage, "uncached")
         theirs = await (await stage.mount("c1", "uncached")).open(PATH)
         async with trio.open_nursery() as nursery:
             stage.cluster.network.block("s1", "c0", hold=False)
-            nursery.start_soon(failing_write, ours, "ended while it was being written")
+            nursery.start_soon(ours.write, 0, NEW)
             await stage.seen("s1>c0 lost", "reply#")
             with stage.kept_back("c0", "m1"):
                 assert await theirs.read(0, 1) == b"b"

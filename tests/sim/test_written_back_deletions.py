@@ -11,6 +11,7 @@ import trio
 from tidefs.client.modlog import write_back
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.acl import ACCESS
+from tidefs.fs.errors import TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.snapshots import SetTrash
 
@@ -196,13 +197,14 @@ def test_own_changes_and_unchanged_acls_restrict_nothing(deletion):
 
 
 @pytest.mark.parametrize("deletion", DELETIONS)
-def test_only_its_owner_reads_a_file_that_was_opened_up_after_its_deletion(deletion):
+def test_a_late_deletion_leaves_a_file_that_was_opened_up_meanwhile(deletion):
     async def scene(stage: Stage) -> None:
         here, there = await private_project(stage)
         await DELETIONS[deletion](here)
         async with expiry(stage):
             await there.change(KEYS, NewAttributes(mode=0o666))
-        await here.sync_directory(())
-        assert (await in_trash(there, KEYS)).mode == 0o600
+        with pytest.raises(TideError, match="another client has changed it"):
+            await here.sync_directory(PROJECT)
+        assert (await there.look(KEYS)).mode == 0o666
 
     play(scene)
