@@ -355,9 +355,10 @@ def test_only_the_buffered_changes_of_the_holder_are_dropped_and_reported(mode):
         own, other = await holder.open(b"old"), await bystander.open(b"other")
         await holder.write(own, b"data")
         await bystander.write(other, b"data")
+        await bystander.fsync(other)
         async with superseded(stage, second):
+            await bystander.write(other, b"kept")  # no overwrite would follow the lost change
             await holder.write(own, b"lost")
-            await bystander.write(other, b"kept")
         with fails_with(errno.EIO):
             await holder.close(own)
         await bystander.close(other)
