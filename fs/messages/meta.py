@@ -476,7 +476,8 @@ class ResumeSession(Request[Alive]):
     claims: list[int] = msgspec.field(default_factory=list)
     """The write leases to reclaim (see `leases.py`): those on inodes that are being written."""
     reclaims: Since2[bool] = False
-    """As in ``OpenSession``. A leader that has not been told assumes True."""
+    """As in ``OpenSession``. A leader that has not been told uses the value at the opening, or
+    True if that preceded cluster version 5."""
 
 
 @method(0x0122)

@@ -48,6 +48,7 @@ from ..state.entries import EndSession, StartSession
 from ..state.quota_reads import list_quotas, scope_of
 from ..state.read_requests import READS, Answer, content
 from ..state.tables.sessions import nonce_of
+from ..state.versions import SILENT_SESSIONS
 from .authorization import Authorization
 from .chunkservers import ChunkserverAdministration, DiskRequests
 from .clients import ClientAdministration, check_history
@@ -471,8 +472,9 @@ class Service:
     async def _open_session(self, request: meta.OpenSession, caller: Caller) -> Answer:
         access = self._authorization.limits(caller.peer)
         nonce = nonce_of(request.nonce, 0 if access is None else access.number)
+        ends = not request.reclaims and self._state.totals.version >= SILENT_SESSIONS
         entry = StartSession(
-            nonce, request.host, request.pid, request.leases, request.retains_replies
+            nonce, request.host, request.pid, request.leases, request.retains_replies, ends
         )
         self._clients.opening(caller.peer)
         self._state.precheck(entry)
@@ -491,6 +493,8 @@ class Service:
         """Bind the session to this connection."""
         if not reclaims and self._state.session(session) is not None:
             self._sessions.silence.exclude(session)
+        elif self._sessions.session_leases.is_alive(session):
+            self._sessions.silence.include(session)
         self._leader.feeds.connected(peer)
         if self._connections.bind(session, peer):
             self._mutations.moved(session)

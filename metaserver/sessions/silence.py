@@ -52,7 +52,7 @@ class Silence:
         self._orphans = orphans
         self._first_new_inode = state.totals.next_inode
         self._assumed_max = ASSUMED_OPEN_MAX // max(1, len(state.sessions()))
-        self._excluded: set[int] = set()
+        self._excluded = state.tables.sessions.ending_with_lease()
         self._ending: dict[int, str] = {}
         """The sessions to end now, each with the reason."""
         self._work = trio.Event()
@@ -68,6 +68,10 @@ class Silence:
         self._excluded.add(session)
         if session in self._since_ns:
             self._end(session, "it was evicted")
+
+    def include(self, session: int) -> None:
+        """Undo ``exclude`` for a session that is alive: a newer client has taken it over."""
+        self._excluded.discard(session)
 
     def applies_to(self, session: int) -> bool:
         """Whether a live session will become silent when its lease ends."""

@@ -67,13 +67,14 @@ class Noop(Request[Done]):
 @method(0x0302)
 class StartSession(Request[SessionOpened]):
     """Start a session, whose id is this entry's index. If a session with this nonce exists, the
-    reply names that session."""
+    reply names that session. ``ends_with_lease``: its client will not reclaim it."""
 
     nonce: bytes
     host: str
     pid: int
     leases: bool = False
     retains_replies: Since2[bool] = False
+    ends_with_lease: Since2[bool] = False
 
 
 @method(0x0390)

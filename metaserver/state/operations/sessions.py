@@ -43,6 +43,8 @@ def start_session(tables: Tables, request: StartSession, payload: Buffer) -> Per
             )
             if request.retains_replies:
                 tables.sessions.retain(session)
+            if request.ends_with_lease:
+                tables.sessions.end_with_lease(session)
             context.effects.append(SessionStarted(session))
         return SessionOpened(session, SESSION_LEASE_MS, SESSION_SLOTS)
 

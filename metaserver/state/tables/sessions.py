@@ -88,6 +88,13 @@ class Sessions:
         self._kv.put(keys.numbered(keys.SESSION, record.session), packed)
         self._kv.put(keys.NONCE + record.nonce, pack(record.session))
 
+    def end_with_lease(self, session: int) -> None:
+        """Record that the client that opened a live session will not reclaim it."""
+        self._kv.put(keys.numbered(keys.ENDS_WITH_LEASE, session), b"")
+
+    def ending_with_lease(self) -> set[int]:
+        return {keys.last_number(key) for key, _ in self._kv.scan(keys.ENDS_WITH_LEASE)}
+
     def retain(self, session: int) -> None:
         """Let the slots of a live session outlive it."""
         self._kv.put(keys.numbered(keys.RETAINED, session), pack((self.machine(session), 0)))
@@ -102,6 +109,7 @@ class Sessions:
     def drop(self, record: SessionRecord, index: int) -> None:
         """Delete a session at this log index, and its slots unless they are retained."""
         self._kv.delete(keys.numbered(keys.SESSION, record.session))
+        self._kv.delete(keys.numbered(keys.ENDS_WITH_LEASE, record.session))
         self._kv.delete(keys.NONCE + record.nonce)
         machine = self.retained_for(record.session)
         if machine is None:

@@ -201,6 +201,13 @@ async def test_a_full_metadata_disk_prevents_no_revocation_or_return(leader):
     assert await new.reclaim(old) == [kept]
 
 
+async def test_a_takeover_by_a_newer_client_makes_a_session_reclaimable(leader):
+    successor = Mount(leader)
+    successor.session = (await leader.client()).session
+    await successor.resume()
+    assert (await successor.fall_silent()).is_known
+
+
 # --- locks
 
 
@@ -258,13 +265,19 @@ async def test_a_group_retains_a_lock_under_a_leader_with_a_wrong_clock(tmp_path
 # --- the end
 
 
-@pytest.mark.parametrize("reason", ["version", "client", "eviction"])
+@pytest.mark.parametrize("reason", ["version", "client", "failover", "eviction"])
 async def test_a_session_can_end_with_its_lease(tmp_path, nursery, monkeypatch, reason):
     if reason == "version":
         monkeypatch.setattr(upgrade, "NEWEST", SILENT_SESSIONS - 1)
     leader = await Metaserver(tmp_path, nursery, session_lease=Duration(200)).start()
-    admin, one = await leader.connect(), (Client if reason == "client" else Mount)(leader)
+    admin, one = (
+        await leader.connect(),
+        (Client if reason in ("client", "failover") else Mount)(leader),
+    )
     await one.open_session()
+    if reason == "failover":
+        await restart(leader)
+        admin = await leader.connect()
     if reason == "eviction":
         await admin.call(EvictClient(one.session))
     await wait_ended(admin, one.session)
