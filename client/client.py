@@ -267,7 +267,7 @@ def assemble(
     inherited: OfflineRecord | None = None,
 ) -> Client:
     """Create the other components of a client. ``starter`` gets their background tasks."""
-    meta, cluster, local, containers, tasks, _ = foundation
+    meta, cluster, local, containers, tasks, store = foundation
     mode = options.mode
     servers = None if local is None else local.servers(ports, meta, lambda: parts, meta.history)
     overview, feed = None, FeedLink(meta, to_remote=int, is_logged=lambda inode: False)
@@ -306,6 +306,7 @@ def assemble(
         local=servers,
         overview=overview,
         feed=feed,
+        salvage=(lambda change: None) if store is None else partial(store.add, tasks),
     )
     vfs = _saving_vfs(environment, foundation)
     starter.start_soon(vfs.run)
@@ -441,11 +442,11 @@ async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: 
 
 
 def _saving_vfs(environment: Environment, foundation: Foundation) -> Vfs:
-    """Create a vfs whose lost changes go to the salvage store, if there is one."""
+    """Create a vfs whose names and quarantined files go to the salvage store, if there is one."""
     store, containers, tasks = foundation.salvage, foundation.containers, foundation.tasks
+    vfs = new_vfs(environment, containers)
     if store is None:
-        return new_vfs(environment, containers)
-    vfs = new_vfs(environment._replace(salvage=partial(store.add, tasks)), containers)
+        return vfs
     store.serve(foundation.cluster, vfs.core.metadata.names)
     if containers is not None:
         containers.quarantine_watchers.append(partial(store.add_container, tasks))

@@ -81,6 +81,7 @@ class Environment(NamedTuple):
     """The source of status reports for users, in a mode that can work offline."""
     feed: FeedLink | None
     """Where closed files are reported for change feeds; None: they are not."""
+    salvage: Salvage
     timeout_ms: int | None = None
     """The timeout of a soft mount; None: a hard mount."""
     cache_bytes: int = CACHE_BYTES
@@ -91,7 +92,6 @@ class Environment(NamedTuple):
     fsync_publishes: bool = False
     write_back: bool = True
     """Whether the write-back log is used, in modes with leases."""
-    salvage: Salvage = lambda change: None
 
 
 class Core:

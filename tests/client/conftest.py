@@ -575,6 +575,7 @@ def show_parts(vfs):
 
 def vfs_on(meta, chunks, clock, mode, nursery, containers=None, *, local=None, **options):
     """A vfs without status reports or a change feed."""
+    options.setdefault("salvage", lambda change: None)
     environment = Environment(
         meta, chunks, clock, mode, nursery, local, overview=None, feed=None, **options
     )
