@@ -13,7 +13,7 @@ from ...fs.errors import TideError
 from ...fs.messages.locations import ChunkLocation
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
-from ..locks.processes import LockOwner
+from ..servers.interface import LockOwner
 from .dirty_ranges import Account, Changes, Unsynced
 from .write_once import WriteOnce
 

@@ -7,10 +7,11 @@ them is lost. `client/fuse/fencing.py` reports the calls of these processes.
 
 from collections import Counter
 from collections.abc import Callable, Container, Iterable
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, TypeVar
 from weakref import WeakSet
 
 from ...fs.messages.locks import LockKind
+from ..servers.interface import LockOwner
 from ..takeover_record import LocksRecord, ProcessRecord
 from .table import Holder, holder_of
 
@@ -27,14 +28,6 @@ class Acquired(NamedTuple):
     holder: Holder
     handle: int
     pid: int
-
-
-class LockOwner(Protocol):
-    """What a change can be bound to: a process, or a connection of the Python API."""
-
-    def forfeit(self) -> set[int]:
-        """Called when a bound change is lost. Returns the files whose locks must be given up."""
-        ...
 
 
 class Process:

@@ -45,8 +45,8 @@ from ...fs.messages.meta import (
     Unlink,
 )
 from ...fs.messages.modlog import CREATING_CHANGES, Ancestor, BatchedChange, BatchedClose
-from ..locks.processes import LockOwner
 from ..salvage import LostChange
+from ..servers.interface import LockOwner
 
 
 class LoggedCloses:

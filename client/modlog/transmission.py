@@ -27,8 +27,7 @@ from ...fs.messages.modlog import (
     Reintegrated,
 )
 from ..leases import LeaseTable
-from ..locks.processes import LockOwner
-from ..servers.interface import MetaServers
+from ..servers.interface import LockOwner, MetaServers
 from .in_place_sync import InPlaceSyncs
 from .log import LoggedCloses, Record, Stage, Staged, WriteBackLog
 from .replay import Replay

@@ -83,6 +83,14 @@ class HeldLocks(Protocol):
         ...
 
 
+class LockOwner(Protocol):
+    """What a change can be bound to: a process, or a connection of the Python API."""
+
+    def forfeit(self) -> set[int]:
+        """Called when a bound change is lost. Returns the files whose locks must be given up."""
+        ...
+
+
 class UnsentChanges(Protocol):
     """Local changes that have not yet been sent to the servers."""
 

@@ -21,8 +21,8 @@ from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
 from ..locks.manager import LockManager
-from ..locks.processes import LockOwner
 from ..modes import Mode
+from ..servers.interface import LockOwner
 from ..servers.session import fenced
 from .append import Appender
 from .kernel import Kernel
