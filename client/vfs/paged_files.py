@@ -25,7 +25,7 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from .attributes import CAPABILITY
 from .coherent_reads import CoherentReads
 from .core import Core
-from .interface import Known, Opened, PagedRead
+from .interface import Known, NewAttributes, Opened, PagedRead
 from .open_files import OpenFile
 
 
@@ -321,6 +321,8 @@ class PagedFiles:
         is_current = self._attributes.get_valid(file.inode) is not None
         if size > file.size or (size and not is_current):
             await self.zero(opened, size, size, size)
+        else:  # as ``file_modified`` in ext4_fallocate (fs/ext4/extents.c)
+            await settled(self.setattr(opened.file.inode, NewAttributes(mtime_now=True), None))
 
     def check_space(self, file: File, length: int, space: Space) -> None:
         """Raise NO_SPACE or OVER_QUOTA if a file of ``length`` bytes clearly does not fit."""

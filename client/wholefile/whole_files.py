@@ -668,6 +668,8 @@ class WholeFiles:
             self._pages.check_space(opened.file, length, space)
         if size > (opened.container.size if has_copy(opened) else opened.file.size):
             await self.zero(opened, size, size, size)
+        else:  # as ``file_modified`` in ext4_fallocate (fs/ext4/extents.c)
+            await settled(self.setattr(opened.file.inode, NewAttributes(mtime_now=True), None))
 
     async def _space_for(self, file: File) -> Space | None:
         """The free space in a file's volume. None if the servers cannot tell: the local copy stays
