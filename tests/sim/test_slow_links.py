@@ -183,6 +183,21 @@ def test_small_files_do_not_delay_keep_alives(run: Run) -> None:
     run(scene)
 
 
+def test_the_upload_of_a_sparse_file_resumes(run: Run, caplog) -> None:
+    async def scene(laptop: Laptop) -> None:
+        laptop.order(Order.DISCONNECT)
+        file = await laptop.user.create(BIG, 0o644)
+        await file.write(4 * MIB, CONTENT[:MIB])
+        await file.close()
+        laptop.order(Order.NONE)
+        await laptop.has("sent", 3 * MIB // 4)
+        await laptop.restart()
+        await laptop.delivers(bytes(4 * MIB) + CONTENT[:MIB])
+        assert "bug" not in caplog.text
+
+    run(scene)
+
+
 def test_an_upload_resumes_after_kill_9(run: Run) -> None:
     async def scene(laptop: Laptop) -> None:
         await laptop.write_offline()

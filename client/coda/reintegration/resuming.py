@@ -27,7 +27,7 @@ from ...cache.intervals import IntervalSet, Range
 from ...file_io.file import File
 from ...servers.interface import MetaServers
 from ...vfs.core import Core
-from ...wholefile.container import Container
+from ...wholefile.container import CHECKSUM_END, Container
 from ...wholefile.delta.bases import lookalike
 from ...wholefile.delta.by_size import is_large, is_similar
 from ...wholefile.frozen import Frozen, frozen
@@ -201,8 +201,9 @@ _NO_CONTENT = 0, 0, 0
 
 
 def _content_of(view: Frozen) -> tuple[int, int, int] | None:
-    """The identity of the contents across a restart; None if they have none."""
-    return None if view.changed else (view.version, view.size, view.checksum)
+    """The identity of the contents across a restart; None if they have none. The record has no
+    space for the flag of a sparse checksum."""
+    return None if view.changed else (view.version, view.size, view.checksum % CHECKSUM_END)
 
 
 CHANGES_PER_TURN = 500
