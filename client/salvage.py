@@ -19,6 +19,8 @@ class LostChange(NamedTuple):
     """The size of the file after a change of its contents."""
     entry: tuple[int, bytes] | None = None
     """The directory and the name that the change gives the inode, or removes."""
+    old_name: bytes = b""
+    """The name that a rename removes."""
 
 
 Salvage = Callable[[LostChange], None]

@@ -63,7 +63,11 @@ class SalvageStore:
             pieces.append(Piece(offset, len(data), self._data_bytes, checksum(data)))
             self._data.append(bytes(data))
             self._data_bytes += len(data)
-        saved = self._described(change.inode, change.what, str(change.cause), change.entry)
+        error = change.cause  # the general text of STALE_VERSION is about chunks
+        cause = error.detail if error.code is Code.STALE_VERSION else str(error)
+        if change.old_name:
+            cause += f". The old name is {change.old_name.decode(errors='backslashreplace')!r}"
+        saved = self._described(change.inode, change.what, cause, change.entry)
         self._queue(tasks, replace(saved, size=change.size, pieces=pieces))
 
     def add_container(self, tasks: trio.Nursery, inode: int, path: str, cause: str) -> None:

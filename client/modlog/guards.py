@@ -79,11 +79,13 @@ class Guards:
         """Why a change must not be applied; None: it may be, if all earlier ones in the log are."""
         if record.loss is not None:
             return record.loss
-        if self._is_unseen(record):
+        cause = self._follows_loss(record)
+        if self._is_unseen(record) and record.after[0].inode not in self._incomplete:
             return TideError(Code.STALE_VERSION, "another client has changed it meanwhile")
-        if (cause := self._follows_loss(record)) is not None:
-            return TideError(cause.code, f"an earlier change was not applied ({cause.detail})")
-        return None
+        if cause is None:
+            return None
+        state = "waits for space" if cause.code is Code.NO_SPACE else "is lost"
+        return TideError(cause.code, f"it may depend on an earlier change, which {state}")
 
     def _is_unseen(self, record: Record) -> bool:
         """Whether the change would destroy a part of a version that its caller did not see."""

@@ -258,7 +258,8 @@ class Record(msgspec.Struct, eq=False):
         if isinstance(request, SetAttributes):
             return change._replace(size=request.size)
         if isinstance(request, Rename):
-            return change._replace(entry=(request.new_parent, request.new_name))
+            entry = request.new_parent, request.new_name
+            return change._replace(entry=entry, old_name=request.name)
         assert isinstance(request, (*CREATING_CHANGES, Link, Unlink, RemoveDirectory))
         return change._replace(entry=(request.parent, request.name))
 

@@ -72,6 +72,11 @@ def test_whole_files_and_fragments_are_exported_apart(tmp_path):
     assert f"remove /stays: {CAUSE}" in text
 
 
+def test_a_lost_rename_is_listed_with_both_names(tmp_path):
+    save([lost(11, what="rename", entry=(ROOT, b"report"))._replace(old_name=b".tmp")])
+    assert f"rename /report: {CAUSE}. The old name is '.tmp'" in export(tmp_path / "out")[1]
+
+
 def test_a_later_loss_hides_no_earlier_one(tmp_path):
     save([lost(OLD, (0, b"first"), size=5)], [lost(OLD, (0, b"again"), size=5)])
     save([lost(OLD, (5, b"next mount"), size=15)])
