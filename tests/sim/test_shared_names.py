@@ -422,7 +422,8 @@ def test_a_reported_loss_does_not_fail_the_next_process():
                 await holder.write(file, b"lost")
             await trio.sleep(2 * SESSION_LEASE_MS / 1000)
             await (await locked_database(second)).close()
-        await stage.seen("c0>m1", "OpenSession#")
+        await stage.seen("c0>m1", "ReclaimSession#")
+        await stage.seen("m1>c0", "reply#")
         for file in files:
             with fails_with(errno.EIO):
                 await holder.close(file)
