@@ -73,6 +73,15 @@ async def restart_without_a_client(cluster: Cluster) -> None:
         await trio.sleep(4.0)
 
 
+async def reset_without_a_client(cluster: Cluster) -> None:
+    """The connections of the only metaserver break, and the last client reconnects late."""
+    (member,) = cluster.metaservers
+    client = cluster.clients[-1]
+    with _muted(cluster, member, [client]), _muted(cluster, client, [member]):
+        member.port.reset_all()
+        await trio.sleep(4.0)
+
+
 async def power_loss_soon_offline(cluster: Cluster) -> None:
     """The only client loses power during its first offline changes of files that the servers
     have."""

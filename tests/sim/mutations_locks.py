@@ -98,7 +98,10 @@ APPENDING = {**TWO, "appenders": 2}
 
 BROKEN_LOCKS: dict[str, Mutation] = {
     "locks-outlive-sessions": Mutation(
-        patched=patching(sessions, "end_locks", _keeps_locks),
+        patched=all_of(
+            patching(sessions, "end_locks", _keeps_locks),
+            patching(sessions, "silence_locks", _keeps_locks),
+        ),
         options={**LOCKING, "faults": ("kill_client",)},
     ),
     "forgets-waiters": Mutation(

@@ -30,7 +30,7 @@ from tidefs.metaserver.sessions.coherence import Coherence, PendingChange
 
 from . import cluster, home_witness, nemesis, witness, witnesses
 from .cluster import Lies
-from .fault_scripts import restart_without_a_client, scripted
+from .fault_scripts import reset_without_a_client, restart_without_a_client, scripted
 from .mutation import Mutation, all_of, constants, latency, nothing, nothing_soon, patching
 from .mutations_locks import FOR_EVER_NS, TWO
 
@@ -261,7 +261,8 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
     ),
     "forgets-who-goes": Mutation(
         patched=patching(Service, "disconnected", _forgets_who_goes),
-        options={**STRICT, "faults": ("partition",), "think_max_s": 0.3, "pause_max_s": 1.0},
+        options={**READERS, "clients": 2, "think_max_s": 0.2},
+        set_up=all_of(ONE_WRITER, scripted(reset_without_a_client)),
     ),
     "awaits-nobody": Mutation(
         patched=all_of(
