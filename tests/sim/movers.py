@@ -106,6 +106,8 @@ class Mover(Sharer):
         )
 
     async def _step(self) -> None:
+        if not self._cluster.logs[self._host].count:
+            self._sent()
         silent = {one.host for one in self._cluster.conditions.expiries.silent().values()}
         hosts = [one.host for one in self._cluster.clients if one.host in silent - {self._host}]
         if hosts and self._random.random() < INTRUDES_IN:

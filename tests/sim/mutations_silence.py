@@ -17,7 +17,7 @@ from tidefs.fs.messages.meta import Open, SetAttributes
 from tidefs.metaserver.replication.upgrade import Upgrade
 from tidefs.metaserver.sessions.coherence import AppendHolders
 
-from . import mail
+from . import mail, movers, nemesis_outages
 from .admin import Admin
 from .fault_scripts import expiring_before_the_sync
 from .mutation import Mutation, all_of, constants, nothing, nothing_soon, patching
@@ -36,7 +36,7 @@ def _never_raises(_run: Any) -> Any:
 
 def _gives_up(_tell_anew: Any) -> Any:
     async def give_up(self: WriteBack, error: TideError) -> None:
-        self._lost(self._log.touched(), None)
+        self._mispredicted(self._log.touched(), None)
         while batch := self._log.next_batch():
             self._log.done(batch)
         self._sender.abandon()
@@ -104,10 +104,16 @@ MOVING = {**TWO, "mode": "strict", "movers": 2, "steps": 25, "think_max_s": 1.0}
     "faults": ("outage",),
     "pause_max_s": 4.0,
 }
+BETWEEN_BATCHES = constants(nemesis_outages, PACKETS_MAX=10_000, RELAPSES_IN=0)
 
 BROKEN_SILENCE: dict[str, Mutation] = {
     "removes-after-a-loss": Mutation(
-        patched=patching(Guards, "_follows_loss", nothing), options=MOVING
+        patched=patching(Guards, "_follows_loss", nothing),
+        options=MOVING,
+        set_up=all_of(
+            BETWEEN_BATCHES,
+            constants(movers, DOINGS=("move",), INTRUSIONS=("write",), FIRST_FILES=20),
+        ),
     ),
     "removes-unseen-versions": Mutation(
         patched=patching(Guards, "_is_unseen", nothing), options=MOVING

@@ -31,7 +31,7 @@ class Change:
     lost_s: float = inf
     is_synced: bool = False
     sent_s: float = inf
-    """When a sync of its mount returned; infinite if the mount died before."""
+    """When it was known to have left the write-back log; infinite if the mount died before."""
     call: tuple[str, bytes] | None = None
     """For a change of names: the request, and the name that it gives or removes."""
     is_refused: bool = False
