@@ -129,13 +129,13 @@ class Mover(Sharer):
         await self._remove()
 
     async def _move_locked(self) -> None:
-        """flock lock cp a b && rm a"""
+        """The same, with the copy under a lock."""
         file = await self._open(_path(f"lock-{self._host}"))
         # Under a write lease, the mount releases the lock without sending its log.
         await self._ask("write the lock file", partial(file.write, 0, b"1"))
         await self._lock(self._host)
         await self._copy()
-        await self._close(f"lock-{self._host}")
+        await self._ask("unlock", partial(file.unlock, PROCESS, 0, LOCK_END, flock=False))
         await self._remove()
 
     async def _copy(self) -> None:
@@ -265,7 +265,7 @@ class Mover(Sharer):
         file = await self._open(_path(f"lock-{host}"))
         self._locked_s = trio.current_time()
         lock = LockRange(True, 0, LOCK_END, PROCESS)
-        await self._ask(f"lock {host}", partial(file.lock, PROCESS, lock, wait=True, flock=True))
+        await self._ask(f"lock {host}", partial(file.lock, PROCESS, lock, wait=True, flock=False))
 
     async def _close(self, name: str) -> None:
         await self._ask(f"close {name}", self._files.pop(_path(name)).close)

@@ -104,19 +104,17 @@ MOVING = {**TWO, "mode": "strict", "movers": 2, "steps": 25, "think_max_s": 1.0}
     "faults": ("outage",),
     "pause_max_s": 4.0,
 }
-BETWEEN_BATCHES = constants(nemesis_outages, PACKETS_MAX=10_000, RELAPSES_IN=0)
+CONTESTED_MOVES = all_of(
+    constants(nemesis_outages, PACKETS_MAX=10_000, RELAPSES_IN=0),
+    constants(movers, DOINGS=("move",), INTRUSIONS=("write",), FIRST_FILES=20),
+)
 
 BROKEN_SILENCE: dict[str, Mutation] = {
     "removes-after-a-loss": Mutation(
-        patched=patching(Guards, "_follows_loss", nothing),
-        options=MOVING,
-        set_up=all_of(
-            BETWEEN_BATCHES,
-            constants(movers, DOINGS=("move",), INTRUSIONS=("write",), FIRST_FILES=20),
-        ),
+        patched=patching(Guards, "_follows_loss", nothing), options=MOVING, set_up=CONTESTED_MOVES
     ),
     "removes-unseen-versions": Mutation(
-        patched=patching(Guards, "_is_unseen", nothing), options=MOVING
+        patched=patching(Guards, "_is_unseen", nothing), options=MOVING, set_up=CONTESTED_MOVES
     ),
     "forgets-who-was-idle": Mutation(
         patched=patching(WriteBack, "_move_to_new_log", _gives_up),

@@ -74,7 +74,7 @@ CAUGHT_BY = {
     "believes-its-disk": (1, NO_ORDER),
     "breaks-no-callback": (1, NO_ORDER),
     "removes-after-a-loss": (2, "is applied after the loss of"),
-    "removes-unseen-versions": (5, "no call that saw it has replaced it"),
+    "removes-unseen-versions": (12, "no call that saw it has replaced it"),
     "forgets-who-was-idle": (1, "was taken by .*, and is None"),
     "closes-under-locks-without-a-word": (5, COMPLETE),
     "syncs-folders-without-a-word": (1, r"is taken by \d+ and by"),
