@@ -445,9 +445,7 @@ class WriteBack:
         and a name does not overtake its data."""
         losses = self._transmission.losses
         await self.flush()
-        if self._transmission.losses != losses and isinstance(
-            request, Unlink | RemoveDirectory | Rename
-        ):
+        if self._transmission.losses != losses and _may_destroy(request):
             raise TideError(Code.DEVICE_ERROR, "an earlier change of this mount is lost")
         if self.parked and isinstance(request, Rename | Link):
             await self._users.store_parked(request)
@@ -650,6 +648,12 @@ def _record_of(
     elif isinstance(request, Commit | Publish):  # gives this ctime at every cluster version
         now_ns = predicted.after[0].ctime_ns
     return Record(request, b"".join(payload), now_ns, predicted.before, predicted.after)
+
+
+def _may_destroy(request: Request[Any]) -> bool:
+    """Whether a request can remove a name, or truncate a file."""
+    is_truncation = isinstance(request, SetAttributes) and request.size is not None
+    return is_truncation or isinstance(request, Unlink | RemoveDirectory | Rename)
 
 
 def _is_partial(request: Change[Any]) -> bool:

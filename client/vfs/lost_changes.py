@@ -42,6 +42,8 @@ class LostChanges:
             self._writer.lose(record.file, cause, reported=True, saves=is_missed)
         elif is_missed:
             self._salvage(record.for_salvage(cause))
+            if file is not None and file.half_written and not record.is_reported:
+                self._writer.lose(file, error, reported=True)  # a call that waits for the log
         if is_missed:
             log.warning(
                 "lost: %s, which was already applied locally, is refused: %s", record, cause.detail

@@ -190,7 +190,7 @@ class PagedFiles:
         await self._writer.wait_space(len(data))
         async with file.writes.appending:  # one at a time: a failure drops all changes
             await self._leases.ready_to_write(file)
-            opened.check_not_lost()  # the lease may be of a later session than the lock
+            self._check_after_wait(opened)
             if self._deferred_writes.write(file, offset, data, holds_append_lock=True):
                 if file.paged:
                     self._kernel.invalidate_pages(file)
@@ -200,6 +200,12 @@ class PagedFiles:
         if file.paged:
             self._kernel.invalidate_old_pages(file)
         return len(data)
+
+    def _check_after_wait(self, opened: OpenFile) -> None:
+        """Raise TideError if a lock or an earlier change of the file was lost during the wait for
+        its write lease. The call would change a version that its caller has not seen."""
+        opened.check_not_lost()
+        self._files.errors.raise_unreported(opened.file.inode, opened)
 
     def _append(self, file: File, assumed_end: int, data: Buffer) -> MaybeAwaitable[int]:
         """Append to a file. See ``Kernel.appended`` for ``assumed_end``."""
@@ -337,7 +343,7 @@ class PagedFiles:
     async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:
         file = opened.file
         await self._leases.acquire_write_lease(file)
-        opened.check_not_lost()
+        self._check_after_wait(opened)
         try:
             await self._holes.zero(file, start, end, size)
         except TideError as error:
@@ -399,7 +405,7 @@ class PagedFiles:
         self, source: File, source_offset: int, target: OpenFile, target_offset: int, length: int
     ) -> int:
         await self._leases.acquire_write_lease(target.file)
-        target.check_not_lost()
+        self._check_after_wait(target)
         return await self._cloner.clone(source, source_offset, target.file, target_offset, length)
 
     # --- locks

@@ -322,6 +322,29 @@ def test_a_late_removal_spares_a_version_that_it_has_not_seen(mode, call, size, 
     play(scene)
 
 
+@pytest.mark.parametrize("delay_s", [0, 15])
+@pytest.mark.parametrize("size", SIZES)
+def test_a_waiting_write_does_not_follow_a_lost_truncation(size, delay_s):
+    async def scene(stage):
+        user, other = await buffering(stage), await stage.mount("c1")
+
+        async def overwrite():
+            file = await user.open(A, os.O_WRONLY | os.O_TRUNC)
+            await trio.sleep(delay_s)
+            await file.write(0, b"m" * size)
+            await file.fsync()
+
+        async with trio.open_nursery() as nursery, outage(stage):
+            nursery.start_soon(error_of, overwrite())
+            theirs = await other.open(A)
+            await theirs.write(0, b"t" * 2 * size)
+            await theirs.fsync()
+        for reader in (user, other):
+            assert await contents(reader, A) == b"t" * 2 * size
+
+    play(scene)
+
+
 def test_a_process_is_fenced_if_a_change_under_its_lock_is_lost():
     async def scene(stage):
         user, other = await buffering(stage), await stage.mount("c1")

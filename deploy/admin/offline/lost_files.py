@@ -76,7 +76,7 @@ def lost_files(batches: Iterable[SavedBatch]) -> list[LostFile]:
                 latest[key] = LostFile(change)
                 files.append(latest[key])
             latest[key].add(saved, change)
-    return [one for one in reversed(files) if one.present or one.is_whole or one.is_damaged]
+    return [one for one in reversed(files) if one.present or one.is_damaged]
 
 
 def _read(saved: SavedBatch, piece: Piece) -> bytes | None:
