@@ -432,6 +432,10 @@ class Writer:
         if replaced:
             await self.committer.invalidate_others(file)
 
+    def is_acknowledged(self, file: File) -> bool:
+        """Whether the calls that made the uncommitted changes have returned."""
+        return self._backend.buffers or file.has_deferred
+
     def save(self, file: File, error: TideError, start: int = 0) -> None:
         """Save the changes from ``start`` on for `tidefs salvage`, before they are dropped."""
         if pieces := file.changed_data(start):
@@ -444,7 +448,7 @@ class Writer:
         reported to every open file, unless it is ``reported`` by another route. ``saves``: whether
         to ``save`` them; None: if their write(2) has returned."""
         if file.lost is None and file.has_uncommitted:
-            if (self._backend.buffers or file.has_deferred) if saves is None else saves:
+            if self.is_acknowledged(file) if saves is None else saves:
                 self.save(file, error)
             loss = Loss(error, reported)
             file.writes.begin_loss(loss)

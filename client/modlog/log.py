@@ -8,7 +8,7 @@ data of its file, and before the changes that followed.
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
 from io import BytesIO
 from itertools import islice
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -363,6 +363,9 @@ class WriteBackLog:
         """How many changes have left the log."""
         self._ancestors: dict[int, int] = {}
         """The directories above deleted names, each with its number of records."""
+
+    def __iter__(self) -> Iterator[Record]:
+        return iter(self._records)
 
     @property
     def end(self) -> int:

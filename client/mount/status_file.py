@@ -344,7 +344,7 @@ def _name_of(mount: Mount) -> str:
 
 def waiting_for(unwritten_bytes: int, waits_for: str) -> str:
     """A description of what the shutdown of a mount is waiting for."""
-    what = "the session to be closed"
+    what = "the last changes to be sent"
     if unwritten_bytes:
         what = f"{format_size(unwritten_bytes)} to be written"
     return f"{what} ({waits_for})" if waits_for else what

@@ -198,8 +198,8 @@ class Core:
             file_cache,
             self.kernel,
         )
-        self._lost_changes = LostChanges(
-            self.files, self.metadata, self.writer, self.locks, environment.salvage
+        self.lost_changes = LostChanges(
+            changes, self.files, self.metadata, self.writer, self.locks, environment.salvage
         )
         self.recalls = Recalls(
             nursery,
@@ -296,7 +296,7 @@ class Core:
             self.closes.all_closed(inodes)
 
     def lost(self, record: Record, cause: TideError) -> bool:
-        return self._lost_changes.report(record, cause)
+        return self.lost_changes.report(record, cause)
 
     async def store_parked(self, request: Rename | Link) -> None:
         await store_named(self.meta, self.files, request)

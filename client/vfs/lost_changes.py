@@ -5,7 +5,7 @@ import logging
 from ...fs.errors import Code, TideError
 from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
-from ..modlog.log import Record
+from ..modlog.log import Record, WriteBackLog
 from ..salvage import Salvage
 from .metadata import Metadata
 from .session_locks import SessionLocks
@@ -18,12 +18,14 @@ class LostChanges:
 
     def __init__(
         self,
+        changes: WriteBackLog,
         files: FileTable,
         metadata: Metadata,
         writer: Writer,
         locks: SessionLocks,
         salvage: Salvage,
     ) -> None:
+        self._changes = changes
         self._files = files
         self._metadata = metadata
         self._writer = writer
@@ -53,3 +55,13 @@ class LostChanges:
             if cause.code is not Code.FENCED:
                 self._locks.forfeit(record.owners)
         return is_missed
+
+    def save_unsent(self, cause: TideError) -> None:
+        """Save what the mount still buffers when it ends. The servers may have a part of it."""
+        for record in self._changes:
+            if record.request is not None:
+                self._salvage(record.for_salvage(cause))
+        for file in self._files.modified():
+            is_missed = file.lost is None and not self._metadata.is_unlinked(file.inode)
+            if is_missed and self._writer.is_acknowledged(file):
+                self._writer.save(file, cause)

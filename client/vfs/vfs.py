@@ -28,6 +28,7 @@ from typing import NamedTuple
 
 import trio
 
+from ...fs.errors import Code, TideError
 from ...fs.limits import ATIME_BATCH_MS, ATIME_UNMOUNT_TIMEOUT_MS
 from ...fs.messages.locks import LocksGranted
 from ..locks.processes import LockingProcesses
@@ -135,7 +136,12 @@ class Vfs:
         Raises the first error if data could not be stored, including earlier errors that no
         application has seen.
         """
-        failures = await self.contents.close()
+        failures = [TideError(Code.DISCONNECTED, "the client ended before it was sent")]
+        try:
+            failures = await self.contents.close()
+        finally:
+            if failures:
+                self.core.lost_changes.save_unsent(failures[0])
         failures = self.core.files.errors.take_unreported() + failures
         if self.core.closes is not None:
             await self.core.closes.finish()

@@ -7,11 +7,12 @@ import pytest
 import trio
 from tidefs.client.file_io.writeback_errors import WritebackErrors
 from tidefs.client.vfs.interface import LockRange
-from tidefs.fs.errors import Code, TideError
+from tidefs.fs.errors import Code, ErrorData, TideError
 from tidefs.fs.limits import APPEND_LOCK_HOLD_MS, WRITE_BACK_MS
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.client.file_io.test_written_back import ME, ROOT, RW, has_alone, make
+from tidefs.tests.client.vfs.test_files import new_file
 
 FULL = TideError(Code.NO_SPACE, "full")
 FILE = 5
@@ -157,4 +158,27 @@ async def test_an_error_is_reported_to_every_open_handle(autojump_clock, cluster
         for handle in (one, two):
             assert await refused(mount.fsync, handle, False) is Code.INVALID
             await mount.fsync(handle, False)
+    caplog.clear()
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+@pytest.mark.parametrize("size", [10, 40_000])
+@pytest.mark.parametrize("mode", ["strict", "nfs"])
+async def test_a_soft_mount_saves_what_it_cannot_send(
+    autojump_clock, cluster, on, caplog, mode, size, is_closed
+):
+    saved = []
+    timeout = TideError(Code.TIMED_OUT, "no answer", data=ErrorData(is_soft_timeout=True))
+    async with on(mode, write_back=True, salvage=saved.append) as mount:
+        if mode == "strict":
+            await has_alone(mount)
+        _, handle = await new_file(mount)
+        await mount.write(handle, 0, b"x" * size)
+        for kind in (Reintegrate, meta.Commit):
+            cluster.weather.call_failures[kind] = [timeout] * 20
+        if is_closed:
+            await mount.release(handle)
+        assert await refused(mount.close) is Code.TIMED_OUT
+        assert [piece for one in saved for piece in one.pieces] == [(0, b"x" * size)]
+        cluster.weather.call_failures.clear()
     caplog.clear()

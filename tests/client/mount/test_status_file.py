@@ -167,7 +167,7 @@ def test_an_unmount_reports_what_it_waits_for(server, monkeypatch):
     one.thread.start()
     one.wait_for("3 MiB to be written (chunkserver 1f is not there)")
     server.do("note.update(0, '')")
-    one.wait_for("session to be closed")
+    one.wait_for("last changes to be sent")
     server.do("note.close('')")
     one.wait_for("servers that it started")
     assert one.thread.is_alive()
