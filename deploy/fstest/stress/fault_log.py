@@ -9,7 +9,7 @@ import os
 import msgspec
 
 from ..testbed.time_source import now_s
-from .model import TAKEOVER, Fault
+from .model import TAKEOVER, Fault, Harm
 
 
 class FaultLog:
@@ -30,6 +30,10 @@ class FaultLog:
     def end(self, fault: Fault) -> None:
         """Record that a fault has been repaired."""
         self._append(msgspec.structs.replace(fault, ended_s=now_s()))
+
+    def assess(self, fault: Fault, harm: Harm) -> None:
+        """Record the harm of an outage."""
+        self._append(msgspec.structs.replace(fault, harm=harm))
 
     def _append(self, fault: Fault) -> None:
         os.write(self._descriptor, msgspec.json.encode(fault) + b"\n")

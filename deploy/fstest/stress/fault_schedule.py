@@ -17,6 +17,7 @@ from ...exits import Failure
 from ..testbed.time_source import now_s
 from .fault_log import FaultLog
 from .faults import ISOLATION_S, Injection, Part, Variant
+from .model import Fault, Harm
 
 FAULT_S = (1.0, 4.0)
 CALM_S = (1.0, 2.0)
@@ -52,7 +53,8 @@ class Deck(Generic[T]):
 class Schedule:
     """Injects the kinds of fault in ``variants``. ``must_repair``: the cluster outlives the test,
     so a cancellation waits for the repair. ``is_broken``: whether further faults are pointless.
-    ``recover`` waits until the servers work again, so that the workloads advance between faults."""
+    ``recover`` waits until the servers work again, so that the workloads advance between faults.
+    ``assess`` finds the harm of a repaired outage; None if the servers record nothing."""
 
     def __init__(
         self,
@@ -61,11 +63,13 @@ class Schedule:
         recover: Callable[[], Awaitable[object]],
         is_broken: Callable[[], bool],
         must_repair: bool,
+        assess: Callable[[Fault], Awaitable[Harm]] | None = None,
     ) -> None:
         self._kinds = Deck([(kind, Deck(cards)) for kind, cards in variants.items()])
         self._recover = recover
         self._is_broken = is_broken
         self._must_repair = must_repair
+        self._assess = assess
         self._may_stall = True
         self._failures: list[str] = []
 
@@ -80,7 +84,19 @@ class Schedule:
                 await self._inject_with_another(first, log, rng, until)
                 if not self._failures:
                     await self._recover()
+                    await self._assess_outages(log)
         return self._failures
+
+    async def _assess_outages(self, log: FaultLog) -> None:
+        for fault in log.faults():
+            if self._assess is not None and fault.harm is Harm.PENDING:
+                with trio.move_on_after(REPAIR_MAX_S) as scope:
+                    log.assess(fault, await self._assess(fault))
+                if scope.cancelled_caught:
+                    self._failures.append(
+                        f"the session was not reclaimed in {REPAIR_MAX_S} s after the"
+                        f" {fault.description}"
+                    )
 
     async def _inject_with_another(
         self, first: Injection, log: FaultLog, rng: random.Random, until: trio.Event
@@ -122,6 +138,8 @@ class Schedule:
 
     async def _inject(self, injection: Injection, log: FaultLog, over: trio.Event) -> None:
         fault = replace(injection.fault, began_s=now_s())
+        if fault.isolates and self._assess is not None:
+            fault = replace(fault, harm=Harm.PENDING)
         log.begin(fault)
         with trio.move_on_after(REPAIR_MAX_S) as scope:
             scope.shield = self._must_repair

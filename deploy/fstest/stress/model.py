@@ -4,7 +4,7 @@ All times are seconds of the monotonic clock, which the processes of one machine
 """
 
 from collections.abc import Iterable
-from enum import Enum
+from enum import Enum, IntEnum
 from pathlib import PurePath
 
 from msgspec import Struct
@@ -77,12 +77,27 @@ TAKEOVER = "takeover"
 """The kind of fault that applications must not notice, so it excuses nothing."""
 
 
+class Harm(IntEnum):
+    """The most that an outage can have cost a mount, according to the leader's flight recorder."""
+
+    NONE = 0
+    DELAY = 1
+    """Another client has read an inode whose write lease had expired."""
+    LOSS = 2
+    """Another client has changed such an inode, or the leader has revoked a lock or the session."""
+    PENDING = 3
+    """The recorder has not been read yet."""
+    UNKNOWN = 4
+    """The servers record nothing, the mount is in mode ``coda``, or the fault is no outage."""
+
+
 class Fault(Struct, frozen=True):
     """One injected fault. ``kind``: a value of ``--fault``. ``ended_s``: None while it lasts.
 
     ``restarts``: the mounts whose client is killed and mounted again. ``isolates``: the mounts that
     lose contact with the servers for so long that their sessions can expire. ``loses_power``: the
     servers lose what they have not synced. ``fills_disk``: calls can fail with ENOSPC.
+    ``harm``: what the isolation has cost.
     """
 
     kind: str
@@ -93,6 +108,11 @@ class Fault(Struct, frozen=True):
     isolates: tuple[str, ...] = ()
     loses_power: bool = False
     fills_disk: bool = False
+    harm: Harm = Harm.UNKNOWN
+
+    def harms(self, mount: str, least: Harm) -> bool:
+        """Whether the fault isolates the mount, and can have done at least this harm."""
+        return mount in self.isolates and self.harm >= least
 
 
 class Step(Struct):

@@ -33,12 +33,14 @@ from ..testbed.recordings import Recorded
 from ..testbed.servers import Servers
 from ..testbed.spare_space import spare_space
 from .channel import JANITOR
+from .checkers.exposure import RECOVERY_S
 from .child import command
 from .cluster_checks import ClusterChecks, repeated_if_unknown
 from .fault_log import FaultLog
 from .fault_schedule import Schedule
 from .faults import NEED_DISKS, NEED_RELAY, ClientChoices, ServerChoices
-from .model import CLUSTER, DIRECTORY_PREFIX, Check, Mount, Plan, Setting, Verdict
+from .model import CLUSTER, DIRECTORY_PREFIX, Check, Fault, Harm, Mount, Plan, Setting, Verdict
+from .outage_harm import harm_of
 from .workloads.catalogue import HOLE_BYTES, MIXED
 
 WORKER_BYTES, WORKER_INODES = 10 * MIB, 1_000
@@ -196,7 +198,22 @@ class Testbed:
             recover=partial(self._health.wait_until_up, RECOVERY_MAX_S, self._absent_before),
             is_broken=lambda: any(process.crash() for process in self._processes()),
             must_repair=not self._plan.is_temporary,
+            assess=self._assess if self._plan.is_temporary else None,
         )
+
+    async def _assess(self, outage: Fault) -> Harm:
+        """Wait until the client has returned, and has had time to send its buffered changes."""
+        assert self._servers is not None
+        (client,) = (one for one in self._clients if one.name in outage.isolates)
+        harm = Harm.UNKNOWN if mode_named(client.mode).disconnects else Harm.PENDING
+        directories = [one.directory for one in (client, *self._servers.all)]
+        while harm is Harm.PENDING:
+            await trio.sleep(RECOVERY_S)
+            found = await trio.to_thread.run_sync(recordings.read, directories)
+            of_client = [one.event for one in found if one.process == client.name]
+            of_leaders = [one.event for one in found if one.process != client.name]
+            harm = harm_of(outage.began_s, of_client, of_leaders)
+        return harm
 
     async def _start_temporary(self) -> None:
         self._servers = await Servers.temporary(

@@ -17,7 +17,7 @@ from .checkers.call_errors import NO_ERRORS, Call, CallErrors
 from .checkers.excuses import ExcuseLedger
 from .fault_log import FaultLog
 from .latencies import Histogram
-from .model import CannotContinueError, Fault, Mount, Setting, Step, ViolationError
+from .model import CannotContinueError, Fault, Harm, Mount, Setting, Step, ViolationError
 
 RECENT_STEPS = 12
 POLL_S = 0.05
@@ -82,6 +82,7 @@ class Worker:
         self.recent: deque[Step] = deque(maxlen=RECENT_STEPS)
         self.succeeded = 0
         self._meter = meter
+        self._presumed: list[tuple[set[float], Harm, ViolationError]] = []
         self._has_space = setting.plan.is_temporary  # the testbed has checked the free space
         self._mounted_since_s = now_s()
 
@@ -118,21 +119,38 @@ class Worker:
             self._end(step, file, failed=step.error not in expected, counted=counted)
             if step.error in expected:
                 raise
-            if excuse := self.errors.accept(step.error, call, self.log.faults()):
-                self.ledger.use(excuse, step.scope(file))
-                raise InterruptedByFaultError(step, restarted=False) from None
             detail = f"{step.what} on {step.mount} failed: {os.strerror(step.error)}"
             files = [call.file]
             if isinstance(error.filename, str | Path):
                 files = [os.path.relpath(error.filename, self.directory)]
                 detail += f": {files[0]!r}"
+            violation = ViolationError(NO_ERRORS, detail, self.recent, files)
+            causes = [
+                one for one in self.log.faults() if self.errors.explains(step.error, call, [one])
+            ]
+            if excuse := self.errors.accept(step.error, call, causes):
+                self.presume(causes, Harm.LOSS, violation)
+                self.ledger.use(excuse, step.scope(file))
+                raise InterruptedByFaultError(step, restarted=False) from None
             if step.error in (errno.ENOSPC, errno.EDQUOT) and not self._has_space:
                 raise CannotContinueError(f"{detail}; free space, and repeat the test") from None
-            raise ViolationError(NO_ERRORS, detail, self.recent, files) from None
+            raise violation from None
         except Exception:
             self._end(step, file, failed=True, counted=counted)
             raise
         self._end(step, file, failed=False, counted=counted)
+
+    def presume(self, causes: list[Fault], least: Harm, otherwise: ViolationError) -> None:
+        """Note that an excuse holds only if one of its causes proves to have done this harm."""
+        if causes and self.mount.mode != "coda":  # any fault can take such a mount offline
+            self._presumed.append(({one.began_s for one in causes}, least, otherwise))
+
+    def check_presumed(self) -> None:
+        """ViolationError if the leader's records refute an excuse."""
+        for starts_s, least, violation in self._presumed:
+            if all(one.harm < least for one in self.log.faults() if one.began_s in starts_s):
+                violation.detail += "\nThe leader recorded no revocation or conflicting change."
+                raise violation
 
     def _end(self, step: Step, file: str | Path, *, failed: bool, counted: bool) -> None:
         step.ended_s = now_s()

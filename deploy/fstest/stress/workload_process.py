@@ -94,6 +94,8 @@ class Runner:
         for worker in self._workers:
             worker.wait_until_mounted()
         checks = self._workload.check()
+        for worker in self._workers:
+            worker.check_presumed()
         count = sum(worker.succeeded for worker in self._workers)
         self._conclude([*checks, Check(self._name, NO_ERRORS, Verdict.PASSED, count)])
 

@@ -4,13 +4,14 @@ import errno
 import json
 import os
 import threading
+from contextlib import nullcontext
 from math import inf
 
 import pytest
 from tidefs.deploy.fstest.stress.checkers import excused
 from tidefs.deploy.fstest.stress.checkers.call_errors import Call, CallErrors
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
-from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting, ViolationError
+from tidefs.deploy.fstest.stress.model import Fault, Harm, Mount, Plan, Setting, ViolationError
 from tidefs.deploy.fstest.stress.worker import STATS, InterruptedByFaultError, Meter, Worker
 from tidefs.deploy.fstest.stress.workloads.mixed.actor import Actor
 from tidefs.deploy.fstest.testbed.time_source import now_s
@@ -70,6 +71,21 @@ def test_a_repaired_fault_excuses_one_report_by_each_file_that_was_in_use(error,
     ]:
         errors.note_use(call)
         assert errors.accept(error, call, faults) == expected, call
+
+
+@pytest.mark.parametrize("harm", [Harm.NONE, Harm.DELAY, Harm.LOSS])
+def test_an_outage_excuses_an_error_only_after_a_loss(worker, harm):
+    """One error precedes the reading of the leader's records, and one follows it."""
+    outage = Fault("pause-client", "", now_s(), isolates=("mount-1",), harm=Harm.PENDING)
+    worker.log.begin(outage)
+    with pytest.raises(InterruptedByFaultError), worker.operation("write"):
+        raise OSError(errno.EIO, "lost")
+    worker.log.assess(outage, harm)
+    with nullcontext() if harm is Harm.LOSS else pytest.raises(ViolationError, match="write"):
+        worker.check_presumed()
+    outcome = InterruptedByFaultError if harm is Harm.LOSS else ViolationError
+    with pytest.raises(outcome), worker.operation("write"):
+        raise OSError(errno.EIO, "lost")
 
 
 def test_an_old_fault_does_not_explain_that_a_mount_is_offline():

@@ -6,7 +6,7 @@ from math import inf
 from pathlib import PurePath
 from typing import NamedTuple
 
-from ..model import Fault, Mount
+from ..model import Fault, Harm, Mount
 from . import excused
 from .excuses import Excuse
 from .exposure import AFTERMATH_S, RECOVERY_S, overlaps
@@ -75,7 +75,7 @@ class CallErrors:
     def _causes(self, fault: Fault, error: int) -> bool:
         if error == errno.ENOSPC:
             return fault.fills_disk
-        return error == errno.EIO and self._mount.name in fault.isolates
+        return error == errno.EIO and fault.harms(self._mount.name, Harm.LOSS)
 
 
 def _fails_sync(fault: Fault, error: int, call: Call) -> bool:

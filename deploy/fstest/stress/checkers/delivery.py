@@ -7,7 +7,7 @@ from math import inf
 from typing import NamedTuple
 
 from .....fs.limits import INLINE_MAX_BYTES
-from ..model import Fault, Step
+from ..model import Fault, Harm, Step
 from .exposure import AFTERMATH_S, overlaps
 
 UNSYNCED_S = 10
@@ -53,7 +53,7 @@ class Delivery:
             return True
         if fault.loses_power and self.size > INLINE_MAX_BYTES:
             return self.overlaps(fault.began_s - UNSYNCED_S, ended_s)
-        is_isolated = self.is_direct and self.step.mount in fault.isolates
+        is_isolated = self.is_direct and fault.harms(self.step.mount, Harm.DELAY)
         return is_isolated and self.overlaps(fault.began_s, ended_s)
 
 

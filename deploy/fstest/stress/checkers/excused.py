@@ -11,7 +11,7 @@ LOST_CHANGE = Excuse(
 )
 LOST_LOCK = Excuse(
     "lost-lock",
-    "a mount loses a lock, and its uncommitted writes under the lock, with its session",
+    "a mount loses a lock, and its uncommitted writes under the lock, to another client",
     "reference/locks.md#failures",
 )
 OFFLINE = Excuse(
@@ -31,7 +31,7 @@ KILLED = Excuse(
 )
 EXPIRED = Excuse(
     "expired-session",
-    "a call fails with EIO while its mount loses its session",
+    "a call fails with EIO after an outage in which its mount has lost a lock or a change",
     "reference/guarantees.md#errors",
 )
 FULL_DISK = Excuse(

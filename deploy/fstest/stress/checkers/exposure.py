@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from .....fs.limits import NFS_TTL_MAX_MS
-from ..model import Fault, Mount, Step
+from ..model import Fault, Harm, Mount, Step
 from . import excused
 from .excuses import Excuse, ExcuseLedger
 
@@ -59,8 +59,8 @@ class Exposure:
         return [fault for fault in killing if overlaps(fault, began_s, ended_s)]
 
     def isolations(self, mount: Mount, began_s: float, ended_s: float) -> list[Fault]:
-        """The faults that can have ended the session of a running client in the period."""
-        isolating = (fault for fault in self.faults if mount.name in fault.isolates)
+        """The outages that can have lost or delayed changes of a running client in the period."""
+        isolating = (fault for fault in self.faults if fault.harms(mount.name, Harm.DELAY))
         return [one for one in isolating if overlaps(one, began_s - RECOVERY_S, ended_s)]
 
     def client_faults(self, change: Change) -> list[Fault]:

@@ -6,7 +6,7 @@ from itertools import count
 
 from ..checkers.appended import COMPLETE, INTACT, ORDERED, Append, AppendChecker, Contents, record
 from ..checkers.exposure import WHOLE_FILE_MODES
-from ..model import Check, Setting, Verdict
+from ..model import Check, Harm, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload
 from .file_calls import write_all
@@ -70,7 +70,7 @@ class Appends(Workload):
     def check(self) -> list[Check]:
         """Check the files and their conflict copies."""
         self._shared.probe_connections()
-        exposure, records = self._shared.exposure(), 0
+        exposure, records = self._shared.exposure(Harm.LOSS), 0
         for name, written in self._appends.items():
             appends = [replace(append, closed=handle.file.closed) for append, handle in written]
             checker = AppendChecker(appends, self.setting.plan.guarantees, exposure)

@@ -13,7 +13,7 @@ from typing import ClassVar
 from ...testbed.time_source import now_s
 from ..checkers.exposure import RECOVERY_S, STALE_MAX_S, WHOLE_FILE_MODES
 from ..fault_log import FaultLog
-from ..model import TAKEOVER, Check, Mount, Plan, Setting, ViolationError
+from ..model import TAKEOVER, Check, Harm, Mount, Plan, Setting, ViolationError
 from ..worker import InterruptedByFaultError, Worker
 
 
@@ -90,7 +90,8 @@ def may_go_offline(plan: Plan) -> bool:
 def may_withhold(log: FaultLog, mount: str, since_s: float) -> bool:
     """Whether a fault can have lost or delayed changes that the mount has buffered since then."""
     return any(mount in fault.restarts for fault in log.since(since_s)) or any(
-        mount in fault.isolates or fault.fills_disk for fault in log.since(since_s - RECOVERY_S)
+        fault.harms(mount, Harm.DELAY) or fault.fills_disk
+        for fault in log.since(since_s - RECOVERY_S)
     )
 
 

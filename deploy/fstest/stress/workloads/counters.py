@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from ..checkers.locked_counter import EXCLUSIVE, NO_LOST_UPDATE, TOKENS, Increment, check_counter
-from ..model import Check, Setting, Verdict
+from ..model import Check, Harm, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload, after_late_error
 from .sharing import SharedFiles, commit
@@ -103,7 +103,7 @@ class Counters(Workload):
         checked = [
             increment
             for name, increments in self._increments.items()
-            for increment in check_counter(name, increments, self._shared.exposure())
+            for increment in check_counter(name, increments, self._shared.exposure(Harm.LOSS))
         ]
         counts = {EXCLUSIVE: len(checked), NO_LOST_UPDATE: len(checked)}
         if self.setting.plan.mode:

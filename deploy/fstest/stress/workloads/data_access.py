@@ -14,9 +14,9 @@ from .....fs.limits import CHECKSUM_BLOCK_BYTES, INLINE_MAX_BYTES
 from .....fs.linux import fallocate
 from ...testbed.time_source import now_s
 from ..checkers import excused
-from ..checkers.exposure import Change, Exposure
+from ..checkers.exposure import RECOVERY_S, Change, Exposure
 from ..fault_log import FaultLog
-from ..model import Mount, Setting, Step, ViolationError
+from ..model import Harm, Mount, Setting, Step, ViolationError
 from ..worker import Worker
 from . import file_calls
 from .base import has_sessions, may_lose, shows_writes_at_once
@@ -377,6 +377,15 @@ class Access:
         is_refused = any(step.error == errno.ENOSPC for step in self.file.steps)
         if retained == {True} and not is_refused:
             self._judge(read, "a version without changes that were accepted on full disks")
+        causes = [
+            fault
+            for change in self.file.at_risk(self._mounts)
+            for fault in self._worker.log.since(change.began_s - RECOVERY_S)
+            if fault.restarts or fault.isolates or fault.loses_power or fault.fills_disk
+        ]
+        detail = f"{read.what} on {self._mount} returned an earlier version"
+        violation = ViolationError(READS, detail, self.file.steps, [self.file.name])
+        self._worker.presume(causes, Harm.DELAY, violation)
         self._worker.ledger.use(excused.LOST_CHANGE, read.scope(self.file.name))
 
     def _allowed(self, *, is_settled: bool) -> list[bytes]:

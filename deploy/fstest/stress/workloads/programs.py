@@ -15,7 +15,17 @@ from typing import NamedTuple
 from ...testbed.process_group import running
 from ..checkers import excused
 from ..checkers.exposure import AFTERMATH_S
-from ..model import CannotContinueError, Check, Fault, Mount, Setting, Step, Verdict, ViolationError
+from ..model import (
+    CannotContinueError,
+    Check,
+    Fault,
+    Harm,
+    Mount,
+    Setting,
+    Step,
+    Verdict,
+    ViolationError,
+)
 from ..worker import POLL_S, InterruptedByFaultError, Worker
 from .base import Workload
 from .file_calls import remove_tree, sync_directory
@@ -105,7 +115,8 @@ class JobRunner:
                     return
                 if job.has_failed(status, output):
                     faults = worker.log.since(step.began_s - AFTERMATH_S)
-                    if any(can_cause_errors(fault, worker.mount) for fault in faults):
+                    if causes := [one for one in faults if can_cause_errors(one, worker.mount)]:
+                        worker.presume(causes, Harm.LOSS, _violation(job, step, output, ""))
                         scope = step.scope(directory.relative_to(worker.directory))
                         worker.ledger.use(excused.FAILED_PROGRAM, scope)
                         raise InterruptedByFaultError(step, restarted=False)
@@ -159,7 +170,7 @@ class JobRunner:
 def can_cause_errors(fault: Fault, mount: Mount) -> bool:
     """Whether a correct program on the mount can fail because of the fault. A power loss can undo
     unsynced writes, and any fault can take a ``coda`` mount offline."""
-    is_affected = mount.name in (*fault.restarts, *fault.isolates)
+    is_affected = mount.name in fault.restarts or fault.harms(mount.name, Harm.LOSS)
     return is_affected or fault.fills_disk or fault.loses_power or mount.mode == "coda"
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from ...testbed.time_source import now_s
 from ..checkers.exposure import WHOLE_FILE_MODES, Change, Exposure
 from ..checkers.shared_register import OpenFile
-from ..model import Step
+from ..model import Harm, Step
 from ..worker import Connection, Worker
 from .file_calls import sync_directory
 
@@ -53,10 +53,10 @@ class SharedFiles:
         for connection in self._connections.values():
             connection.probe()
 
-    def exposure(self) -> Exposure:
-        """The faults and the connected periods so far."""
+    def exposure(self, least: Harm = Harm.DELAY) -> Exposure:
+        """The faults and the connected periods so far, without outages below the ``least`` harm."""
         return Exposure(
-            self._first.log.faults(),
+            [fault for fault in self._first.log.faults() if fault.harm >= least],
             lambda mount, began_s, ended_s: self._connections[mount].was_connected(
                 began_s, ended_s
             ),
