@@ -25,6 +25,7 @@ from .traveller import Traveller
 CLOCK_REALTIME_COARSE = 5
 TICK_POLL_S = 0.001
 TREE = "p0 tree"
+TURN_CALLS = 4
 
 
 class View(NamedTuple):
@@ -37,13 +38,15 @@ class View(NamedTuple):
 class Site(NamedTuple):
     """Where programs are tested: one directory on one or two mounts. ``traveller``: it executes the
     events. ``is_foreign``: the site may be another file system, such as a local disk. For
-    ``is_unleased``, see ``Place``. ``linux``: the release whose features the mounts use."""
+    ``is_unleased``, see ``Place``. ``linux``: the release whose features the mounts use.
+    ``takes_turns``: programs alternate every few calls, so that an outage meets many of them."""
 
     views: Sequence[View]
     traveller: Traveller | None = None
     is_foreign: bool = False
     is_unleased: bool = False
     linux: tuple[int, ...] = linux_version(os.uname().release)
+    takes_turns: bool = False
 
 
 class Difference(NamedTuple):
@@ -94,6 +97,7 @@ class _Run:
         self.places: set[tuple[str, Place]] = set()
         self.local: dict[int, Result] = {}
         self.steps: list[Step] = []
+        self.own_steps = 0
         self.returned_ns = 0
         self.difference: Difference | None = None
         self._times: dict[int, tuple[Times, Times]] = {}
@@ -128,6 +132,8 @@ class Comparer:
             name: Caller(other_user if name in OF_OTHER_USER else None) for name in PROCESSES
         }
         self._numbers = count(1)
+        self.calls: list[list[Step]] = []
+        """The calls of each program of the latest comparison, without the final cleanup."""
 
     def close(self) -> None:
         """End the processes."""
@@ -150,6 +156,7 @@ class Comparer:
             for run in runs:
                 if run.difference is None:
                     remove_tree(site.views[0].directory / run.name)
+        self.calls = [run.steps[: run.own_steps] for run in chain(*batches.values())]
         return [run.difference for runs in batches.values() for run in runs if run.difference]
 
     def _ask_oracle(self, site: Site, runs: list[_Run]) -> None:
@@ -165,12 +172,16 @@ class Comparer:
             _make_directory(site.views[0].directory / run.name)
         stages = [run.stages() for run in runs]
         for event in (*events, None):
-            for run, at in chain(*map(next, stages)):
+            calls = [call for stage in stages for call in next(stage)]
+            if site.takes_turns:
+                calls.sort(key=lambda call: call[1] // TURN_CALLS)
+            for run, at in calls:
                 line = run.lines[at]
                 view = site.views[PROCESSES.index(line.split()[0]) % len(site.views)]
                 if run.local[at] is not None:
                     step = Step(view.mount, line, now_s())
                     run.compare(step, run.local[at], self._call(site, view, run, line))
+                    run.own_steps += at < len(run.program)
             if event is not None:
                 assert site.traveller is not None, "only such a site gets events"
                 began_s, result = now_s(), site.traveller.execute(event)
@@ -212,6 +223,11 @@ class Comparer:
                 self._callers[process].call(place, f"{process} exit")
             with suppress(FileNotFoundError):
                 remove_tree(self._local.directory / run.name)
+
+
+def spans(steps: Sequence[Step], moment_s: float) -> bool:
+    """Whether the first of the calls had begun at that moment, and the last had not returned."""
+    return bool(steps) and steps[0].began_s <= moment_s <= (steps[-1].ended_s or moment_s)
 
 
 def _make_directory(path: Path) -> None:

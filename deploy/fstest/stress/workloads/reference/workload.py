@@ -1,7 +1,7 @@
 """Runs random programs, or that of ``--call``, on the mounts and in a local directory.
 
-There is no model and no excuse. A program that overlaps a fault which may lose its changes is run
-again, whatever its results. All other faults must go unnoticed.
+There is no model and no excuse. A program with a difference is run again if a fault may have lost
+its changes. All other faults must go unnoticed, including an outage without a conflict.
 """
 
 import os
@@ -15,15 +15,25 @@ from ......fs import acl
 from ......fs.errors import TideError
 from .....exits import Failure
 from ....testbed.time_source import now_s
-from ...model import CannotContinueError, Check, Mount, Setting, Verdict, ViolationError
+from ...checkers.exposure import RECOVERY_S, SESSION_EXPIRY_S
+from ...model import (
+    CannotContinueError,
+    Check,
+    Fault,
+    Harm,
+    Mount,
+    Setting,
+    Verdict,
+    ViolationError,
+)
 from ...worker import POLL_S, InterruptedByFaultError, Worker
-from ..base import Workload, may_lose, shows_writes_at_once
+from ..base import Workload, shows_writes_at_once
 from ..catalogue import REFERENCE
 from ..file_calls import remove_tree, sync_directory
 from ..mixed.control import OFFLINE_MODE
 from ..mixed.layout import on_leader, remove_volumes
 from ..mixed.users import acting_as, can_act_as
-from .comparison import Comparer, Difference, Site, View, shrink
+from .comparison import Comparer, Difference, Site, View, shrink, spans
 from .generation import OTHER_USER, random_events, random_program
 from .syntax import Program, events_of, names_in, without_unopened
 from .traveller import Traveller
@@ -31,9 +41,12 @@ from .traveller import Traveller
 ONE_MOUNT = "one mount gives the results of a local disk"
 TWO_MOUNTS = "two mounts give the results of one local disk"
 OFFLINE = "offline periods change no result and cause no conflict"
+OUTAGES = "an outage beyond the session lease changes no result"
 PROGRAMS, VOLUME = "programs", "volume"
 BATCH = 25
 """The number of programs that share events."""
+INTERLEAVED, INTERLEAVED_SHARE = 8, 0.2
+"""In a test with faults, so many programs take turns in this share of the steps."""
 SHRINK_MAX_S = 120
 
 
@@ -69,6 +82,7 @@ class Reference(Workload):
         self._comparer = Comparer(self._local, user)
         self._turns = cycle(self._sites)
         self._counts = dict.fromkeys(self._sites, 0)
+        self._in_outages = 0
 
     def _other_user(self, directories: list[Path]) -> int | None:
         reason = "it needs root"
@@ -109,26 +123,26 @@ class Reference(Workload):
         site, rng = self._sites[guarantee], self.workers[0].rng
         events = () if site.traveller is None else random_events(rng)
         count = BATCH if OFFLINE in self._sites else 1
+        if count == 1 and self.setting.plan.faults and rng.random() < INTERLEAVED_SHARE:
+            site, count = site._replace(takes_turns=True), INTERLEAVED
         given = self.setting.plan.calls
         programs = [given] if given else [random_program(rng, events) for _ in range(count)]
         if found := self._compare(site, programs):
             first = min(found, key=lambda difference: len(difference.steps))
-            raise self._violation(guarantee, first if given else self._shrunk(site, first))
+            shrunk = first if given else self._shrunk(self._sites[guarantee], first)
+            raise self._violation(guarantee, shrunk)
         self._counts[guarantee] += len(programs)
 
     def _compare(self, site: Site, programs: list[Program]) -> list[Difference]:
-        """Compare programs with equal events; without events, one in each operation."""
-        batches = [programs] if site.traveller else [[program] for program in programs]
+        """Compare programs with equal events; one in each operation, unless they share events or
+        take turns."""
+        batches = [programs] if site.traveller or site.takes_turns else [[one] for one in programs]
         return [found for batch in batches for found in self._undisturbed(site, batch)]
 
     def _undisturbed(self, site: Site, programs: list[Program]) -> list[Difference]:
         (worker,) = self.workers
-
-        def is_disturbed(since_s: float) -> bool:
-            return any(may_lose(worker.log, view.mount, since_s) for view in site.views)
-
         while True:
-            while is_disturbed(now_s()):
+            while self._is_disturbed(site, now_s()):
                 threading.Event().wait(POLL_S)
             worker.wait_until_mounted()
             what = f"run {'; '.join(programs[0])}"
@@ -136,11 +150,40 @@ class Reference(Workload):
                 try:
                     found = self._comparer.compare(site, programs)
                 except OSError:
-                    if not is_disturbed(step.began_s):
+                    if not self._is_explained(site, step.began_s):
                         raise
-                if is_disturbed(step.began_s):
-                    raise InterruptedByFaultError(step, restarted=False)
-                return found
+                else:
+                    if not (found and self._is_explained(site, step.began_s)):
+                        self._count_outages(site, step.began_s)
+                        return found
+                raise InterruptedByFaultError(step, restarted=False)
+
+    def _is_disturbed(self, site: Site, since_s: float) -> bool:
+        log = self.workers[0].log
+        return any(fault.fills_disk for fault in log.since(since_s - RECOVERY_S)) or any(
+            fault.loses_power or view.mount in fault.restarts
+            for fault in log.since(since_s)
+            for view in site.views
+        )
+
+    def _outages(self, site: Site, since_s: float) -> list[Fault]:
+        faults = self.workers[0].log.since(since_s)
+        return [one for one in faults if any(view.mount in one.isolates for view in site.views)]
+
+    def _is_explained(self, site: Site, began_s: float) -> bool:
+        """Whether a fault explains a difference. Only a second mount can notice a delay."""
+        if self._is_disturbed(site, began_s):
+            return True
+        since_s, least = began_s - RECOVERY_S, Harm.DELAY if len(site.views) > 1 else Harm.LOSS
+        while Harm.PENDING in (harms := [one.harm for one in self._outages(site, since_s)]):
+            threading.Event().wait(POLL_S)
+        return any(harm >= least for harm in harms)
+
+    def _count_outages(self, site: Site, since_s: float) -> None:
+        for outage in self._outages(site, since_s):
+            expired_s = outage.began_s + SESSION_EXPIRY_S
+            if expired_s < (outage.ended_s or now_s()):
+                self._in_outages += sum(spans(one, expired_s) for one in self._comparer.calls)
 
     def _shrunk(self, site: Site, difference: Difference) -> Difference:
         deadline_s = now_s() + SHRINK_MAX_S
@@ -177,7 +220,8 @@ class Reference(Workload):
                 if site.traveller is not None:
                     site.traveller.stop()
                     self.clean(self.setting)
-        return [Check(REFERENCE, one, Verdict.PASSED, count) for one, count in self._counts.items()]
+        counts = self._counts | ({OUTAGES: self._in_outages} if self._in_outages else {})
+        return [Check(REFERENCE, one, Verdict.PASSED, count) for one, count in counts.items()]
 
     @classmethod
     def clean(cls, setting: Setting) -> None:
