@@ -63,6 +63,12 @@ class Net:
         for part in [*self._numbers, "hub"]:
             subprocess.run(["ip", "netns", "delete", f"{self._prefix}-{part}"], check=False)
 
+    def set_plugged(self, part: str, is_plugged: bool) -> None:
+        """Let the bridge forward or drop a machine's packets. Unlike after ``cut``, the sender gets
+        no error from its own routing table."""
+        master = ("master", "bridge") if is_plugged else ("nomaster",)
+        run(*self.inside("hub", "ip", "link", "set", f"port{self._numbers[part]}", *master))
+
     def cut(self, one: str, other: str) -> None:
         """Drop all packets between two machines; their connections stay open."""
         for here, there in ((one, other), (other, one)):

@@ -56,6 +56,8 @@ def test_a_former_holder_changes_nothing(make_cluster, new_locker, mode):  # noq
         os.kill(client := client_pid(cluster, one), signal.SIGSTOP)
         try:
             successor.must("flockw('w')")
+            for name in ("command-lock", "shell-lock"):
+                subprocess.run(["flock", two / name, "true"], check=True)
             for name in ("journal", "mapped"):
                 (two / name).write_bytes(b"next")
         finally:

@@ -1,6 +1,7 @@
 """Servers and clients of the last release and of this one work together, in both directions."""
 
 import fcntl
+import json
 import os
 import signal
 import threading
@@ -10,6 +11,8 @@ import pytest
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.mount.outages import set_session_lease
+from tidefs.tests.mount.test_locks import SHORT_LEASE, client_pid, new_locker  # noqa: F401
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse]
@@ -117,6 +120,46 @@ def read(path):
     """
     assert path.name in os.listdir(path.parent)
     return path.read_bytes()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("earlier", ["servers", "mounts"])
+def test_an_outage_ends_the_session(last_release, stage, new_locker, wait_until, earlier):  # noqa: F811
+    """Only this release has silent sessions. Holders of locks are fenced, and others continue."""
+    last, this = (LiveCluster(stage / "cluster", one) for one in (last_release, None))
+    servers, mounts = (last, this) if earlier == "servers" else (this, last)
+    servers.up("--chunkservers", 1)
+    servers.down()
+    set_session_lease(servers.directory, SHORT_LEASE)
+    servers.up()
+    other = servers.mount("other")
+    points = [mounts.mount(mode, "--mode", mode) for mode in MODES]
+    pids = [client_pid(this, point) for point in points]
+    holders = [new_locker(point / f"{point.name}.lock") for point in points]
+    writers = [new_locker(point / point.name) for point in points]
+    for holder in holders:
+        holder.must("flock('w')")
+
+    def have_sessions():
+        found = json.loads(this.call("clients", "list", this.directory, "--json").stdout)["clients"]
+        return any(one["pid"] in pids for one in found)
+
+    assert have_sessions()
+    try:
+        for writer, pid in zip(writers, pids, strict=True):
+            writer.must("sync()", "append(b'a' * 70_000)")
+            os.kill(pid, signal.SIGSTOP)
+        wait_until(lambda: not have_sessions())
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+    for point, holder, writer in zip(points, holders, writers, strict=True):
+        assert holder.ask("write(b'late')") == "! EIO", point
+        assert holder.ask("close()") == "! EIO", point
+        writer.must("append(b'b')", "sync()", "close()")
+        assert (other / point.name).read_bytes() == b"a" * 70_000 + b"b"
+        (directory := point / f"{point.name}.d").mkdir()
+        work_together(directory, other / directory.name)
 
 
 @pytest.mark.slow
