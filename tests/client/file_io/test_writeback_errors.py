@@ -172,7 +172,7 @@ async def test_a_soft_mount_saves_what_it_cannot_send(
     async with on(mode, write_back=True, salvage=saved.append) as mount:
         if mode == "strict":
             await has_alone(mount)
-        _, handle = await new_file(mount)
+        _, handle = await (make(mount, data=b"") if mode == "strict" else new_file(mount))
         await mount.write(handle, 0, b"x" * size)
         for kind in (Reintegrate, meta.Commit):
             cluster.weather.call_failures[kind] = [timeout] * 20
