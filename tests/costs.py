@@ -14,7 +14,7 @@ from pathlib import Path
 from tidefs.tests import journal
 
 TABLE = Path(__file__).with_suffix(".txt")
-BUDGET_S = 1.0
+BUDGET_S = 0.7
 """For all cases of one function, on a worker that has half a processor."""
 
 

@@ -11,7 +11,7 @@ from tidefs.client.vfs.lost_changes import LostChanges
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB, LOCK_END, SESSION_LEASE_MS
 from tidefs.metaserver.replication.pause_aware_clock import PauseAwareClock
-from tidefs.tests.tiers import full
+from tidefs.tests.tiers import exhaustive
 
 from .fuse_threads import processes
 from .stage import play
@@ -139,7 +139,13 @@ def interrupt_at(step, mode, size, only_replies):
     return bool(interrupted)
 
 
-@pytest.mark.parametrize("stride", [11, full(1)])
+@pytest.mark.smoke
+@pytest.mark.parametrize("mode", MODES)
+def test_calls_continue_after_an_outage(mode):
+    assert interrupt_at(3, mode, 10, only_replies=True)
+
+
+@pytest.mark.parametrize("stride", [5, exhaustive(1)])
 @pytest.mark.parametrize("only_replies", [False, True])
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("mode", MODES)
@@ -147,7 +153,7 @@ def test_each_call_applies_once_wherever_an_outage_begins(mode, size, only_repli
     step = 0
     while interrupt_at(step, mode, size, only_replies):
         step += stride
-    assert step > 5
+    assert step >= 5
 
 
 @pytest.mark.parametrize("only_replies", [False, True])
@@ -274,6 +280,7 @@ def test_a_waiting_request_gets_its_lock_after_the_outage(released_s):
 # --- buffered changes
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("is_contested", [False, True])
 def test_a_removal_does_not_outlive_the_copy_before_it(is_contested, lost):
     """`flock lock cp a b && rm a`."""
