@@ -15,7 +15,7 @@ import tidefs
 from tidefs import admin
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import MIB
-from tidefs.fs.messages.meta import CloseSession, GetAttributes
+from tidefs.fs.messages.meta import CloseSession, GetAttributes, GetReply
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.waiting import wait_until
 
@@ -39,7 +39,7 @@ def paused(fs):
 
 
 def expire(live, fs, mode="nfs"):
-    """Have the effect of a pause that is longer than the session lease."""
+    """Have the effect of a pause in which the session ends."""
     with paused(fs), tidefs.connect(live.directory) as other:
         other._connected().loop.run(meta_of(other).call, CloseSession(meta_of(fs, mode).session))
         meta_of(fs, mode)._links.lease_end_ns = 0
@@ -92,16 +92,34 @@ def test_flushed_data_is_on_the_servers(mode, arguments, fs, connect):
             assert fs.read_bytes("file") == b"x" * count
 
 
-@pytest.mark.parametrize(
-    ("mode", "ended"), [("nfs", "nfs"), ("uncached", "nfs"), ("strict", "strict"), ("afs", "afs")]
-)
-def test_a_holder_that_has_lost_its_lock_changes_nothing(mode, ended, fs, connect, live):
+def fall_silent(live, fs, meanwhile):
+    """Have the effect of a pause that is longer than the session lease, for all sessions."""
+    with paused(fs), tidefs.connect(live.directory) as other:
+        for meta in {meta_of(fs), meta_of(fs, "strict")}:
+            other._connected().loop.run(meta_of(other).call, GetReply(meta.session, 0, 2**62))
+            meta._links.lease_end_ns = 0
+        meanwhile()
+
+
+@pytest.mark.parametrize("is_contested", [False, True])
+def test_a_pause_loses_only_a_contested_lock(is_contested, fs, connect, live):
+    fs.put("data", b"kept")
+    holder = connect(mode="strict")
+    lock = holder.lock("lock")
+    fall_silent(live, holder, lambda: is_contested and fs.lock("lock").release())
+    expected = "EIO" if is_contested else ""
+    assert (failed(holder.remove, "data"), failed(lock.release)) == (expected, expected)
+    assert fs.exists("data") == is_contested
+
+
+@pytest.mark.parametrize("mode", ["nfs", "uncached", "strict", "afs"])
+def test_a_holder_that_has_lost_its_lock_changes_nothing(mode, fs, connect, live):
     fs.put("data", b"kept")
     holder = connect(mode=mode)
     earlier, lock = holder.open("data", "r+b", 0), holder.lock("lock")
     buffered, staged = holder.open("data", "r+b"), holder.stage("data")
     buffered.write(b"lost")
-    expire(live, holder, ended)
+    expire(live, holder, mode)
     for name, *arguments in [
         *[("open", "wb"), ("put", b""), ("remove",), ("rename", "new"), ("truncate", 0)],
         *[("chmod", 0), ("copy", "new"), ("link", "new"), ("setxattr", "user.a", b"")],

@@ -24,11 +24,19 @@ POLL_S = 0.05
 
 
 class _Listener:
-    """Passes the events of a session to its vfs. A new session first waits for ``returning``."""
+    """Passes the events of a session to its vfs. A new session first waits for ``returning``.
+    ``on_end`` is called if a session cannot be reclaimed, as after an eviction."""
 
-    def __init__(self, vfs: Vfs, returning: Callable[[Vfs], Awaitable[None]]) -> None:
+    def __init__(
+        self, vfs: Vfs, returning: Callable[[Vfs], Awaitable[None]], on_end: Callable[[], None]
+    ) -> None:
         self._vfs = vfs
+        self._on_end = on_end
         self._returning = returning
+
+    def expired(self, session: int) -> None:
+        self._vfs.expired(session)
+        self._on_end()
 
     async def resuming(self) -> None:
         await self._returning(self._vfs)
@@ -51,7 +59,7 @@ class Fence:
     def cover(self, vfs: Vfs) -> None:
         """Include the session of a client."""
         self._clients.append(vfs)
-        vfs.core.meta.listen(cast(SessionEvents, _Listener(vfs, self._returning)))
+        vfs.core.meta.listen(cast(SessionEvents, _Listener(vfs, self._returning, self._lost)))
         vfs.core.locks.on_loss.append(self._lost)
 
     async def _returning(self, vfs: Vfs) -> None:
