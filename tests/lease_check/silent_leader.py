@@ -15,6 +15,7 @@ from tidefs.metaserver.state.locks.queries import blocking_lock, session_locks, 
 from tidefs.metaserver.state.machine import decide
 from tidefs.metaserver.state.tables.catalog import Tables
 from tidefs.metaserver.state.tables.sessions import NONCE_BYTES
+from tidefs.metaserver.state.versions import SILENT_SESSIONS
 
 from .client import holder
 from .leader import Leader, Request
@@ -49,7 +50,9 @@ class SilentLeader(Leader):
     # --- the replicated state
 
     def _tables(self):
-        return Tables(MemoryKeyValue(dict(unpack(self.stored))))
+        tables = Tables(MemoryKeyValue(dict(unpack(self.stored))))
+        tables.totals.version = SILENT_SESSIONS
+        return tables
 
     def _perform(self, entry, session):
         """The session also serves as the log index, so that the order of unrelated entries does not

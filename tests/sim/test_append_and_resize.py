@@ -100,7 +100,10 @@ def test_a_dead_appender_delays_a_change_until_its_session_ends():
     play(scene)
 
 
-def test_a_truncation_that_outlives_its_session_conflicts_with_an_appender():
+@pytest.mark.parametrize(("silent_s", "expected"), [(2, b"old"), (20, b"d")])
+def test_a_truncation_that_outlives_its_session_waits_for_an_appender(silent_s, expected):
+    """It conflicts with the append, unless that is late too, and so follows it."""
+
     async def scene(stage: Stage) -> None:
         log, there, file = await log_on_two_mounts(stage, "nfs", "strict")
         leader = stage.leader().host
@@ -111,8 +114,9 @@ def test_a_truncation_that_outlives_its_session_conflicts_with_an_appender():
             await trio.sleep(20)
             await log.write(0, b"d")
         with stage.kept_back("c0", leader):
-            await there.sync_directory(())
+            await trio.sleep(silent_s)
+        await there.sync_directory(())
         await log.close()
-        assert await contents(stage) == b"old"
+        assert await contents(stage) == expected
 
     play(scene)

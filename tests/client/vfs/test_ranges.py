@@ -144,7 +144,9 @@ async def test_allocate(autojump_clock, cluster, on):
         inode, handle = await new_file(mount, b"x")
         before = (await mount.getattr(inode, None)).attributes
         await mount.fallocate(handle, KEEP_SIZE, 0, MIB)
-        assert (await mount.getattr(inode, None)).attributes == before
+        kept = (await mount.getattr(inode, None)).attributes
+        assert (kept.size, kept.data_version) == (before.size, before.data_version)
+        assert kept.mtime_ns > before.mtime_ns
         await mount.fallocate(handle, 0, 10, MIB)
         after = (await mount.getattr(inode, None)).attributes
         assert after.size == MIB + 10
