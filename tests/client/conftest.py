@@ -234,6 +234,7 @@ class FakeMeta:
         self.lease_until_ns = 1 << 62
         self.is_linked = True
         self.beforehand = None
+        self.recalling = []
 
     def observe(self, observer):
         pass
@@ -276,6 +277,8 @@ class FakeMeta:
         if self.session in cluster.metas:
             self.expire_session()
         self.events.expired(self.session)
+        for scope in self.recalling:
+            scope.cancel()
         for key in [key for key in cluster.opens if key[0] == self.session]:
             del cluster.opens[key]
         for inode, index, handle in self.reservations:
@@ -350,10 +353,19 @@ class FakeMeta:
         for inode in inodes:
             for other, has_alone in list(self.cluster.leases.get(inode, {}).items()):
                 if other is not self and (has_alone or not alone):
-                    await settled(other.events.recalled([inode]))
+                    await other.recall(inode)
                     self.cluster.leases[inode].pop(other, None)
                     recalled = True
         return recalled
+
+    async def recall(self, inode):
+        """As on a leader, a recall is complete when it is answered or its session has ended."""
+        with trio.CancelScope() as scope:
+            self.recalling.append(scope)
+            try:
+                await settled(self.events.recalled([inode]))
+            finally:
+                self.recalling.remove(scope)
 
     def lease(self, request, reply):
         if self.contested or any(inode in self.cluster.contested for inode in reply_set(reply)):
