@@ -290,7 +290,8 @@ class Writer:
                 reason = error
             await retry.pause(reason)
             file.check_not_lost()
-            await self._acquire_write_lease(file)  # others may have been granted leases meanwhile
+            if not file.writes.expiries:  # late data may need the append lock first
+                await self._acquire_write_lease(file)  # others may have got leases meanwhile
             await self.committer.drop_applied(file)
 
     async def _flush_once(self, file: File, retry: Retry, *, sync: bool) -> None:

@@ -114,7 +114,7 @@ class Leases:
         if file.has_deferred and not may_write():
             raise TideError(Code.SESSION_EXPIRED, f"no write lease on inode {file.inode}")
         if self._exist:
-            await request_until(may_write, lambda: self.request_write_lease(file.inode))
+            await self._acquire(file.inode, may_write, lambda: self.request_write_lease(file.inode))
 
     async def _request_attributes(self, inode: int) -> None:
         """Request a lease once. None is granted while another client changes the inode."""
