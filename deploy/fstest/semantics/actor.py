@@ -23,7 +23,8 @@ from .steps import BLOCK_BYTES, NAMES, Action, File
 class Link:
     """The link of the mount on ``point`` to its servers. Failure if a request fails."""
 
-    def __init__(self, point: Path) -> None:
+    def __init__(self, point: Path, recorder: str = "") -> None:
+        self.recorder = recorder
         self._point = str(point)
 
     def cut(self, *, weak: bool) -> None:

@@ -10,6 +10,18 @@ FAILED = "failed"
 """The outcome of a run with a failed call that no mode allows to fail. Never allowed."""
 UNFORESEEN = "unforeseen"
 """An outcome that the test does not list, such as data that was never written. Never allowed."""
+BLOCKED = "blocked"
+"""The outcome of a run with a call that did not return in time, and that call's observation."""
+UNSUPPORTED = "unsupported"
+"""The outcome of a run with a call that the file system lacks, and that call's observation."""
+NOT_EXERCISED = "not exercised"
+"""The verdict on a race whose runs never reached the situation that the test asks about."""
+_DESCRIPTIONS = {
+    UNSUPPORTED: "the file system does not support a call",
+    BLOCKED: "a call did not return in time",
+    UNFORESEEN: "a read returned data that was never written",
+    FAILED: "a call failed",
+}
 ERROR_PREFIX = "error: "
 """The prefix of the observation of a failed call."""
 
@@ -37,6 +49,10 @@ class Guarantee(NamedTuple):
     because: str
 
 
+NO_EXPECTATION = Guarantee(frozenset(), "")
+"""In place of a guarantee: the outcomes are reported, and not judged."""
+
+
 class Litmus(NamedTuple):
     """One litmus test.
 
@@ -62,10 +78,8 @@ class Litmus(NamedTuple):
 
     def description(self, outcome: str) -> str:
         """The outcome as a sentence."""
-        if outcome == FAILED:
-            return "a call failed"
         found = (one.description for one in self.outcomes if one.name == outcome)
-        return next(found, "a read returned data that was never written")
+        return next(found, _DESCRIPTIONS.get(outcome, f"the steps see {outcome}"))
 
 
 class Event(NamedTuple):
@@ -87,6 +101,20 @@ class Event(NamedTuple):
     attempts: int = 0
 
 
+class Recording(NamedTuple):
+    """Where the flight recorders have the events of a run, until the mounts are removed.
+
+    ``clients``: the directories of the clients of A, B and so on, for ``recordings.read``.
+    ``directory``: that of the run's files, relative to the root. The times are those of the
+    monotonic clock, and ``began_s`` is the origin of the times of the run's events.
+    """
+
+    clients: tuple[str, ...]
+    directory: str
+    began_s: float
+    ended_s: float
+
+
 class Run(NamedTuple):
     """One run. ``stale_us``: a lower bound on how long the old state was visible after a change;
     None if not measured. ``fresh``: whether the new state eventually became visible."""
@@ -96,6 +124,7 @@ class Run(NamedTuple):
     events: Sequence[Event]
     stale_us: int | None = None
     fresh: bool = True
+    recording: Recording | None = None
 
     @property
     def trips(self) -> int | None:
@@ -109,29 +138,48 @@ class Run(NamedTuple):
 
 class Result(NamedTuple):
     """All runs of a test in a mode. ``judge`` is the mode whose guarantees apply; ``skipped`` is
-    the reason when there are no runs."""
+    the reason when there are no runs. ``is_exercised``: see NOT_EXERCISED."""
 
     test: Litmus
     mode: str
     judge: str
     runs: Sequence[Run]
     skipped: str = ""
+    is_exercised: bool = True
 
     @property
     def guarantee(self) -> Guarantee:
-        return self.test.guarantees[self.judge]
+        return self.test.guarantees.get(self.judge, NO_EXPECTATION)
+
+    @property
+    def is_judged(self) -> bool:
+        """Whether any outcome is expected."""
+        return bool(self.guarantee.allowed)
+
+    @property
+    def undecided(self) -> str:
+        """BLOCKED, UNSUPPORTED or NOT_EXERCISED if the runs neither confirm nor refute the
+        guarantee; otherwise empty."""
+        if self.forbidden:
+            return ""
+        for name in (BLOCKED, UNSUPPORTED):
+            if name in self.counts and name not in self.guarantee.allowed:
+                return name
+        return "" if self.is_exercised else NOT_EXERCISED
 
     @property
     def counts(self) -> dict[str, int]:
         """How often each outcome occurred, in the order of the test."""
         seen = Counter(run.outcome for run in self.runs)
-        order = [*(one.name for one in self.test.outcomes), UNFORESEEN, FAILED]
+        unlisted = sorted(seen.keys() - _DESCRIPTIONS.keys())
+        order = [*(one.name for one in self.test.outcomes), *unlisted, *_DESCRIPTIONS]
         return {name: seen[name] for name in order if seen[name]}
 
     @property
     def forbidden(self) -> list[str]:
         """Outcomes that occurred and are not allowed."""
-        return [name for name in self.counts if name not in self.guarantee.allowed]
+        allowed = self.guarantee.allowed
+        return [name for name in self.counts if allowed and name not in allowed]
 
     @property
     def representative(self) -> Run | None:

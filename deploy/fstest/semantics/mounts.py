@@ -3,7 +3,7 @@
 On exit, the mounts are always unmounted, and the test files are removed, also from the trash.
 """
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
@@ -12,6 +12,7 @@ from typing import NamedTuple
 import trio
 
 from ....fs.errors import TideError
+from ....fs.flight_recorder import DIRECTORY_VARIABLE
 from ....fs.log import set_up
 from ....fs.ports.randomness import RealRandomness
 from ...admin.leader.session import open_session
@@ -19,7 +20,10 @@ from ...admin.leader.target import Target
 from ...local_cluster.cluster_directory import Echo
 from ...local_cluster.processes import last_log_line
 from ..testbed.clients import Client, mount_all, unmount_all, unwritable_root
+from ..testbed.janitor import environment
 from ..testbed.layout import Layout
+from ..testbed.recordings import RINGS
+from .actor import Link
 from .lanes import Lane, result_of
 from .plan import Plan
 from .removal import purge_tree, remove_tree
@@ -37,6 +41,7 @@ class Site(NamedTuple):
 
     points: Mapping[str, Sequence[Path]]
     directory: str
+    link_of: Callable[[Path], Link] = Link
 
 
 @asynccontextmanager
@@ -58,14 +63,16 @@ async def mounted(
     points = {
         plan.mode: [Path(one.point) for one in clients if one.mode == plan.mode] for plan in plans
     }
-    await mount_all(clients)
+    links = {Path(one.point): Link(Path(one.point), str(one.directory)) for one in clients}
+    with environment({DIRECTORY_VARIABLE: RINGS}):
+        await mount_all(clients)
     directory = Path(clients[0].point, DIRECTORY_PREFIX + RealRandomness().bytes(4).hex())
     root = None
     try:
         with closing(Lane("files")) as lane:
             root = await result_of(lane.start(partial(_inode_of, directory.parent)))
             await result_of(lane.start(partial(_create, directory, plans)))
-        yield Site(points, directory.name)
+        yield Site(points, directory.name, links.__getitem__)
     finally:
         with trio.CancelScope(shield=True):
             await _end(clients, echo)  # first, so that the removal recalls no leases

@@ -17,7 +17,7 @@ from ..testbed.time_source import now_s
 from .actor import Actor, Link
 from .lanes import Lane, at_once
 from .leader_kills import LeaderKills
-from .model import ERROR_PREFIX, Event, Litmus, Run, Trips, outcome_of
+from .model import ERROR_PREFIX, Event, Litmus, Recording, Run, Trips, outcome_of
 from .steps import NAMES, KillLeader, Race, Step, Until
 
 ATTRIBUTE = "user.tidefs.stats"
@@ -89,6 +89,8 @@ class Stage(NamedTuple):
     points: Sequence[Path]
     faults: LeaderKills | None
     stop: threading.Event
+    directory: str
+    recorders: tuple[str, ...]
 
 
 class _Observation(NamedTuple):
@@ -132,7 +134,9 @@ class OneRun:
                     self._stage.faults.kill_leader()
                     self._note_death(began_us)
         outcome = outcome_of(self._test, self._seen)
-        return Run(outcome, self._seen, self._events, self._stale_us, self._fresh)
+        clients, directory = self._stage.recorders, self._stage.directory
+        recording = Recording(clients, directory, self._began_s, now_s()) if clients else None
+        return Run(outcome, self._seen, self._events, self._stale_us, self._fresh, recording)
 
     def _make_ready(self) -> None:
         """Execute the setup steps, which are recorded only if they fail, and then start the
@@ -284,8 +288,9 @@ class Runner:
         """A new directory with the files of the test, which all its mounts see."""
         lanes = self._lanes[: test.mounts]
         points = self._points[: test.mounts]
+        links = [self._link_of(point) for point in points]
         actors = [
-            Actor(who, point / directory, test.files, self._link_of(point))
+            Actor(who, point / directory, test.files, links[who])
             for who, point in enumerate(points)
         ]
         lanes[0].do(partial(actors[0].prepare, test.files))
@@ -294,7 +299,8 @@ class Runner:
         try:
             for lane, actor in zip(lanes, actors, strict=True):
                 lane.do(actor.enter)
-            yield Stage(lanes, actors, points, self._faults, self._stop)
+            recorders = tuple(link.recorder for link in links if link.recorder)
+            yield Stage(lanes, actors, points, self._faults, self._stop, directory, recorders)
         finally:
             for lane, actor in zip(lanes, actors, strict=True):
                 lane.start(actor.close)

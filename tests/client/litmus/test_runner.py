@@ -43,6 +43,8 @@ class Deaths:
 class NoLink:
     """A fake link for a local disk. ``log`` records the requested operations."""
 
+    recorder = ""
+
     def __init__(self):
         self.log = []
 

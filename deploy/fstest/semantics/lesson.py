@@ -1,0 +1,58 @@
+"""The lesson: the experiments that show how the three classic semantics differ. Pure."""
+
+from typing import NamedTuple
+
+from .guarantees import AFS, NFS, STRICT
+
+SEMANTICS = {STRICT: "sequential", NFS: "close-to-open", AFS: "session"}
+"""The name of the semantics of each mode in the lesson, in the order of its columns."""
+
+
+class Topic(NamedTuple):
+    """One row: the name of an experiment, its steps in a few words, and the reason for its
+    outcomes."""
+
+    test: str
+    situation: str
+    why: str
+
+
+TOPICS = (
+    Topic(
+        "read-after-write",
+        "A writes; B opens and reads",
+        "Only sequential semantics recalls a write from A's cache before A closes.",
+    ),
+    Topic(
+        "read-after-close",
+        "A writes, closes; B opens and reads",
+        "All three publish at the close, and a later open finds the new version.",
+    ),
+    Topic(
+        "already-open",
+        "B reads; A writes, closes; B reads on",
+        "B has not reopened: a session keeps its version, close-to-open its cache.",
+    ),
+    Topic(
+        "last-close",
+        "A, then B overwrite x; A closes last",
+        "Where writes stay cached until the close, the last close wins.",
+    ),
+    Topic(
+        "two-halves",
+        "A and B write a half each; A closes last",
+        "A session publishes the whole file; the others send only the written bytes.",
+    ),
+    Topic(
+        "create-seen",
+        "B misses x; A creates it; B looks again",
+        "A recall or a callback tells B at once; close-to-open waits for a timeout.",
+    ),
+)
+
+COST = Topic(
+    "write-sharing",
+    "Cost: 10 times, A writes and B reads",
+    "Sessions work on cached copies; sequential semantics pays for every turn.",
+)
+"""Its cells show ``Result.trips``, the requests to the servers, instead of an outcome."""
