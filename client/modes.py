@@ -145,10 +145,24 @@ MODES: dict[str, Mode] = {
 
 DEFAULT_MODE = "strict"
 
+ALIASES = {"sequential": "strict", "close-to-open": "nfs", "session": "afs"}
+"""The modes by the names of their semantics. Release 0.4 does not know these names, so they are
+translated where a user gives them, and are never stored or sent."""
+
+MODE_NAMES = (*MODES, *ALIASES)
+"""The names that a user can give."""
+
+
+def canonical_name(name: str) -> str:
+    """The name of the mode for which an alias stands. Any other text is returned unchanged."""
+    return ALIASES.get(name, name)
+
 
 def mode_named(name: str) -> Mode:
-    """The mode called ``name``. Raises INVALID, which lists the valid names."""
-    mode = MODES.get(name)
+    """The mode with this name or alias. Raises INVALID, which lists the valid names."""
+    mode = MODES.get(canonical_name(name))
     if mode is None:
-        raise TideError(Code.INVALID, f"mode {name!r} is unknown; use one of {', '.join(MODES)}")
+        raise TideError(
+            Code.INVALID, f"mode {name!r} is unknown; use one of {', '.join(MODE_NAMES)}"
+        )
     return mode

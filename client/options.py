@@ -15,7 +15,7 @@ from ..fs.limits import (
 )
 from ..fs.metrics.address import MetricsAddress, parse_metrics_address
 from ..fs.process.quantities import format_size, parse_duration, parse_size
-from .modes import DEFAULT_MODE, Mode, mode_named
+from .modes import DEFAULT_MODE, Mode, canonical_name, mode_named
 
 OFFLINE_AFTER_MS = 3_000
 """At start-up, a mount that can work offline waits this long for the servers."""
@@ -207,7 +207,12 @@ def _driver_named(text: str) -> DriverName:
 LABELS = ("context", "fscontext", "defcontext", "rootcontext")
 
 OPTIONS: dict[str, _Option] = {
-    "mode": _Option("mode", mode_named, None, "strict, nfs, afs, coda or uncached; same as --mode"),
+    "mode": _Option(
+        "mode",
+        mode_named,
+        None,
+        "strict (sequential), nfs (close-to-open), afs (session), coda or uncached; same as --mode",
+    ),
     "volume": _Option("volume", str, None, "mount only the volume with this name"),
     "snapshot": _Option(
         "snapshot", _snapshot, None, "mount the snapshot PATH@NAME, read-only; same as --snapshot"
@@ -341,9 +346,15 @@ _NOT_WITH_SNAPSHOT = {
 
 
 def split_words(texts: Iterable[str]) -> list[str]:
-    """Split options at commas, except within double quotes, as mount(8) does."""
+    """Split options at commas, except within double quotes, as mount(8) does. The option ``mode``
+    gets the canonical name."""
     words = (word for text in texts for word in re.findall(r'(?:"[^"]*"|[^,])+', text))
-    return [word.strip() for word in words if word.strip()]
+    return [_canonical(word.strip()) for word in words if word.strip()]
+
+
+def _canonical(word: str) -> str:
+    name, equals, value = word.partition("=")
+    return name + equals + canonical_name(value) if name == "mode" else word
 
 
 def parse_options(
@@ -355,7 +366,7 @@ def parse_options(
     INVALID names the wrong option, the reason, and the valid choices.
     """
     words = split_words(texts)
-    given: dict[str, str] = {} if mode is None else {"mode": mode}
+    given: dict[str, str] = {} if mode is None else {"mode": canonical_name(mode)}
     if snapshot is not None:
         given["snapshot"] = snapshot
     for word in words:

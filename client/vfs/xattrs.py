@@ -65,8 +65,8 @@ class DirectoryModes:
 
     def set(self, inode: int, value: bytes, flags: int, uid: int) -> Awaitable[None]:
         """Set the mode of a directory on behalf of the user ``uid``."""
-        mode_named(value.decode("ascii", "replace"))
-        return self._change(inode, SetXattr(inode, MODE_XATTR, value, flags), uid)
+        name = mode_named(value.decode("ascii", "replace")).name
+        return self._change(inode, SetXattr(inode, MODE_XATTR, name.encode(), flags), uid)
 
     def remove(self, inode: int, uid: int) -> Awaitable[None]:
         """Remove the mode of a directory, which then inherits the mode of its parent."""

@@ -40,6 +40,7 @@ from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import os_failures
 from ..local_cluster.metrics_ports import unusable_warning
+from .mode_choice import ModeChoice
 from .mount_process import log_of, note, request_for, say, serve_in_background, servers_of, shown
 
 if TYPE_CHECKING:
@@ -147,7 +148,7 @@ def take_over_in_background(
 @click.argument("mount_point", metavar="MOUNTPOINT")
 @click.option(
     "--mode",
-    type=click.Choice(list(MODES)),
+    type=ModeChoice(),
     help="The consistency mode, which determines when changes become visible to other mounts (see"
     f" docs/reference/modes.md). Default: the mode of the volume, or {DEFAULT_MODE}.",
 )
@@ -197,7 +198,8 @@ def mount(
     listed_as: str,
 ) -> None:
     """Mount the file system. Arguments are validated before anything is created or started."""
-    if REMOUNT in split_words(words):
+    words = tuple(split_words(words))
+    if REMOUNT in words:
         _remount(mount_point, words, takeover, mode=mode, volume=volume, snapshot=snapshot)
         return
     if volume is not None:
@@ -224,7 +226,7 @@ def mount(
         point = find(mount_point)[0]
         options = _with_access_log(options, access_log, point)
         if foreground:
-            take_over(source, point, options, tuple(split_words(words)), ready_descriptor)
+            take_over(source, point, options, words, ready_descriptor)
         else:
             take_over_in_background(source, point, options, given)
         return
@@ -257,7 +259,7 @@ def _remount(point: str, words: tuple[str, ...], takeover: bool, **given: str | 
     if takeover:
         raise Failure(Exit.USAGE, f"-o {REMOUNT} cannot be combined with --takeover")
     more = [f"{option}={value}" for option, value in given.items() if value]
-    say(remount(point, [*split_words(words), *more]))
+    say(remount(point, [*words, *more]))
 
 
 def _mount_in_background(

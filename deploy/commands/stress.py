@@ -30,6 +30,7 @@ from ..fstest.stress.workloads.reference import syntax
 from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import os_failures, write_safely
 from ..report_file import check_writable
+from .mode_choice import ModeChoice
 
 ALL, NONE = "all", "none"
 MOUNTS = 3
@@ -65,12 +66,12 @@ def _listing(title: str, summaries: dict[str, str]) -> str:
 )
 @click.option(
     "--mode",
-    type=click.Choice(list(MODES)),
+    type=ModeChoice(),
     help=f"The consistency mode of the mounts. Default: {DEFAULT_MODE}.",
 )
 @click.option(
     "--as-if",
-    type=click.Choice(list(MODES)),
+    type=ModeChoice(),
     help=f"Check the guarantees of this mode. Default: --mode; {DEFAULT_MODE} with --path.",
 )
 @click.option(

@@ -5,7 +5,7 @@ from typing import Any
 
 import click
 
-from ...client.modes import DEFAULT_MODE, MODES
+from ...client.modes import DEFAULT_MODE
 from ...fs.errors import TideError
 from ...fs.process.quantities import (
     UNIT_WORDS,
@@ -21,6 +21,7 @@ from ..api.admin.commands import with_session
 from ..console import count, table
 from ..exits import Exit, Failure
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
+from .mode_choice import ModeChoice
 
 NONE = "none"
 """The value that removes a setting."""
@@ -81,7 +82,7 @@ def _settings(command: Callable[..., Any]) -> Callable[..., Any]:
     for option in (
         click.option(
             "--mode",
-            type=click.Choice([*MODES, NONE]),
+            type=ModeChoice(NONE),
             help="The consistency mode of mounts that do not choose one;"
             f" {NONE}: the default, {DEFAULT_MODE}.",
         ),

@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 import click
 from tidefs.client.modes import MODES
+from tidefs.deploy.commands.mode_choice import ModeChoice
 from tidefs.deploy.console import table
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.interruption import interruption
@@ -170,8 +171,8 @@ def summary(modes, results):
 
 
 def _modes(context, parameter, text):
-    modes = list(dict.fromkeys(text.replace(",", " ").split())) or list(MODES)
-    return [click.Choice(list(MODES)).convert(mode, parameter, context) for mode in modes]
+    modes = text.replace(",", " ").split() or MODES
+    return list(dict.fromkeys(ModeChoice().convert(mode, parameter, context) for mode in modes))
 
 
 def _commit():

@@ -4,7 +4,7 @@ import math
 import os
 from pathlib import PurePosixPath
 
-from ....client.modes import MODES
+from ....client.modes import MODE_NAMES, canonical_name
 from ....fs.messages.quotas import OwnerKind
 from ....fs.messages.volumes import Settings
 from ...admin.quotas import ID_END, id_of
@@ -72,10 +72,12 @@ def flag(name: str, value: object) -> bool:
 
 def settings(mode: object, replicas: object, bytes_max: object, inodes_max: object) -> Settings:
     """Check the settings of a volume. The metaservers do not know the modes."""
-    if mode is not None and mode not in ("", *MODES):
-        raise bad(f"mode {mode!r} is unknown; use one of {', '.join(MODES)}, or '' for the default")
+    if mode is not None and mode not in ("", *MODE_NAMES):
+        raise bad(
+            f"mode {mode!r} is unknown; use one of {', '.join(MODE_NAMES)}, or '' for the default"
+        )
     return Settings(
-        None if mode is None else str(mode),
+        None if mode is None else canonical_name(str(mode)),
         optional_number("replicas", replicas),
         optional_number("bytes_max", bytes_max),
         optional_number("inodes_max", inodes_max),

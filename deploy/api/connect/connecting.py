@@ -22,7 +22,7 @@ import trio
 
 from ....client.client import Client, Identity, open_client
 from ....client.coda.disconnected.backlog import QUARANTINE
-from ....client.modes import MODES, Mode
+from ....client.modes import MODE_NAMES, Mode, canonical_name
 from ....client.salvage_store import SalvageStore
 from ....client.wholefile.cache_dir import CONNECTIONS, IDENTITY, has_lost_changes, parent_directory
 from ....fs.access.keyring import Keyring, Limits, client_network, keyring_directory
@@ -64,21 +64,23 @@ class Settings(NamedTuple):
     follow_symlinks: bool = True
 
     def checked(self) -> Self:
-        """The settings with the path of a URL as their root. Raises ValueError."""
-        if self.mode is not None and self.mode not in MODES:
-            raise ValueError(f"mode {self.mode!r} is unknown; use one of {', '.join(MODES)}")
+        """The settings with the path of a URL as their root, and the canonical name of the mode.
+        Raises ValueError."""
+        if self.mode is not None and self.mode not in MODE_NAMES:
+            raise ValueError(f"mode {self.mode!r} is unknown; use one of {', '.join(MODE_NAMES)}")
         _check_seconds("connect_timeout", self.connect_timeout)
         if self.timeout is not None:
             _check_seconds("timeout", self.timeout)
         for name, value in (("volume", self.volume), ("host", self.host)):
             if value is not None and not (isinstance(value, str) and value):
                 raise ValueError(f"{name} must be a name or None, not {value!r}")
+        settings = self._replace(mode=self.mode and canonical_name(self.mode))
         if not is_url(self.source):
-            return self
+            return settings
         source, path = split_url(self.source)
         if path != "/" and self.root != "/":
             raise ValueError("the URL has a path, which is the root: omit the argument `root`")
-        return self._replace(source=source, root=self.root if path == "/" else path)
+        return settings._replace(source=source, root=self.root if path == "/" else path)
 
     @property
     def timeout_ms(self) -> int | None:

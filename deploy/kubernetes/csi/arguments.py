@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, TypeVar
 from grpc import StatusCode
 
 from ....client.fuse.mountinfo import TYPE
-from ....client.modes import MODES
+from ....client.modes import MODE_NAMES, canonical_name
 from ....client.options import OPTIONS, parse_options, split_words
 from ....fs.errors import TideError
 from ....fs.replicated_limits import REPLICAS_MAX
@@ -98,13 +98,13 @@ def parameters(given: Mapping[str, str]) -> Parameters:
     known_keys("parameter", given, *Parameters._fields)
     mode, replicas = given.get("mode", ""), given.get("replicas")
     permissions = given.get("permissions", PERMISSIONS)
-    if "mode" in given and mode not in MODES:
-        raise invalid(f"the mode {mode!r} is unknown: use one of {', '.join(MODES)}")
+    if "mode" in given and mode not in MODE_NAMES:
+        raise invalid(f"the mode {mode!r} is unknown: use one of {', '.join(MODE_NAMES)}")
     if replicas is not None and replicas not in map(str, range(1, REPLICAS_MAX + 1)):
         raise invalid(f"replicas must be a number from 1 to {REPLICAS_MAX}, not {replicas!r}")
     if not re.fullmatch("0?[0-7]{3,4}", permissions):
         raise invalid(f"permissions must be an octal mode such as 0770, not {permissions!r}")
-    return Parameters(mode, int(replicas or 0), int(permissions, 8))
+    return Parameters(canonical_name(mode), int(replicas or 0), int(permissions, 8))
 
 
 def capacity(given: spec.CapacityRange) -> Capacity:

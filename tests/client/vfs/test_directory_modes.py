@@ -35,6 +35,13 @@ async def test_only_the_owner_and_root_may_set_the_mode(autojump_clock, cluster,
             assert cluster.state.attributes(directory).caching == ""
 
 
+async def test_an_alias_is_stored_as_the_name_of_its_mode(autojump_clock, cluster, on):
+    async with on("nfs") as mount:
+        directory = await make(mount, 1, b"folder")
+        await mount.setxattr(directory, MODE_XATTR, b"session", 0)
+        assert cluster.state.attributes(directory).caching == "afs"
+
+
 async def test_setting_the_mode_expires_the_kernels_dentry(
     autojump_clock, cluster, on, monkeypatch
 ):
