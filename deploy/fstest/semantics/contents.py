@@ -43,7 +43,7 @@ def _word(piece: bytes, block_bytes: int) -> str:
         return TORN
     lines = piece.decode(errors="replace").split("\n")
     words = list(dict.fromkeys(lines[:-1] or lines))
-    whole = all(map(str.isalpha, words)) and any(word.startswith(lines[-1]) for word in words)
+    whole = all(map(str.isalnum, words)) and any(word.startswith(lines[-1]) for word in words)
     return "/".join(words) if whole and len(words) <= WORDS_MAX else TORN
 
 
