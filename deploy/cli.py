@@ -17,7 +17,7 @@ PACKAGE = __name__.rpartition(".")[0]
 SECTIONS = {
     "Main uses": {
         "mount": "Mount a file system: tidefs mount SOURCE MOUNTPOINT",
-        "semantics": "Compare what the consistency modes guarantee, on a running cluster",
+        "semantics": "Compare sequential, close-to-open and session semantics",
         "stress": "Run workloads under injected faults, and check that all guarantees hold",
     },
     "Mounts": {

@@ -1,117 +1,125 @@
-"""``tidefs semantics``: test on a running cluster what each consistency mode guarantees."""
+"""``tidefs semantics``: compare and test the semantics of the modes, or of any file system."""
 
 import json
-import math
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 
 import click
 import trio
 
-from ...client.modes import MODES
+from ...client.modes import MODES, canonical_name
 from ...client.mount.point import check_machine
 from ...fs.ports.clock import RealClock
-from ..admin.leader.group_view import STATUS_TIMEOUT_MS
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..console import count, echo
 from ..exits import Exit, Failure
-from ..fstest.command_line import SEVERAL, selected, show
-from ..fstest.semantics import tables
+from ..fstest.command_line import SEVERAL, names_in, selected, show
+from ..fstest.semantics import screens, tables
 from ..fstest.semantics.as_json import as_json
-from ..fstest.semantics.catalogue import CATALOGUE
-from ..fstest.semantics.formatting import observed
-from ..fstest.semantics.guarantees import MODES as LEASED
-from ..fstest.semantics.leader_kills import LeaderKills
+from ..fstest.semantics.catalogue import BUILT_IN, CATALOGUE, text_of
+from ..fstest.semantics.execution import NAME, Execution, Publish
+from ..fstest.semantics.fit import fit_of
+from ..fstest.semantics.lesson import COST, SEMANTICS, TOPICS
 from ..fstest.semantics.model import Litmus, Result
-from ..fstest.semantics.mounts import mounted
+from ..fstest.semantics.orders import ORDERS_MAX, permuted
 from ..fstest.semantics.page import Heading, page
-from ..fstest.semantics.plan import plan_of
-from ..fstest.semantics.run import Runner
-from ..fstest.semantics.schedule import Schedule
+from ..fstest.semantics.paths import PATH
+from ..fstest.semantics.phrases import MistakeError
+from ..fstest.semantics.selection import Selection, read_experiment
+from ..fstest.semantics.steps import NAMES
 from ..fstest.semantics.tables import overview
-from ..fstest.testbed.health import Health
-from ..fstest.testbed.janitor import employed
 from ..fstest.testbed.together import until_signal
 from ..interruption import interruption
 from ..local_cluster.cluster_directory import write_safely
 from ..local_cluster.mount_refs import use_cluster
 from ..report_file import check_writable
+from .mode_choice import ModeChoice
 
 ROUNDS = 3
-NAME = "tidefs-semantics"
-"""The name of this command in the list of mounts that use the cluster."""
+TEMPORARY = "a temporary cluster"
 
 _clock = RealClock()
 
-
-class Selection(NamedTuple):
-    """The tests to run. ``judge``: the mode whose guarantees apply; None: each mode is checked
-    against its own."""
-
-    tests: Sequence[Litmus]
-    modes: Sequence[str]
-    rounds: int
-    judge: str | None
-
-    def tests_in(self, mode: str) -> list[Litmus]:
-        """Return the tests that can be run and evaluated in a mode. Not every mode can work
-        offline, for example."""
-        needed = {mode, self.judge or mode}
-        return [test for test in self.tests if needed <= test.guarantees.keys()]
-
-    @property
-    def total(self) -> int:
-        """The number of results of a complete run."""
-        return sum(len(self.tests_in(mode)) for mode in self.modes)
-
-    def in_order(self, results: Sequence[Result]) -> list[Result]:
-        """Sort results by test, and then by mode."""
-        return sorted(
-            results, key=lambda one: (self.tests.index(one.test), self.modes.index(one.mode))
-        )
+Screen = Callable[[Sequence[Result]], Iterable[str]]
 
 
-Publish = Callable[[Sequence[Result]], None]
+def _print(context: click.Context, option: click.Parameter, name: str | None) -> None:
+    if name is not None:
+        first, *others = selected("--print", "test", [name], BUILT_IN)
+        if others:
+            raise Failure(Exit.USAGE, "--print: a file holds one test; give one name")
+        show(text_of(first).rstrip())
+        context.exit()
 
 
 @click.command(
-    help="Test the guarantees of each consistency mode on a running cluster.\n\nThe command"
-    " mounts the cluster several times in a temporary directory and runs litmus tests: small"
-    " experiments that show when one mount sees the changes of another. The output begins with a"
+    help="Compare sequential, close-to-open and session semantics with litmus tests: small"
+    " experiments that show when one mount sees the changes of another.\n\nWithout arguments, the"
+    " command starts a temporary cluster, and shows the three semantics side by side. --file runs"
+    " your own experiment, and --path examines any other file system.\n\nWith SOURCE, it tests the"
+    " guarantees of each consistency mode on that cluster. The output begins with a"
     " table of tests by modes. For each test it then lists the outcomes and their frequencies, how"
     " long stale data was visible, and how many requests to the servers the steps needed. Tests"
     " run concurrently on separate mounts. They use a new directory in the root of the file"
     " system, which is removed afterwards, also from the trash. After Ctrl-C, the command prints"
     " the results of the finished tests, and writes no report.\n\nExit code 1: an outcome"
-    f" occurred that the mode forbids.\n\nSOURCE is {HELP}.",
-    epilog="\b\nTests for --only:\n"
-    + "\n".join(f"{name}\n    {test.question}" for name, test in CATALOGUE.items()),
+    f" occurred that the mode forbids, or that the file does not expect.\n\nSOURCE is {HELP}.",
+    epilog="\b\nTests for --only and --print:\n"
+    + "\n".join(f"{name}\n    {test.question}" for name, test in BUILT_IN.items()),
 )
-@click.argument("source", metavar="SOURCE")
+@click.argument("source", metavar="[SOURCE]", required=False)
 @click.option(
     "--modes",
     multiple=True,
     metavar="NAME",
-    help=f"A mode to test. {SEVERAL} Default: {','.join(MODES)}.",
+    help=f"A mode to test. {SEVERAL} Default with SOURCE: {','.join(MODES)}. Otherwise"
+    f" {','.join(SEMANTICS.values())}, and the modes that an experiment needs or a file names.",
 )
 @click.option(
     "--rounds",
     type=click.IntRange(1, 10_000),
-    default=ROUNDS,
-    show_default=True,
-    help="The number of rounds of each test. Tests with races run several times in each round.",
+    help="The number of rounds of each test. Tests with races run several times in each round."
+    f" Default: {ROUNDS}; 1 on a temporary cluster and with --permute.",
 )
 @click.option(
     "--only",
     multiple=True,
     metavar="NAME",
-    help=f"A test to run (see below). {SEVERAL} Default: all.",
+    help=f"A built-in test to run (see below). {SEVERAL} Default with SOURCE: all but {COST.test}.",
+)
+@click.option(
+    "--file",
+    "files",
+    multiple=True,
+    type=click.Path(path_type=Path, readable=False),
+    metavar="FILE",
+    help="Run the experiment in this text file. Repeat the option for several.",
+)
+@click.option(
+    "--print",
+    metavar="NAME",
+    callback=_print,
+    expose_value=False,
+    help="Print a built-in test as a starting point for --file, and exit.",
+)
+@click.option(
+    "--permute",
+    is_flag=True,
+    help=f"Run every interleaving of the steps, at most {ORDERS_MAX} for each experiment, and group"
+    " the outcomes by mode. Needs --file or --only.",
+)
+@click.option(
+    "--path",
+    "paths",
+    multiple=True,
+    type=click.Path(path_type=Path, readable=False),
+    metavar="DIR",
+    help="Examine any file system, and name the semantics that fit. Give the option two to four"
+    " times: the same directory on mount A, B, C and D.",
 )
 @click.option(
     "--report",
@@ -129,15 +137,18 @@ Publish = Callable[[Sequence[Result]], None]
 )
 @click.option(
     "--as-if",
-    type=click.Choice(LEASED),
+    type=ModeChoice(),
     help="Check all outcomes against the guarantees of this mode. Default: each tested mode is"
     " checked against its own.",
 )
 def semantics(
-    source: str,
+    source: str | None,
     modes: tuple[str, ...],
-    rounds: int,
+    rounds: int | None,
     only: tuple[str, ...],
+    files: tuple[Path, ...],
+    permute: bool,
+    paths: tuple[Path, ...],
     report: Path | None,
     in_json: bool,
     steps: bool,
@@ -145,39 +156,121 @@ def semantics(
     as_if: str | None,
 ) -> None:
     """Run the tests. Arguments are validated before anything is mounted."""
-    tests = [CATALOGUE[name] for name in selected("--only", "test", only, CATALOGUE)]
-    wanted = _checked(Selection(tests, selected("--modes", "mode", modes, MODES), rounds, as_if))
-    for test in tests if only else ():
+    if paths:
+        _check_paths(paths, {"SOURCE": source, "--modes": modes, "--kill-leader": kill_leader})
+    is_temporary = source is None and not paths
+    named = _named_tests(only, files, permute)
+    tests = named or _default_tests(source, paths)
+    wanted = _checked(
+        Selection(
+            tests,
+            [PATH] if paths else _modes(modes, tests, is_temporary),
+            rounds or (1 if is_temporary or permute else ROUNDS),
+            as_if,
+            may_kill=kill_leader or is_temporary,
+            paths=paths,
+        )
+    )
+    for test in named:
         if not any(test in wanted.tests_in(mode) for mode in wanted.modes):
             echo(f"{test.name} is left out: it needs mode {' or '.join(test.guarantees)}")
+    target = None if source is None else _target(source, kill_leader)
+    if not paths:
+        check_machine()
+    if report is not None:
+        check_writable(report)
+    directory = target.cluster.directory if target and target.cluster else None
+    is_lesson = is_temporary and not named and wanted.modes == [*SEMANTICS]
+    subject = target.name if target else ", ".join(map(str, paths)) or TEMPORARY
+
+    def publish(results: Sequence[Result]) -> None:
+        is_complete = len(results) == wanted.total
+        screen = screens.lesson if is_lesson and is_complete else _screen(wanted, is_temporary)
+        show(
+            _json(results, wanted) if in_json else "\n".join(_text(results, wanted, screen, steps))
+        )
+        if not is_complete:
+            show(f"only {len(results)} of {wanted.total} tests have finished", err=True)
+        elif report is not None:
+            now = datetime.fromtimestamp(_clock.wall_ns() // 10**9, UTC)
+            heading = Heading(subject, now.strftime("%Y-%m-%d %H:%M UTC"), wanted.rounds)
+            write_safely(report.absolute(), page(heading, results))
+            show(f"the report is in {report}", err=True)
+        if target:
+            show("unmounting, and removing the test files ...", err=True)
+
+    is_quiet = is_lesson and not in_json
+    execution = Execution(wanted, target, kills_often=kill_leader, is_quiet=is_quiet)
+    with (
+        interruption.caught(),
+        use_cluster(directory, Path(NAME), echo) if directory else nullcontext(),
+    ):
+        results = trio.run(_until_interrupted, execution, publish, "" if is_temporary else subject)
+    if any(result.forbidden for result in results):
+        raise SystemExit(Exit.FAILURE)
+
+
+def _check_paths(paths: Sequence[Path], excluded: dict[str, object]) -> None:
+    for name in filter(excluded.get, excluded):
+        raise Failure(Exit.USAGE, f"--path uses mounts that exist already; leave out {name}")
+    if not 2 <= len(paths) <= len(NAMES):
+        raise Failure(
+            Exit.USAGE,
+            f"--path is given {count(len(paths), 'time')}; give it once for each of 2 to"
+            f" {len(NAMES)} mounts, or the same directory twice for a local disk",
+        )
+
+
+def _target(source: str, kill_leader: bool) -> Target:
+    if source.lower().endswith(".txt") and not os.path.isdir(source):
+        raise Failure(
+            Exit.USAGE, f"{source} is not a cluster; for an experiment, put --file before it"
+        )
     target = Target(source)
     if kill_leader and target.cluster is None:
         raise Failure(
             Exit.USAGE, f"--kill-leader: {source} is not a directory; give the cluster directory"
         )
-    check_machine()
-    if report is not None:
-        check_writable(report)
-    directory = None if target.cluster is None else target.cluster.directory
+    return target
 
-    def publish(results: Sequence[Result]) -> None:
-        _show(results, in_json=in_json, steps=steps)
-        if len(results) < wanted.total:
-            show(f"only {len(results)} of {wanted.total} tests have finished", err=True)
-        elif report is not None:
-            now = datetime.fromtimestamp(_clock.wall_ns() // 10**9, UTC)
-            heading = Heading(target.name, now.strftime("%Y-%m-%d %H:%M UTC"), rounds)
-            write_safely(report.absolute(), page(heading, results))
-            show(f"the report is in {report}", err=True)
-        show("unmounting, and removing the test files ...", err=True)
 
-    with (
-        interruption.caught(),
-        use_cluster(directory, Path(NAME), echo) if directory else nullcontext(),
-    ):
-        results = trio.run(_until_interrupted, target, wanted, kill_leader, publish)
-    if any(result.forbidden for result in results):
-        raise SystemExit(Exit.FAILURE)
+def _named_tests(only: Sequence[str], files: Sequence[Path], permute: bool) -> list[Litmus]:
+    tests = [BUILT_IN[name] for name in selected("--only", "test", only, BUILT_IN) if only]
+    for path in files:
+        test = read_experiment(path)
+        if any(test.name == other.name for other in tests):
+            raise Failure(Exit.USAGE, f"two experiments are named {test.name}; rename {path}")
+        tests.append(test)
+    if not permute:
+        return tests
+    if not tests:
+        raise Failure(Exit.USAGE, "--permute needs an experiment; give --file or --only")
+    try:
+        return [order for test in tests for order in permuted(test)]
+    except MistakeError as error:
+        raise Failure(Exit.USAGE, f"--permute: {error}") from None
+
+
+def _default_tests(source: str | None, paths: Sequence[Path]) -> list[Litmus]:
+    if source is not None:
+        return [*CATALOGUE.values()]
+    if paths:
+        return [test.unmeasured() for test in CATALOGUE.values() if not test.has_faults]
+    return [BUILT_IN[topic.test].unmeasured() for topic in (*TOPICS, COST)]
+
+
+def _modes(given: Sequence[str], tests: Sequence[Litmus], is_temporary: bool) -> list[str]:
+    names = {*map(canonical_name, names_in(given))}
+    if not is_temporary:
+        return selected("--modes", "mode", names, MODES)
+    needed = {*SEMANTICS}
+    for test in tests:
+        expected = {mode for mode, one in test.guarantees.items() if one.allowed}
+        if len(test.guarantees) == 1:
+            needed.update(test.guarantees)
+        elif expected != MODES.keys():
+            needed |= expected
+    return selected("--modes", "mode", names or needed, dict.fromkeys([*SEMANTICS, *MODES]))
 
 
 def _checked(wanted: Selection) -> Selection:
@@ -185,7 +278,7 @@ def _checked(wanted: Selection) -> Selection:
     modes = [mode for mode in wanted.modes if wanted.tests_in(mode)]
     if modes:
         return wanted._replace(modes=modes)
-    names = ", ".join(test.name for test in wanted.tests)
+    names = ", ".join(dict.fromkeys(test.permutes or test.name for test in wanted.tests))
     able = [mode for mode in MODES if all(mode in test.guarantees for test in wanted.tests)]
     raise Failure(
         Exit.USAGE,
@@ -193,9 +286,8 @@ def _checked(wanted: Selection) -> Selection:
     )
 
 
-async def _until_interrupted(
-    target: Target, wanted: Selection, kills: bool, publish: Publish
-) -> list[Result]:
+async def _until_interrupted(execution: Execution, publish: Publish, place: str) -> list[Result]:
+    """``place``: where the test files remain without the clean-up, if anywhere."""
     signals = 0
 
     def note_signal() -> None:
@@ -204,75 +296,41 @@ async def _until_interrupted(
         if signals == 2:
             echo("removing the test files and unmounting; interrupt again to skip the wait")
         elif signals > 2:
-            echo(f"{NAME}-* may remain in the root of the file system: remove it yourself")
+            if place:
+                echo(f"{NAME}-* may remain in the root of {place}: remove it yourself")
             os._exit(Exit.INTERRUPTED)  # the janitor unmounts
 
     async with until_signal(note_signal):
-        results = await _run_all(target, wanted, kills, publish)
+        results = await execution.run(publish)
     if signals:
         raise KeyboardInterrupt
     return results
 
 
-async def _run_all(
-    target: Target, wanted: Selection, kills: bool, publish: Publish
-) -> list[Result]:
-    """Run every test in every mode, and publish the results before the clean-up.
-
-    With kills, one test runs at a time: a kill must fall between two steps, and appear in the
-    timeline of each test that it affects.
-    """
-    plans = [plan_of(mode, wanted.tests_in(mode), overlap=not kills) for mode in wanted.modes]
-    done: list[Result] = []
-
-    def report(result: Result) -> None:
-        outcomes = result.skipped or observed(result)
-        wrong = " FORBIDDEN" if result.forbidden else ""
-        done.append(result)
-        echo(f"{len(done)}/{wanted.total} {result.mode}, {result.test.name}: {outcomes}{wrong}")
-
-    async def publish_done() -> None:
-        with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(publish, wanted.in_order(done))
-
-    health = Health(target)
-    # Without a leader, a mount would block.
-    await health.ask(lambda observer: observer.wait_leader(STATUS_TIMEOUT_MS))
-    echo(f"mounting {target.name} {count(sum(plan.mounts for plan in plans), 'time')} ...")
-    async with (
-        employed(NAME, target.cluster.directory if target.cluster else None, echo) as janitor,
-        mounted(target, plans, janitor.layout, echo) as site,
-        trio.open_nursery() as restarts,
-    ):
-        faults = LeaderKills(health, janitor, restarts) if kills else None
-        trial = partial(_tried, wanted=wanted, kills=kills)
-        try:
-            await Schedule(site, faults, trial, report).run(plans, overlap=not kills)
-        except BaseException:
-            if done and trio.current_effective_deadline() == -math.inf:  # interrupted
-                await publish_done()
-            raise
-        if faults:
-            echo(f"the leader was killed {count(faults.count, 'time')}")
-        await publish_done()
-    return done
+def _screen(wanted: Selection, is_temporary: bool) -> Screen:
+    if wanted.tests[0].permutes:
+        return screens.by_order
+    if is_temporary or any(test.is_own for test in wanted.tests):
+        return screens.side_by_side
+    return screens.listing if wanted.paths else tables.summary
 
 
-def _tried(runner: Runner, test: Litmus, mode: str, wanted: Selection, kills: bool) -> Result:
-    judge = wanted.judge or mode
-    if test.kills and not kills:
-        return Result(test, mode, judge, [], "not tried: give --kill-leader")
-    times = wanted.rounds * test.repeats
-    runs = [runner.run(test, number, measure=number == 0) for number in range(times)]
-    return Result(test, mode, judge, runs)
+def _text(
+    results: Sequence[Result], wanted: Selection, screen: Screen, steps: bool
+) -> Iterator[str]:
+    if screen is tables.summary:
+        yield from (*overview(results), "")
+    for result in results if steps else ():
+        yield from (*tables.steps(result), "")
+    yield from screen(results)
+    if wanted.paths:
+        yield from screens.conclusion(results)
 
 
-def _show(results: Sequence[Result], *, in_json: bool, steps: bool) -> None:
-    if in_json:
-        show(json.dumps({"results": as_json(results)}, indent=2))
-        return
-    show("\n".join(overview(results)) + "\n")
-    if steps:
-        for result in results:
-            show("\n".join(tables.steps(result)) + "\n")
-    show("\n".join(tables.summary(results)))
+def _json(results: Sequence[Result], wanted: Selection) -> str:
+    document: dict[str, object] = {"results": as_json(results)}
+    if wanted.paths:
+        fit = fit_of(results)
+        ruled_out = {name: one._asdict() for name, one in fit.ruled_out.items()}
+        document |= {"fits": fit.fits, "ruled_out": ruled_out, "missing": fit.missing}
+    return json.dumps(document, indent=2)

@@ -3,29 +3,49 @@
 
 import errno
 import fcntl
+import itertools
 import mmap
 import os
+import tempfile
+from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 
+import trio
+
 from ....client.coda.disconnected.connectivity import Order
+from ....fs.flight_recorder import DIRECTORY_VARIABLE
 from ....fs.limits import KIB
 from ....fs.messages.mount import OrderConnection
 from ...admin.mounts.client import MountClient, with_mount
 from ...admin.offline.reintegration import send_all
 from ...console import count
 from ...exits import Exit, Failure
+from ..testbed.clients import Client
+from ..testbed.janitor import environment
+from ..testbed.recordings import RINGS
 from . import contents
-from .model import ERROR_PREFIX
+from .model import ERROR_PREFIX, UNSUPPORTED
 from .steps import BLOCK_BYTES, NAMES, Action, File
 
 
 class Link:
-    """The link of the mount on ``point`` to its servers. Failure if a request fails."""
+    """Injects the faults of one mount, for the thread of a test. Failure if a request fails."""
 
-    def __init__(self, point: Path, recorder: str = "") -> None:
-        self.recorder = recorder
-        self._point = str(point)
+    def __init__(self, client: Client) -> None:
+        self.recorder = str(client.directory)
+        self._client = client
+        self._point = client.point
+        self._token = trio.lowlevel.current_trio_token()
+
+    def kill(self) -> None:
+        """Kill the client."""
+        trio.from_thread.run(self._client.kill, trio_token=self._token)
+
+    def restart(self) -> None:
+        """Mount in place of the killed client."""
+        with environment({DIRECTORY_VARIABLE: RINGS}):
+            trio.from_thread.run(self._client.start, trio_token=self._token)
 
     def cut(self, *, weak: bool) -> None:
         """Take the mount offline, or make it weakly connected."""
@@ -54,17 +74,27 @@ NOT_HERE = "not here"
 """The observation for a file that is unavailable offline."""
 NONE = "none"
 """The observation for a conflict copy that does not exist."""
+_LACKING = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.ENOLCK, errno.ENODEV, errno.ESPIPE})
+"""How a file system refuses a kind of call. See fcntl(2) for ENOLCK, mmap(2) for ENODEV, and
+lseek(2) for ESPIPE."""
 
 
 class Actor:
-    """Executes actions in ``directory``, the test directory as seen through one mount."""
+    """Executes actions in ``directory``, the test directory as seen through one mount. Only
+    faults need a ``link``."""
 
-    def __init__(self, who: int, directory: Path, files: tuple[File, ...], link: Link) -> None:
+    def __init__(
+        self, who: int, directory: Path, files: tuple[File, ...], link: Link | None
+    ) -> None:
         self._who = who
         self._path = directory
         self._link = link
         self._directory = -1
-        self._block_bytes = {file.name: file.block_bytes for file in files}
+        self._block_bytes = defaultdict(
+            lambda: BLOCK_BYTES, {file.name: file.block_bytes for file in files}
+        )
+        self._is_cut = False
+        self._record_numbers = itertools.count()
         self._files: dict[str, int] = {}
         self._maps: dict[str, mmap.mmap] = {}
 
@@ -84,12 +114,21 @@ class Actor:
         try:
             return getattr(self, f"_{action.method}")(*action.arguments) or ""
         except OSError as error:
-            return f"{ERROR_PREFIX}{error.strerror or error}"
+            return seen_of(error)
+        except KeyError:
+            return f"{ERROR_PREFIX}an earlier step has failed to open or map the file"
+
+    def leave(self) -> None:
+        """Close everything, and reconnect: the next test needs a connected mount."""
+        self.close()
+        if self._is_cut:
+            self._reconnect()
 
     def close(self) -> None:
         """Close everything, and ignore errors."""
         for mapping in self._maps.values():
-            mapping.close()
+            with suppress(BufferError):  # a blocked store still uses it
+                mapping.close()
         self._maps.clear()
         for descriptor in (*self._files.values(), self._directory):
             with suppress(OSError):
@@ -98,7 +137,12 @@ class Actor:
         self._directory = -1
 
     def _opened(self, name: str, flags: int) -> int:
-        return os.open(name, flags, 0o644, dir_fd=self._directory)
+        try:
+            return os.open(name, flags | os.O_NOFOLLOW, 0o644, dir_fd=self._directory)
+        except OSError as error:
+            if error.errno == errno.EINVAL and flags & os.O_DIRECT:  # open(2)
+                raise OSError(errno.EOPNOTSUPP, "O_DIRECT") from None
+            raise
 
     # --- names
 
@@ -118,12 +162,13 @@ class Actor:
 
     def _make(self, name: str, word: str) -> None:
         with open(self._opened(name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC), "wb") as file:
-            file.write(contents.block(word, BLOCK_BYTES))
+            file.write(contents.block(word, self._block_bytes[name]))
 
     def _publish(self, name: str, word: str, blocks: int) -> None:
-        with open(self._opened(f"{name}.new", os.O_WRONLY | os.O_CREAT | os.O_EXCL), "wb") as file:
+        temporary = f".{name}.{NAMES[self._who]}"
+        with open(self._opened(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL), "wb") as file:
             file.write(contents.block(word, self._block_bytes[name]) * blocks)
-        self._rename(f"{name}.new", name)
+        self._rename(temporary, name)
 
     def _rename(self, old: str, new: str) -> None:
         os.rename(old, new, src_dir_fd=self._directory, dst_dir_fd=self._directory)
@@ -152,11 +197,11 @@ class Actor:
         os.fsync(self._files[name])
 
     def _append(self, name: str, records: int) -> None:
-        for number in range(records):
+        for number in itertools.islice(self._record_numbers, records):
             os.write(self._files[name], contents.record(NAMES[self._who], number))
 
     def _add_one(self, name: str) -> str:
-        number = int(os.pread(self._files[name], NUMBER_BYTES, 0) or b"0")
+        number = _number(os.pread(self._files[name], NUMBER_BYTES, 0))
         os.pwrite(self._files[name], b"%0*d" % (NUMBER_BYTES, number + 1), 0)
         return f"{number} to {number + 1}"
 
@@ -179,7 +224,7 @@ class Actor:
         if not (found := self._beside(name) if beside else name):
             return NONE
         data = self._content(found, os.O_DIRECT if direct else 0)
-        return contents.described(data, self._block_bytes.get(name, BLOCK_BYTES))
+        return contents.described(data, self._block_bytes[name])
 
     def _try_peek(self, name: str) -> str:
         try:
@@ -190,7 +235,7 @@ class Actor:
             raise
 
     def _read_number(self, name: str) -> str:
-        return str(int(self._content(name) or b"0"))
+        return str(_number(self._content(name)))
 
     def _count_records(self, name: str, beside: bool) -> str:
         found = self._beside(name) if beside else name
@@ -212,10 +257,17 @@ class Actor:
     # --- mappings, and the link
 
     def _map(self, name: str) -> None:
-        self._maps[name] = mmap.mmap(self._files[name], self._block_bytes[name])
+        try:
+            self._maps[name] = mmap.mmap(self._files[name], self._block_bytes[name])
+        except ValueError:
+            raise OSError("the file is shorter than one block") from None
 
     def _store(self, name: str, word: str) -> None:
-        self._maps[name][:] = contents.block(word, self._block_bytes[name])
+        """A read(2) into the mapping fails with EFAULT where an assignment would raise SIGBUS, as
+        after another mount's truncation (mmap(2))."""
+        with tempfile.TemporaryFile(buffering=0) as source:
+            source.write(contents.block(word, self._block_bytes[name]))
+            os.preadv(source.fileno(), [self._maps[name]], 0)
 
     def _sync_mapping(self, name: str) -> None:
         self._maps[name].flush()
@@ -224,10 +276,32 @@ class Actor:
         self._maps.pop(name).close()
 
     def _disconnect(self, weak: bool) -> None:
+        assert self._link
+        self._is_cut = True
         self._link.cut(weak=weak)
 
     def _reconnect(self) -> None:
+        assert self._link
         self._link.join()
+        self._is_cut = False
+
+    def _crash(self) -> None:
+        assert self._link
+        self._link.kill()
+        self.close()
+        self._link.restart()
+        self.enter()
+
+
+def seen_of(error: OSError) -> str:
+    """The observation of a call that has failed."""
+    return UNSUPPORTED if error.errno in _LACKING else f"{ERROR_PREFIX}{error.strerror or error}"
+
+
+def _number(data: bytes) -> int:
+    if data and not data.isdigit():
+        raise OSError("the file is neither empty nor a number")
+    return int(data or b"0")
 
 
 def _all(descriptor: int) -> bytes:

@@ -1,9 +1,57 @@
-"""The catalogue of all litmus tests, simplest first. Pure."""
+"""The built-in experiments, which are text files in ``experiments/``."""
 
-from . import of_data, of_namespace, of_offline, of_races
+from pathlib import Path
+
+from .classified import with_outcomes
+from .lesson import COST
 from .model import Litmus
+from .syntax import parse
 
-CATALOGUE: dict[str, Litmus] = {
-    test.name: test
-    for test in (*of_data.TESTS, *of_namespace.TESTS, *of_races.TESTS, *of_offline.TESTS)
-}
+_SIMPLEST_FIRST = (
+    "own-write",
+    "read-after-write",
+    "read-after-close",
+    "already-open",
+    "empty-when-opened",
+    "size-while-writing",
+    "last-close",
+    "two-halves",
+    "rewrite-in-place",
+    "rewrite-read-whole",
+    "publish-by-rename",
+    "mapped",
+    "create-seen",
+    "delete-seen",
+    "rename-seen",
+    "leader-dies",
+    "store-buffering",
+    "message-passing",
+    "message-passing-closed",
+    "iriw",
+    "append",
+    "lost-update",
+    "locked-update",
+    "cut-off-cached",
+    "cut-off-missing",
+    "cut-off-both-write",
+    "cut-off-write-remove",
+    "cut-off-remove-write",
+    "cut-off-both-make",
+    "cut-off-both-append",
+    "cut-off-lock",
+    "slow-link",
+)
+
+
+def text_of(name: str) -> str:
+    """The file of a built-in experiment."""
+    return Path(__file__).with_name("experiments").joinpath(f"{name}.txt").read_text("utf-8")
+
+
+def _load(name: str) -> Litmus:
+    return with_outcomes(parse(name, text_of(name).encode()))._replace(is_own=False)
+
+
+CATALOGUE = {name: _load(name) for name in _SIMPLEST_FIRST}
+"""The tests of the guarantees."""
+BUILT_IN = CATALOGUE | {COST.test: _load(COST.test)}

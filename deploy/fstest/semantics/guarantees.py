@@ -95,12 +95,6 @@ def guaranteed(**rows: tuple[str, str]) -> Mapping[str, Guarantee]:
     return {mode: _guarantee(mode, *row) for mode, row in rows.items()}
 
 
-def offline_guarantee(outcomes: str, topic: str) -> Mapping[str, Guarantee]:
-    """Build the guarantees of a test with an offline mount. They cover only ``coda``: in other
-    modes, calls block."""
-    return {CODA: _guarantee(CODA, outcomes, topic)}
-
-
 def _guarantee(mode: str, outcomes: str, topic: str) -> Guarantee:
     names = frozenset(name.strip() for name in outcomes.split("|"))
     return Guarantee(names, SENTENCES[mode][topic])

@@ -24,6 +24,10 @@ T = TypeVar("T")
 Work = Callable[[], None]
 
 
+class BlockedError(TideError):
+    """The work of a lane did not end in time. It may continue."""
+
+
 class Lane:
     """The thread of one mount."""
 
@@ -45,9 +49,9 @@ class Lane:
         self._work.put(work)
         return future
 
-    def do(self, function: Callable[[], T]) -> T:
-        """Run the function in the thread and wait for its result; TIMED_OUT."""
-        return awaited(self.start(function))
+    def do(self, function: Callable[[], T], timeout_s: float = LANE_MAX_S) -> T:
+        """Run the function in the thread and wait for its result; BlockedError."""
+        return awaited(self.start(function), timeout_s)
 
     def close(self) -> None:
         """End the thread when it has finished its work."""
@@ -58,15 +62,15 @@ class Lane:
             work()
 
 
-def awaited(future: Future[T]) -> T:
-    """Wait for the result of a future; TIMED_OUT after LANE_MAX_S."""
+def awaited(future: Future[T], timeout_s: float = LANE_MAX_S) -> T:
+    """Wait for the result of a future; BlockedError after the timeout."""
     try:
-        return future.result(LANE_MAX_S)
+        return future.result(timeout_s)
     except TimeoutError:
-        raise TideError(
+        raise BlockedError(
             Code.TIMED_OUT,
-            f"a step did not return within {LANE_MAX_S} s: check with `tidefs status` whether the"
-            " servers answer",
+            f"a step did not return within {timeout_s:.0f} s: check with `tidefs status` whether"
+            " the servers answer",
         ) from None
 
 
@@ -75,7 +79,9 @@ async def result_of(future: Future[T]) -> T:
     return await trio.to_thread.run_sync(future.result, abandon_on_cancel=True)
 
 
-def at_once(works: Sequence[tuple[Lane, Callable[[], T]]]) -> list[T]:
+def at_once(
+    works: Sequence[tuple[Lane, Callable[[], T]]], timeout_s: float = LANE_MAX_S
+) -> list[T]:
     """Run each function in its lane, released together by a barrier."""
     barrier = threading.Barrier(len(works))
 
@@ -84,4 +90,4 @@ def at_once(works: Sequence[tuple[Lane, Callable[[], T]]]) -> list[T]:
         return work()
 
     futures = [lane.start(partial(released, work)) for lane, work in works]
-    return [awaited(future) for future in futures]
+    return [awaited(future, timeout_s) for future in futures]

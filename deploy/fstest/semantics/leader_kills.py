@@ -13,9 +13,13 @@ KILL_EVERY_S = 4
 
 class LeaderKills:
     """Kills the leader for the thread of a test. A task in ``nursery`` restarts the server, so the
-    next step may run during an election. That task raises all errors."""
+    next step may run during an election. That task raises all errors. Without ``often``, only the
+    steps that say so kill the leader."""
 
-    def __init__(self, health: Health, janitor: Janitor, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, health: Health, janitor: Janitor, nursery: trio.Nursery, *, often: bool = True
+    ) -> None:
+        self._often = often
         self.count = 0
         self._health = health
         self._janitor = janitor
@@ -27,7 +31,7 @@ class LeaderKills:
     def maybe_inject(self) -> bool:
         """Kill the leader if KILL_EVERY_S has passed since the last kill. Returns whether it was
         killed."""
-        if now_s() - self._last_s < KILL_EVERY_S:
+        if not self._often or now_s() - self._last_s < KILL_EVERY_S:
             return False
         self.kill_leader()
         return True

@@ -2,9 +2,9 @@
 
 from typing import NamedTuple
 
-from .guarantees import AFS, NFS, STRICT
+from ....client.modes import ALIASES
 
-SEMANTICS = {STRICT: "sequential", NFS: "close-to-open", AFS: "session"}
+SEMANTICS = {mode: name for name, mode in ALIASES.items()}
 """The name of the semantics of each mode in the lesson, in the order of its columns."""
 
 
@@ -30,7 +30,7 @@ TOPICS = (
     ),
     Topic(
         "already-open",
-        "B reads; A writes, closes; B reads on",
+        "B has x open; A writes, closes; B reads",
         "B has not reopened: a session keeps its version, close-to-open its cache.",
     ),
     Topic(
@@ -40,12 +40,12 @@ TOPICS = (
     ),
     Topic(
         "two-halves",
-        "A and B write a half each; A closes last",
+        "Each writes one half; A closes last",
         "A session publishes the whole file; the others send only the written bytes.",
     ),
     Topic(
         "create-seen",
-        "B misses x; A creates it; B looks again",
+        "B misses y; A creates y; B looks again",
         "A recall or a callback tells B at once; close-to-open waits for a timeout.",
     ),
 )

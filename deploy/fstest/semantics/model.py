@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
-from .steps import File, Part, Step
+from .steps import NAMES, File, Part, Race, Step, Until
 
 FAILED = "failed"
 """The outcome of a run with a failed call that no mode allows to fail. Never allowed."""
@@ -14,6 +14,8 @@ BLOCKED = "blocked"
 """The outcome of a run with a call that did not return in time, and that call's observation."""
 UNSUPPORTED = "unsupported"
 """The outcome of a run with a call that the file system lacks, and that call's observation."""
+DONE = "done"
+"""The outcome of a run in which no step sees anything."""
 NOT_EXERCISED = "not exercised"
 """The verdict on a race whose runs never reached the situation that the test asks about."""
 _DESCRIPTIONS = {
@@ -60,6 +62,11 @@ class Litmus(NamedTuple):
     ``guarantees`` has an entry for each mode that supports the test. A test with ``repeats`` is a
     race. The setup steps in ``before`` are summarised in the report, not shown. ``classify`` names
     the outcome of a test whose observations are too many to list in ``outcomes``.
+
+    ``observed``: the names of the observations, in the order of the file. ``inconclusive``: an
+    outcome that does not answer the question. ``is_own``: a user has chosen the steps or their
+    order, so a step may block, and an unlisted outcome is named by its observations. ``permutes``:
+    the test of which this is one order.
     """
 
     name: str
@@ -75,6 +82,31 @@ class Litmus(NamedTuple):
     kills: bool = False
     before: tuple[Step, ...] = ()
     setup_description: str = ""
+    observed: tuple[str, ...] = ()
+    inconclusive: str = ""
+    is_own: bool = False
+    permutes: str = ""
+
+    @property
+    def steps(self) -> list[Step]:
+        """The steps of the mounts, with those of the setup and of races."""
+        groups = (part.steps if isinstance(part, Race) else [part] for part in self.program)
+        return [*self.before, *(one for group in groups for one in group if isinstance(one, Step))]
+
+    @property
+    def has_faults(self) -> bool:
+        """Whether a step acts on a server, a client or their link."""
+        return self.kills or self.uses("crash", "disconnect", "reconnect")
+
+    def uses(self, *methods: str) -> bool:
+        """Whether the action of a step has one of these methods."""
+        return any(step.action.method in methods for step in self.steps)
+
+    def unmeasured(self) -> "Litmus":
+        """The test without the step that measures staleness."""
+        return self._replace(
+            program=tuple(one for one in self.program if not isinstance(one, Until))
+        )
 
     def description(self, outcome: str) -> str:
         """The outcome as a sentence."""
@@ -125,6 +157,17 @@ class Run(NamedTuple):
     stale_us: int | None = None
     fresh: bool = True
     recording: Recording | None = None
+
+    @property
+    def trouble(self) -> str:
+        """The first call that did not succeed, and why; empty if all did."""
+        calls = [
+            (f"{NAMES[one.who]} {one.description}", one.seen)
+            for one in self.events
+            if one.who is not None
+        ]
+        troubles = (pair for pair in (*calls, *self.seen.items()) if is_trouble(pair[1]))
+        return ": ".join(next(troubles, ()))
 
     @property
     def trips(self) -> int | None:
@@ -214,8 +257,16 @@ class Result(NamedTuple):
         )
 
 
+def is_trouble(seen: str) -> bool:
+    """Whether an observation is that of a call that did not succeed."""
+    return seen in (BLOCKED, UNSUPPORTED) or seen.startswith(ERROR_PREFIX)
+
+
 def outcome_of(test: Litmus, seen: Seen) -> str:
     """The name of the outcome."""
+    for name in (BLOCKED, UNSUPPORTED):
+        if name in seen.values():
+            return name
     if any(value.startswith(ERROR_PREFIX) for value in seen.values()):
         return FAILED
     for outcome in test.outcomes:
@@ -224,4 +275,6 @@ def outcome_of(test: Litmus, seen: Seen) -> str:
                 return outcome.name
         elif any(one.items() <= seen.items() for one in (outcome.example, *outcome.others)):
             return outcome.name
-    return UNFORESEEN
+    values = ", ".join(seen.get(name, "") for name in test.observed) or DONE
+    is_taken = any(outcome.name == values for outcome in test.outcomes)
+    return values if test.is_own and not is_taken else UNFORESEEN

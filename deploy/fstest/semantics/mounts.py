@@ -37,23 +37,25 @@ REQUEST_MAX_MS = 30_000
 
 
 class Site(NamedTuple):
-    """The mount points of each mode, and the name of the test directory in the root."""
+    """The mount points of each mode, and the name of the test directory in the root. For the
+    other fields, see ``Runner``."""
 
     points: Mapping[str, Sequence[Path]]
     directory: str
-    link_of: Callable[[Path], Link] = Link
+    link_of: Callable[[Path], Link] | None = None
+    is_foreign: bool = False
 
 
 @asynccontextmanager
 async def mounted(
-    target: Target, plans: Sequence[Plan], layout: Layout, echo: Echo
+    target: Target, plans: Sequence[Plan], layout: Layout, echo: Echo, *, is_temporary: bool
 ) -> AsyncIterator[Site]:
     """Yield the mounts of SOURCE that the plans need, with a new directory in the root of the file
     system and a subdirectory for each share.
 
     The root and the new directory do not change until the end. A change would recall the leases of
     all mounts, and add round trips to their steps. Failure if mounting or creating a directory
-    fails.
+    fails. If the cluster ``is_temporary``, the janitor removes everything.
     """
     clients = [
         Client(f"{plan.mode}-{name}", plan.mode, target.source, layout, uses_cache_home=True)
@@ -63,7 +65,7 @@ async def mounted(
     points = {
         plan.mode: [Path(one.point) for one in clients if one.mode == plan.mode] for plan in plans
     }
-    links = {Path(one.point): Link(Path(one.point), str(one.directory)) for one in clients}
+    links = {Path(one.point): Link(one) for one in clients}
     with environment({DIRECTORY_VARIABLE: RINGS}):
         await mount_all(clients)
     directory = Path(clients[0].point, DIRECTORY_PREFIX + RealRandomness().bytes(4).hex())
@@ -74,10 +76,11 @@ async def mounted(
             await result_of(lane.start(partial(_create, directory, plans)))
         yield Site(points, directory.name, links.__getitem__)
     finally:
-        with trio.CancelScope(shield=True):
-            await _end(clients, echo)  # first, so that the removal recalls no leases
-            if root is not None:
-                await _remove(target, root, directory.name, echo)
+        if not is_temporary:
+            with trio.CancelScope(shield=True):
+                await _end(clients, echo)  # first, so that the removal recalls no leases
+                if root is not None:
+                    await _remove(target, root, directory.name, echo)
 
 
 def _inode_of(point: Path) -> int:

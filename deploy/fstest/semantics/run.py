@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import threading
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Future
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, wait
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from ....fs.errors import Code, TideError
 from ..testbed.time_source import now_s
-from .actor import Actor, Link
-from .lanes import Lane, at_once
+from .actor import Actor, Link, seen_of
+from .lanes import LANE_MAX_S, BlockedError, Lane, at_once
 from .leader_kills import LeaderKills
-from .model import ERROR_PREFIX, Event, Litmus, Recording, Run, Trips, outcome_of
-from .steps import NAMES, KillLeader, Race, Step, Until
+from .model import BLOCKED, Event, Litmus, Recording, Run, Trips, is_trouble, outcome_of
+from .races import delays_ms
+from .steps import LEADER_DIES, NAMES, KillLeader, Race, Step, Until
 
 ATTRIBUTE = "user.tidefs.stats"
 BACKGROUND = frozenset({"KeepAlive", "GetMember", "Release", "NoteReadings", "ListVolumes"})
@@ -72,9 +74,15 @@ POLL_MS = 5
 POLL_SHARE = 0.02
 """The pause between two attempts grows to this share of the time waited, which is therefore the
 precision of a measured staleness."""
-HEAD_STARTS_MS = (0, 1, 2, 5, 10, 20, 40)
-"""The delays of one mount in a race. Each mount is delayed in turn."""
-LEADER_DIES = "the leader is killed"
+BLOCKED_S = 10
+"""The time after which a step of a user's experiment, or on a user's path, counts as blocked."""
+BLOCKED_WITH_FAULTS_S = 60
+"""Longer than an election and the expiry of a session together."""
+SETUP = "the setup"
+
+T = TypeVar("T")
+Durations = dict[tuple[Race, int], list[float]]
+"""The milliseconds that a mount has needed for its steps in a race, in each run."""
 
 
 class StoppedError(Exception):
@@ -82,7 +90,8 @@ class StoppedError(Exception):
 
 
 class Stage(NamedTuple):
-    """The environment of a run: a lane, an actor and a mount point for each mount."""
+    """The environment of a run: a lane and an actor for each mount, and the ``points`` whose round
+    trips are counted. ``blocked_s``: see BLOCKED_S; None if a blocked step is an error."""
 
     lanes: Sequence[Lane]
     actors: Sequence[Actor]
@@ -91,6 +100,17 @@ class Stage(NamedTuple):
     stop: threading.Event
     directory: str
     recorders: tuple[str, ...]
+    blocked_s: float | None
+    durations: Durations
+
+    @property
+    def timeout_s(self) -> float:
+        """The time limit of one step."""
+        return self.blocked_s or LANE_MAX_S
+
+    def do(self, who: int, work: Callable[[], T], extra_s: float = 0) -> T:
+        """Do the work in the lane of a mount. BlockedError."""
+        return self.lanes[who].do(work, self.timeout_s + extra_s)
 
 
 class _Observation(NamedTuple):
@@ -112,11 +132,24 @@ class OneRun:
         self._seen: dict[str, str] = {}
         self._stale_us: int | None = None
         self._fresh = True
+        self._pending: dict[int, tuple[Step | Until, int]] = {}
 
     def run(self, *, measure: bool) -> Run:
         """Execute the steps. Steps that only measure staleness are executed only with
         ``measure``."""
-        self._make_ready()
+        try:
+            self._make_ready()
+            self._run_program(measure)
+        except BlockedError:
+            if self._stage.blocked_s is None:
+                raise
+            self._note_blocked()
+        outcome = outcome_of(self._test, self._seen)
+        clients, directory = self._stage.recorders, self._stage.directory
+        recording = Recording(clients, directory, self._began_s, now_s()) if clients else None
+        return Run(outcome, self._seen, self._events, self._stale_us, self._fresh, recording)
+
+    def _run_program(self, measure: bool) -> None:
         for part in self._test.program:
             pause(self._stage.stop, 0)
             if self._stage.faults and self._stage.faults.maybe_inject():
@@ -133,20 +166,22 @@ class OneRun:
                     began_us = self._now_us()
                     self._stage.faults.kill_leader()
                     self._note_death(began_us)
-        outcome = outcome_of(self._test, self._seen)
-        clients, directory = self._stage.recorders, self._stage.directory
-        recording = Recording(clients, directory, self._began_s, now_s()) if clients else None
-        return Run(outcome, self._seen, self._events, self._stale_us, self._fresh, recording)
+
+    def _note_blocked(self) -> None:
+        for step, began_us in [*self._pending.values()]:
+            words = step.action.description
+            self._events.append(Event(step.who, words, BLOCKED, began_us, self._now_us()))
+        self._seen["a step"] = BLOCKED
 
     def _make_ready(self) -> None:
         """Execute the setup steps, which are recorded only if they fail, and then start the
         clock."""
         for step in self._test.before:
-            observation = self._stage.lanes[step.who].do(partial(self._execute, step))
+            observation = self._stage.do(step.who, partial(self._execute, step))
             self._note(step._replace(seen=""), observation)
         self._meters = [
-            lane.do(partial(Meter, point))
-            for lane, point in zip(self._stage.lanes, self._stage.points, strict=True)
+            self._stage.do(who, partial(Meter, point))
+            for who, point in enumerate(self._stage.points)
         ]
         self._began_s = now_s()
 
@@ -157,34 +192,40 @@ class OneRun:
         self._events.append(Event(None, LEADER_DIES, "", began_us, self._now_us()))
 
     def _trips(self, who: int) -> Trips | None:
-        return self._stage.lanes[who].do(self._meters[who].read)
+        return self._stage.do(who, self._meters[who].read) if self._meters else None
 
     def _execute(self, step: Step | Until) -> _Observation:
         """Execute and time a step. Runs in the lane of the step's mount."""
         began_us = self._now_us()
+        self._pending[step.who] = step, began_us
         seen = self._stage.actors[step.who].do(step.action)
+        del self._pending[step.who]
         return _Observation(seen, began_us, self._now_us())
 
     def _note(self, step: Step, observation: _Observation) -> None:
-        if step.seen or observation.seen.startswith(ERROR_PREFIX):
+        if step.seen or is_trouble(observation.seen):
             self._seen[step.seen or step.action.description] = observation.seen
 
     def _step(self, step: Step) -> None:
-        observation = self._stage.lanes[step.who].do(partial(self._execute, step))
+        observation = self._stage.do(step.who, partial(self._execute, step))
         trips = self._trips(step.who)
         self._note(step, observation)
         self._events.append(Event(step.who, step.action.description, *observation, trips))
 
     def _race(self, race: Race) -> None:
         runners = sorted({step.who for step in race.steps})
+        took_ms = {who: self._stage.durations.setdefault((race, who), []) for who in runners}
+        waits_ms = delays_ms(self._number, took_ms)
 
         def run(who: int) -> list[tuple[Step, _Observation]]:
-            threading.Event().wait(head_start_ms(who, len(runners), self._number) / 1000)
+            pause(self._stage.stop, waits_ms[who])
             return [(step, self._execute(step)) for step in race.steps if step.who == who]
 
-        done = at_once([(self._stage.lanes[who], partial(run, who)) for who in runners])
+        timeout_s = self._stage.timeout_s + max(waits_ms.values()) / 1000
+        done = at_once([(self._stage.lanes[who], partial(run, who)) for who in runners], timeout_s)
         events: list[Event] = []
         for who, attempts in zip(runners, done, strict=True):
+            took_ms[who].append((attempts[-1][1].ended_us - attempts[0][1].began_us) / 1000)
             trips = self._trips(who)
             for step, observation in attempts:
                 self._note(step, observation)
@@ -195,7 +236,7 @@ class OneRun:
     def _until(self, until: Until) -> None:
         """Measure for how long the old state is visible after the last change of another mount."""
         changed_us = max(event.ended_us for event in self._events if event.who != until.who)
-        attempts = self._stage.lanes[until.who].do(partial(self._poll_until, until))
+        attempts = self._stage.do(until.who, partial(self._poll_until, until), UNTIL_MAX_MS / 1000)
         trips = self._trips(until.who)
         first, last = attempts[0], attempts[-1]
         earlier = [
@@ -233,20 +274,25 @@ def pause(stop: threading.Event, duration_ms: float) -> None:
         raise StoppedError
 
 
-def head_start_ms(who: int, mounts: int, number: int) -> int:
-    """How long mount ``who`` waits in run ``number`` of a race, so that the timing varies. Pure."""
-    turn, whose = divmod(number, mounts)
-    return HEAD_STARTS_MS[turn % len(HEAD_STARTS_MS)] if who == whose else 0
-
-
 FOUND_MAX_S = 20
+
+
+def becomes_visible(directory: Path, stop: threading.Event) -> bool:
+    """Wait for a directory that another mount has created: a negative entry may be cached."""
+    began_s = now_s()
+    while not directory.exists():
+        if now_s() - began_s > FOUND_MAX_S:
+            return False
+        pause(stop, POLL_MS)
+    return True
 
 
 class Runner:
     """Runs tests on the mounts ``points``, with one lane for each mount until ``close``.
 
     ``directory``: an existing directory for the tests, relative to the root. Setting ``stop``
-    abandons the runs. ``link_of`` returns the ``Link`` of a mount point.
+    abandons the runs. ``link_of`` returns the ``Link`` of a mount point. ``is_foreign``: the file
+    system is unknown, so nothing but the steps may touch it.
     """
 
     def __init__(
@@ -255,7 +301,9 @@ class Runner:
         directory: str,
         faults: LeaderKills | None,
         stop: threading.Event,
-        link_of: Callable[[Path], Link] = Link,
+        link_of: Callable[[Path], Link] | None = None,
+        *,
+        is_foreign: bool = False,
     ) -> None:
         self._points = points
         self._directory = directory
@@ -264,6 +312,8 @@ class Runner:
         self._lanes = [Lane(name) for name in NAMES[: len(points)]]
         self._stop = stop
         self._runs = 0
+        self._is_foreign = is_foreign
+        self._durations: Durations = {}
 
     def close(self) -> list[Future[None]]:
         """End the lanes. The futures complete when the lanes have closed their files."""
@@ -276,42 +326,76 @@ class Runner:
         """Execute run ``number`` (from 0) of a test. ``measure``: also measure staleness, which
         takes longer.
 
-        TIMED_OUT if a step does not return; StoppedError.
+        BlockedError if a step of a built-in test does not return on TideFS; StoppedError.
         """
         pause(self._stop, 0)
         self._runs += 1
-        with self._stage(test, f"{self._directory}/{test.name}-{self._runs}") as stage:
-            return OneRun(stage, test, number).run(measure=measure)
-
-    @contextmanager
-    def _stage(self, test: Litmus, directory: str) -> Iterator[Stage]:
-        """A new directory with the files of the test, which all its mounts see."""
-        lanes = self._lanes[: test.mounts]
-        points = self._points[: test.mounts]
-        links = [self._link_of(point) for point in points]
-        actors = [
-            Actor(who, point / directory, test.files, links[who])
-            for who, point in enumerate(points)
-        ]
-        lanes[0].do(partial(actors[0].prepare, test.files))
-        for lane, point in zip(lanes[1:], points[1:], strict=True):
-            lane.do(partial(self._until_found, point / directory))
+        stage = self._stage(test)
         try:
-            for lane, actor in zip(lanes, actors, strict=True):
-                lane.do(actor.enter)
-            recorders = tuple(link.recorder for link in links if link.recorder)
-            yield Stage(lanes, actors, points, self._faults, self._stop, directory, recorders)
+            if trouble := self._prepare(stage, test):
+                run = Run(outcome_of(test, {SETUP: trouble}), {SETUP: trouble}, [])
+            else:
+                run = OneRun(stage, test, number).run(measure=measure)
+            if run.outcome == BLOCKED:
+                self._replace_lanes()
         finally:
-            for lane, actor in zip(lanes, actors, strict=True):
-                lane.start(actor.close)
+            left = [self._lanes[who].start(actor.leave) for who, actor in enumerate(stage.actors)]
+        if stage.blocked_s is not None:
+            done, waiting = wait(left, stage.blocked_s)
+            if waiting:
+                self._replace_lanes()
+            for future in done:
+                future.result()
+        return run
+
+    def _replace_lanes(self) -> None:
+        """Abandon the threads: a system call cannot be cancelled."""
+        self.close()
+        self._lanes = [Lane(name) for name in NAMES[: len(self._points)]]
+
+    def _stage(self, test: Litmus) -> Stage:
+        directory = f"{self._directory}/{re.sub('[^a-z-]', '_', test.name)[:40]}-{self._runs}"
+        points = self._points[: test.mounts]
+        links = [self._link_of(point) if self._link_of else None for point in points]
+        blocked_s = BLOCKED_WITH_FAULTS_S if test.has_faults or self._faults else BLOCKED_S
+        return Stage(
+            lanes=self._lanes[: test.mounts],
+            actors=[
+                Actor(who, point / directory, test.files, links[who])
+                for who, point in enumerate(points)
+            ],
+            points=() if self._is_foreign else points,
+            faults=self._faults,
+            stop=self._stop,
+            directory=directory,
+            recorders=tuple(link.recorder for link in links if link and link.recorder),
+            blocked_s=blocked_s if test.is_own or self._is_foreign else None,
+            durations=self._durations,
+        )
+
+    def _prepare(self, stage: Stage, test: Litmus) -> str:
+        """Create a directory with the files of the test, which all its mounts see. Returns the
+        observation of a call that did not succeed."""
+        try:
+            stage.do(0, partial(stage.actors[0].prepare, test.files))
+            for who in range(1, test.mounts):
+                directory = self._points[who] / stage.directory
+                stage.do(who, partial(self._until_found, directory), FOUND_MAX_S)
+            for who, actor in enumerate(stage.actors):
+                stage.do(who, actor.enter)
+        except OSError as error:
+            return seen_of(error)
+        except BlockedError:
+            if stage.blocked_s is None:
+                raise
+            return BLOCKED
+        return ""
 
     def _until_found(self, directory: Path) -> None:
-        """Wait until the directory is visible: the mount may have cached a negative entry."""
-        began_s = now_s()
-        while not directory.exists():
-            if now_s() - began_s > FOUND_MAX_S:
-                raise TideError(
-                    Code.TIMED_OUT,
-                    f"{directory} was created by another mount and is not visible here",
-                )
-            pause(self._stop, POLL_MS)
+        if self._is_foreign and not directory.exists():
+            with suppress(FileExistsError):  # passes a listing that is cached for minutes
+                directory.mkdir()
+        if not becomes_visible(directory, self._stop):
+            raise TideError(
+                Code.TIMED_OUT, f"{directory} was created by another mount and is not visible here"
+            )

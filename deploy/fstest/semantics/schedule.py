@@ -59,7 +59,14 @@ class Schedule:
     def _run_share(self, mode: str, share: Share) -> None:
         points = [self._site.points[mode][index] for index in share.mounts]
         directory = f"{self._site.directory}/{share.directory}"
-        runner = Runner(points, directory, self._faults, self._stop, self._site.link_of)
+        runner = Runner(
+            points,
+            directory,
+            self._faults,
+            self._stop,
+            self._site.link_of,
+            is_foreign=self._site.is_foreign,
+        )
         try:
             for test in share.tests:
                 result = self._trial(runner, test, mode)

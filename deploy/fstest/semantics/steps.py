@@ -14,6 +14,21 @@ NAMES = "ABCD"
 
 BLOCK_BYTES = 4 * KIB
 RECORD_BYTES = 64
+LEADER_DIES = "the leader is killed"
+OBSERVING = frozenset(
+    {
+        "read",
+        "peek",
+        "try_peek",
+        "size",
+        "look_up",
+        "count_records",
+        "add_one",
+        "read_number",
+        "try_lock",
+    }
+)
+"""The methods of the actions that see something."""
 
 
 class File(NamedTuple):
@@ -155,6 +170,11 @@ def syncs_mapping(file: str) -> Action:
 
 def unmaps(file: str) -> Action:
     return Action("unmaps it", "unmap", (file,))
+
+
+def crashes() -> Action:
+    """Kill the client with SIGKILL, and mount again. The mount's open files are gone."""
+    return Action("crashes, mounts again", "crash")
 
 
 def disconnects(*, weak: bool = False) -> Action:

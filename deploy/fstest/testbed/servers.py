@@ -57,10 +57,12 @@ class Servers:
                 server.follow(running[server.name])
 
     @classmethod
-    async def temporary(cls, janitor: Janitor, *, has_relay: bool, has_disks: bool) -> "Servers":
+    async def temporary(
+        cls, janitor: Janitor, *, has_relay: bool, has_disks: bool, shape: Shape = TEMPORARY
+    ) -> "Servers":
         """Create a cluster, without starting it. Failure."""
         layout = janitor.layout
-        cluster = await trio.to_thread.run_sync(_create, layout.cluster)
+        cluster = await trio.to_thread.run_sync(_create, layout.cluster, shape)
         if has_relay:
             servers = cls(relayed := RelayedCluster(cluster), janitor)
             servers.network = Network(relayed, layout.relay)
@@ -121,7 +123,7 @@ class Servers:
         return is_locked
 
 
-def _create(directory: Path) -> Cluster:
-    cluster, _ = open_or_create(make_directory(directory), TEMPORARY)
+def _create(directory: Path, shape: Shape) -> Cluster:
+    cluster, _ = open_or_create(make_directory(directory), shape)
     keep_running(cluster.directory)
     return cluster

@@ -8,7 +8,7 @@ import pytest
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.lanes import Lane, at_once
 from tidefs.deploy.fstest.semantics.model import FAILED, Result
-from tidefs.deploy.fstest.semantics.run import LEADER_DIES, Runner, between, head_start_ms
+from tidefs.deploy.fstest.semantics.run import LEADER_DIES, Runner, between
 from tidefs.deploy.fstest.semantics.steps import (
     A,
     B,
@@ -97,7 +97,7 @@ def test_steps_are_recorded_in_order(on_local_disk):
         "reads x",
         "closes x",
     ]
-    assert run.seen == {"before": "old", "r": "new"}
+    assert [*run.seen.values()] == ["old", "new"]
     times = [at for event in run.events for at in (event.began_us, event.ended_us)]
     assert times == sorted(times)
     assert run.trips is None, "a local disk has no servers, and counts no round trips"
@@ -178,11 +178,6 @@ def test_no_lane_starts_before_all_are_ready(monkeypatch):
     assert log == ["ready"] * 3 + ["begins"] * 3
     for lane in lanes:
         lane.close()
-
-
-def test_the_mounts_take_turns_starting_late():
-    starts = [[head_start_ms(who, 2, number) for who in (A, B)] for number in range(6)]
-    assert starts == [[0, 0], [0, 0], [1, 0], [0, 1], [2, 0], [0, 2]]
 
 
 def test_leader_kills_are_recorded(on_local_disk):

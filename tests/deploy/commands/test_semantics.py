@@ -16,7 +16,7 @@ from tidefs.client.mount import point as point_module
 from tidefs.client.wholefile.cache_dir import ELSEWHERE
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.fstest.semantics import of_offline
+from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.mounts import DIRECTORY_PREFIX
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.mount_refs import live_refs
@@ -27,6 +27,7 @@ pytestmark = pytest.mark.timeout(400)
 """These tests start dozens of processes, and each start takes seconds on a busy machine."""
 
 CLEAN_UP = "unmounting, and removing the test files ..."
+OFFLINE = [name for name, test in CATALOGUE.items() if test.uses("disconnect")]
 QUICK = ["own-write", "read-after-close", "last-close", "store-buffering", "locked-update"]
 
 
@@ -144,7 +145,7 @@ def test_offline_litmus_tests_run_only_in_mode_coda(embedded, tidefs_command, no
     done = tidefs_command(
         "semantics",
         cluster.directory,
-        *only("own-write", *(test.name for test in of_offline.TESTS)),
+        *only("own-write", *OFFLINE),
         *("--modes", "uncached,coda", "--rounds", "1", "--json", "--report", report),
     )
     found = {(one["test"], one["mode"]): one for one in json.loads(done.stdout)["results"]}
@@ -153,7 +154,7 @@ def test_offline_litmus_tests_run_only_in_mode_coda(embedded, tidefs_command, no
     assert found["slow-link", "coda"]["observed"] == {"later": 1}
     does = [step["does"] for step in found["cut-off-both-write", "coda"]["steps"]]
     assert does.index("goes offline") < does.index("reconnects, sends its changes")
-    assert report.read_text().count("waits for its servers") == len(of_offline.TESTS)
+    assert report.read_text().count("waits for its servers") == len(OFFLINE)
     assert cluster.pids() == {}
     nothing_is_left(cluster)
 

@@ -1,0 +1,120 @@
+"""Runs a selection on a given cluster, on a temporary one, or on the user's paths."""
+
+import math
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+
+import trio
+
+from ...admin.leader.group_view import STATUS_TIMEOUT_MS
+from ...admin.leader.target import Target
+from ...console import count, echo
+from ...exits import Exit, Failure
+from ...local_cluster.cluster_file import EMBEDDED
+from ..testbed.health import Health
+from ..testbed.janitor import Janitor, employed
+from ..testbed.servers import TEMPORARY, Servers
+from .formatting import observed
+from .leader_kills import LeaderKills
+from .model import NOT_EXERCISED, Result
+from .mounts import Site, mounted
+from .paths import entered
+from .plan import Plan, plan_of
+from .schedule import Schedule
+from .selection import Selection
+
+NAME = "tidefs-semantics"
+"""The name of the command in the list of mounts that use the cluster."""
+START_MAX_S = 60
+
+Publish = Callable[[Sequence[Result]], None]
+
+
+class Execution:
+    """``target``: None for a temporary cluster, and with paths. ``kills_often``: also kill the
+    leader periodically. ``is_quiet``: print no line for each result.
+
+    With kills and crashes, one test runs at a time: a fault must fall between two steps, and appear
+    in the timeline of each test that it affects.
+    """
+
+    def __init__(
+        self, wanted: Selection, target: Target | None, *, kills_often: bool, is_quiet: bool
+    ) -> None:
+        self._wanted = wanted
+        self._target = target
+        self._kills_often = kills_often
+        self._is_quiet = is_quiet
+        self._kills = kills_often or (wanted.may_kill and any(one.kills for one in wanted.tests))
+        crashes = any(test.uses("crash") for test in wanted.tests)
+        self._overlap = not (self._kills or crashes or wanted.paths)
+        self._done: list[Result] = []
+
+    async def run(self, publish: Publish) -> list[Result]:
+        """Run every test in every mode, and publish the results before the clean-up."""
+        wanted, overlap = self._wanted, self._overlap
+        plans = [plan_of(mode, wanted.tests_in(mode), overlap=overlap) for mode in wanted.modes]
+        async with self._site(plans) as (site, faults):
+            try:
+                await Schedule(site, faults, wanted.trial, self._note).run(plans, overlap=overlap)
+            except BaseException:
+                if self._done and trio.current_effective_deadline() == -math.inf:  # interrupted
+                    await self._publish(publish)
+                raise
+            if faults:
+                echo(f"the leader was killed {count(faults.count, 'time')}")
+            await self._publish(publish)
+        return self._done
+
+    def _note(self, result: Result) -> None:
+        self._done.append(result)
+        if not self._is_quiet:
+            remark = "" if result.is_exercised else f" ({NOT_EXERCISED})"
+            echo(
+                f"{len(self._done)}/{self._wanted.total} {result.mode}, {result.test.name}:"
+                f" {result.skipped or observed(result)}"
+                f"{' FORBIDDEN' if result.forbidden else remark}"
+            )
+
+    async def _publish(self, publish: Publish) -> None:
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(publish, self._wanted.in_order(self._done))
+
+    @asynccontextmanager
+    async def _site(self, plans: Sequence[Plan]) -> AsyncIterator[tuple[Site, LeaderKills | None]]:
+        if self._wanted.paths:
+            async with entered(self._wanted.paths, plans[0], echo) as site:
+                yield site, None
+            return
+        given, times = self._target, count(sum(plan.mounts for plan in plans), "time")
+        if given is None:
+            echo(f"starting a temporary cluster, and mounting it {times} ...")
+        else:  # without a leader, a mount would block
+            await Health(given).ask(lambda observer: observer.wait_leader(STATUS_TIMEOUT_MS))
+            echo(f"mounting {given.name} {times} ...")
+        directory = given.cluster.directory if given and given.cluster else None
+        async with employed(NAME, directory, echo) as janitor:
+            target = given or await self._start_temporary(janitor)
+            async with (
+                mounted(target, plans, janitor.layout, echo, is_temporary=given is None) as site,
+                trio.open_nursery() as restarts,
+            ):
+                faults = LeaderKills(Health(target), janitor, restarts, often=self._kills_often)
+                yield site, faults if self._kills else None
+
+    async def _start_temporary(self, janitor: Janitor) -> Target:
+        """The janitor ends the servers. Only a failover needs more than one of each role."""
+        shape = TEMPORARY if self._kills else EMBEDDED
+        servers = await Servers.temporary(janitor, has_relay=False, has_disks=False, shape=shape)
+        try:
+            await servers.start(servers.all)
+        finally:
+            for server in servers.all:
+                server.close()
+        target = Target(str(servers.cluster.directory))
+        if missing := await Health(target).wait_until_up(START_MAX_S):
+            raise Failure(
+                Exit.FAILURE,
+                f"the temporary cluster lacks {', '.join(missing)}: check the space in $TMPDIR",
+            )
+        return target

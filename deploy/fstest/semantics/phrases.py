@@ -1,0 +1,129 @@
+"""The phrases in which an experiment file states its files and actions. Pure."""
+
+import re
+from collections.abc import Callable, Mapping
+from difflib import get_close_matches
+from functools import partial
+from typing import TypeVar
+
+from ....fs.limits import KIB
+from . import steps
+from .model import BLOCKED, DONE, FAILED, UNFORESEEN, UNSUPPORTED
+from .steps import NAMES, Action, File
+
+NUMBER_MAX = 100
+LARGE_BLOCK_BYTES = 128 * KIB
+_RESERVED = {BLOCKED, DONE, FAILED, UNFORESEEN, UNSUPPORTED, "or", "nothing", "torn", "zeros"}
+
+T = TypeVar("T")
+
+
+class MistakeError(Exception):
+    """A mistake in an experiment. The text has the cause and the remedy."""
+
+
+FILES: Mapping[str, Callable[..., File]] = {
+    "file FILE contains WORD": File,
+    "file FILE contains N blocks of WORD": lambda name, blocks, word: File(name, word, blocks),
+    "file FILE contains N large blocks of WORD": lambda name, blocks, word: File(
+        name, word, blocks, LARGE_BLOCK_BYTES
+    ),
+    "file FILE is empty": partial(File, blocks=0),
+}
+
+ACTIONS: Mapping[str, Callable[..., Action]] = {
+    "opens FILE": steps.opens,
+    "opens FILE to read": steps.opens,
+    "opens FILE to write": partial(steps.opens, to_write=True),
+    "opens FILE to append": partial(steps.opens, to_append=True),
+    "closes FILE": steps.closes,
+    "reads FILE": steps.reads,
+    "writes WORD to FILE": lambda word, file: steps.writes(file, word),
+    "writes WORD to block N of FILE": lambda word, at, file: steps.writes(file, word, at - 1),
+    "writes WORD to N blocks of FILE": lambda word, count, file: steps.writes(file, word, 0, count),
+    "syncs FILE": steps.syncs,
+    "opens, reads and closes FILE": steps.peeks,
+    "opens, reads and closes FILE with O_DIRECT": partial(steps.peeks, direct=True),
+    "looks up FILE": steps.looks_up,
+    "gets the size of FILE": steps.gets_size,
+    "creates FILE": steps.creates,
+    "creates FILE with WORD": steps.makes,
+    "replaces FILE with WORD": partial(steps.publishes, blocks=1),
+    "replaces FILE with N blocks of WORD": lambda file, count, word: steps.publishes(
+        file, word, count
+    ),
+    "renames FILE to FILE": steps.renames,
+    "deletes FILE": steps.deletes,
+    "appends N records to FILE": lambda count, file: steps.appends(file, count),
+    "counts the records in FILE": steps.counts_records,
+    "adds one to FILE": steps.adds_one,
+    "reads the number in FILE": steps.reads_number,
+    "locks FILE": steps.locks,
+    "tries to lock FILE": steps.tries_lock,
+    "unlocks FILE": steps.unlocks,
+    "maps FILE": steps.maps,
+    "stores WORD in the mapping of FILE": lambda word, file: steps.stores(file, word),
+    "syncs the mapping of FILE": steps.syncs_mapping,
+    "unmaps FILE": steps.unmaps,
+    "crashes": steps.crashes,
+    "disconnects": steps.disconnects,
+    "has a slow link": partial(steps.disconnects, weak=True),
+    "reconnects": steps.reconnects,
+    "tries to read FILE": steps.tries_peek,
+    "reads the conflict copy of FILE": partial(steps.peeks, beside=True),
+    "counts the records in the conflict copy of FILE": partial(steps.counts_records, beside=True),
+}
+
+
+def meaning_of(text: str, phrases: Mapping[str, Callable[..., T]]) -> T:
+    """Build what the text states. Commas, letter case and a final s do not matter. MistakeError."""
+    words = text.lower().replace(",", " ").split()
+    for phrase, build in phrases.items():
+        slots = phrase.replace(",", "").split()
+        if len(slots) == len(words) and all(map(_fits, slots, words)):
+            pairs = zip(slots, words, strict=True)
+            return build(*(_SLOTS[slot](word) for slot, word in pairs if slot in _SLOTS))
+    verbs = {phrase: phrase.split()[0].rstrip(",") for phrase in phrases}
+    nearest = get_close_matches("".join(words[:1]), set(verbs.values()), n=1)
+    similar = [f'"{phrase}"' for phrase, verb in verbs.items() if verb in nearest]
+    remedy = f"write {' or '.join(similar)}"
+    if not similar:
+        remedy = f"begin with one of {', '.join(dict.fromkeys(verbs.values()))}"
+    raise MistakeError(f'"{text}" is not a known phrase; {remedy}')
+
+
+def spelled(text: str) -> str:
+    """Data as it is written and seen: in lower case, except for the names of the mounts."""
+    return re.sub(rf"\b[{NAMES.lower()}]\b", lambda found: found[0].upper(), text.lower().strip())
+
+
+def number(word: str) -> int:
+    """A count or a position. MistakeError."""
+    if not re.fullmatch("[0-9]{1,9}", word) or not 1 <= int(word) <= NUMBER_MAX:
+        raise MistakeError(f'"{word}" is not a valid number; give one from 1 to {NUMBER_MAX}')
+    return int(word)
+
+
+def _fits(slot: str, word: str) -> bool:
+    return slot in _SLOTS or slot.lower().removesuffix("s") == word.removesuffix("s")
+
+
+def _file(word: str) -> str:
+    """Without a slash and a leading dot, a name cannot leave the directory: no step makes links."""
+    if not re.fullmatch(r"\w[\w.-]{0,31}", word):
+        raise MistakeError(
+            f'"{word}" is not a name in the directory of the experiment; use up to 32 letters and'
+            " digits, such as x or notes.txt"
+        )
+    return word
+
+
+def _word(word: str) -> str:
+    if word in _RESERVED:
+        raise MistakeError(f'"{word}" has a meaning in outcomes; use another word as data')
+    if not re.fullmatch("[a-z0-9]{1,16}", word):
+        raise MistakeError(f'"{word}" cannot be data; use up to 16 of a to z and 0 to 9, as in v2')
+    return spelled(word)
+
+
+_SLOTS: Mapping[str, Callable[[str], object]] = {"FILE": _file, "WORD": _word, "N": number}

@@ -1,0 +1,164 @@
+"""The lesson, single experiments, their orders and an unknown file system, for a terminal. Pure."""
+
+import textwrap
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
+
+from ..pages.tables import aligned, folded
+from .fit import fit_of
+from .formatting import UNKNOWN, expected, number_of, observed, staleness
+from .guarantees import NFS, STRICT
+from .lesson import COST, SEMANTICS, TOPICS
+from .model import NOT_EXERCISED, Result
+from .orders import order_of
+from .steps import LEADER_DIES, NAMES, KillLeader, Race, Step
+
+WIDTH = 80
+ORDERS_SHOWN = 6
+_DIFFERS = "*"
+_LEGEND = f"{_DIFFERS} differs from {SEMANTICS[STRICT]}"
+_GAP = "  "
+
+
+def lesson(results: Sequence[Result]) -> Iterator[str]:
+    """One screen. ``results``: those of all topics, each in the order of SEMANTICS."""
+    topics = (*TOPICS, COST)
+    rows = [["", *SEMANTICS.values()], [_LEGEND, *(f"({mode})" for mode in SEMANTICS)]]
+    for topic in topics:
+        row = [result for result in results if result.test.name == topic.test]
+        costs = [f"{number_of(result.trips)} requests" for result in row]
+        rows.append([topic.situation, *(costs if topic is COST else _outcomes(row))])
+    lines = [line.rstrip() for line in aligned(rows, _GAP)]
+    yield 'Machines A and B share a file x. It contains "old", and A writes "new".'
+    yield ""
+    yield from lines[:2]
+    for topic, line in zip(topics, lines[2:], strict=True):
+        yield from ("", line) if topic is COST else (line,)
+        yield f"    {topic.why}"
+    yield ""
+    yield from _remarks(results)
+    yield f"Write your own:  tidefs semantics --print {TOPICS[0].test} > mine.txt"
+    yield "                 tidefs semantics --file mine.txt"
+
+
+def side_by_side(results: Sequence[Result]) -> Iterator[str]:
+    """For each experiment, what its steps see in each mode."""
+    for test, group in groupby(results, lambda result: result.test):
+        row = list(group)
+        rows = [["", *(SEMANTICS.get(result.mode, result.mode) for result in row)]]
+        for part in test.program:
+            if isinstance(part, KillLeader):
+                rows.append([LEADER_DIES, *[""] * len(row)])
+            elif isinstance(part, Race):
+                rows += [_step(step, row, "| ") for step in part.steps]
+            elif isinstance(part, Step):
+                rows.append(_step(part, row, ""))
+        rows.append(["outcome", *_outcomes(row)])
+        if any(result.is_judged for result in row):
+            rows.append(["expected", *(expected(result) or UNKNOWN for result in row)])
+        if any(result.stalest for result in row):
+            rows.append(["stale for", *map(staleness, row)])
+        yield from _wrapped(f"{test.name}: {test.question} {test.setup_description}")
+        yield ""
+        yield from _table(rows)
+        if any(cell.endswith(_DIFFERS) for cell in _outcomes(row)):
+            yield _LEGEND
+        yield ""
+    yield from _remarks(results)
+    yield from _confirmation(results)
+
+
+def by_order(results: Sequence[Result]) -> Iterator[str]:
+    """For each permuted experiment and each mode, the orders that lead to each outcome."""
+    for name, group in groupby(results, lambda result: result.test.permutes):
+        modes: dict[str, dict[str, list[str]]] = {}
+        for result in (of_test := list(group)):
+            for outcome in result.counts or [result.skipped]:
+                orders = modes.setdefault(result.mode, {}).setdefault(outcome, [])
+                orders.append(order_of(result.test))
+        total = len({result.test.name for result in of_test})
+        yield from _wrapped(f"{name}: in an order, each letter is the next step of that mount")
+        for mode, outcomes in modes.items():
+            yield ""
+            yield SEMANTICS.get(mode, mode)
+            width = max(map(len, outcomes))
+            for outcome, orders in sorted(outcomes.items()):
+                shown = " ".join(orders[:ORDERS_SHOWN]) + " ..." * (len(orders) > ORDERS_SHOWN)
+                yield from _wrapped(f"  {outcome:{width}} {len(orders):3} of {total}: {shown}")
+        yield ""
+    yield from _remarks(result for result in results if result.forbidden)
+    yield from _confirmation(results)
+
+
+def listing(results: Sequence[Result]) -> Iterator[str]:
+    """The outcomes on one file system."""
+    rows = [["EXPERIMENT", "OBSERVED"]]
+    for result in results:
+        text = result.skipped or observed(result)
+        rows.append([result.test.name, text if result.is_exercised else f"{NOT_EXERCISED}: {text}"])
+    yield from _table(rows)
+    yield ""
+    yield from _remarks(results)
+
+
+def conclusion(results: Sequence[Result]) -> Iterator[str]:
+    """The experiment that rules out each semantics, and the semantics that fit."""
+    fit = fit_of(results)
+    for name in SEMANTICS.values():
+        if objection := fit.ruled_out.get(name):
+            yield from _wrapped(f"{name} is ruled out by {objection.test}: {objection.description}")
+    if not fit.remaining:
+        yield "The observations fit none of the three semantics."
+    elif fit.missing:
+        yield from _wrapped(
+            f"Not ruled out: {', '.join(fit.remaining)}. A verdict needs outcomes of"
+            f" {', '.join(fit.missing)}."
+        )
+    else:
+        if SEMANTICS[NFS] in fit.fits[1:]:
+            yield f"{SEMANTICS[NFS]} is weaker: it allows every outcome that {fit.fits[0]} allows"
+        yield f"The observations fit {fit.fits[0]} semantics."
+
+
+def _step(step: Step, row: Sequence[Result], prefix: str) -> list[str]:
+    seen = ({run.seen.get(step.seen, "") for run in result.runs} - {""} for result in row)
+    cells = (" or ".join(sorted(values)) for values in seen)
+    return [f"{prefix}{NAMES[step.who]} {step.action.description}", *cells]
+
+
+def _outcomes(row: Sequence[Result]) -> list[str]:
+    strict = next((result.counts.keys() for result in row if result.mode == STRICT), None)
+    cells = []
+    for result in row:
+        mark = f" {_DIFFERS}" if strict and result.counts.keys() != strict else ""
+        cells.append(result.skipped or result.undecided or " or ".join(result.counts) + mark)
+    return cells
+
+
+def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    while sum(widths) + len(_GAP) * (len(widths) - 1) > WIDTH:
+        widths[widths.index(max(widths))] -= 1
+    lines = [line for row in rows for line in folded(row, widths, at_hyphens=True)]
+    return map(str.rstrip, aligned(lines, _GAP, widths))
+
+
+def _remarks(results: Iterable[Result]) -> Iterator[str]:
+    """The first call of each result that did not succeed, and the unexpected outcomes."""
+    for result in results:
+        where = f"{result.test.name}, {SEMANTICS.get(result.mode, result.mode)}"
+        if troubles := [trouble for run in result.runs if (trouble := run.trouble)]:
+            yield from _wrapped(f"{where}: {troubles[0]}")
+        if result.forbidden:
+            seen = " and ".join(f'"{name}"' for name in result.forbidden)
+            yield from _wrapped(f"UNEXPECTED: {where}: {seen}, but {result.guarantee.because}")
+
+
+def _confirmation(results: Sequence[Result]) -> Iterator[str]:
+    judged = [result for result in results if result.is_judged]
+    if judged and not any(one.forbidden or one.undecided or one.skipped for one in judged):
+        yield "every expectation is met"
+
+
+def _wrapped(text: str) -> list[str]:
+    return textwrap.wrap(text, WIDTH, subsequent_indent="    ", break_on_hyphens=False)

@@ -1,0 +1,79 @@
+"""What one call of ``tidefs semantics`` runs: experiments, modes and rounds."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from ....fs.limits import KIB
+from ...exits import Exit, Failure
+from .model import BLOCKED, UNSUPPORTED, Litmus, Result, Run
+from .paths import PATH, obstacle
+from .phrases import MistakeError
+from .races import is_exercised
+from .run import Runner
+from .syntax import parse
+
+FILE_MAX_BYTES = 64 * KIB
+
+
+class Selection(NamedTuple):
+    """The tests to run. ``judge``: the mode whose guarantees apply; None: each mode is checked
+    against its own. ``may_kill``: whether a step may kill the leader. ``paths``: see ``--path``."""
+
+    tests: Sequence[Litmus]
+    modes: Sequence[str]
+    rounds: int
+    judge: str | None = None
+    may_kill: bool = False
+    paths: Sequence[Path] = ()
+
+    def tests_in(self, mode: str) -> list[Litmus]:
+        """Return the tests that can be run and evaluated in a mode. Not every mode can work
+        offline, for example."""
+        needed = {mode, self.judge or mode} - {PATH}
+        return [test for test in self.tests if needed <= test.guarantees.keys()]
+
+    @property
+    def total(self) -> int:
+        """The number of results of a complete run."""
+        return sum(len(self.tests_in(mode)) for mode in self.modes)
+
+    def in_order(self, results: Sequence[Result]) -> list[Result]:
+        """Sort results by test, and then by mode."""
+        return sorted(
+            results, key=lambda one: (self.tests.index(one.test), self.modes.index(one.mode))
+        )
+
+    def trial(self, runner: Runner, test: Litmus, mode: str) -> Result:
+        """Execute all runs of a test. A race that they do not exercise gets one more round."""
+        runs: list[Run] = []
+        result = Result(test, mode, self.judge or ("" if self.paths else mode), runs)
+        if self.paths and (reason := obstacle(test, len(self.paths))):
+            return result._replace(skipped=reason)
+        if test.kills and not self.may_kill:
+            return result._replace(skipped="not tried: give --kill-leader")
+        for number in range((self.rounds + 1) * test.repeats):
+            if number >= self.rounds * test.repeats and is_exercised(result):
+                break
+            runs.append(runner.run(test, number, measure=number == 0))
+            if runs[-1].outcome in (BLOCKED, UNSUPPORTED):
+                return result
+        return result._replace(is_exercised=is_exercised(result))
+
+
+def read_experiment(path: Path) -> Litmus:
+    """The experiment in a user's file, named after it. Failure."""
+    try:
+        with path.open("rb") as file:
+            data = file.read(FILE_MAX_BYTES + 1)
+        if len(data) > FILE_MAX_BYTES:
+            raise OSError(f"larger than {FILE_MAX_BYTES // KIB} KiB")
+        return parse("".join(one if one.isprintable() else "?" for one in path.stem), data)
+    except OSError as error:
+        raise Failure(
+            Exit.USAGE,
+            f"{path}: {error.strerror or error}; give a text file such as that of"
+            " `tidefs semantics --print read-after-write`",
+        ) from None
+    except MistakeError as error:
+        raise Failure(Exit.USAGE, f"{path}, {error}") from None
