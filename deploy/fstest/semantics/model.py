@@ -161,13 +161,15 @@ class Run(NamedTuple):
     @property
     def trouble(self) -> str:
         """The first call that did not succeed, and why; empty if all did."""
-        calls = [
-            (f"{NAMES[one.who]} {one.description}", one.seen)
-            for one in self.events
-            if one.who is not None
-        ]
-        troubles = (pair for pair in (*calls, *self.seen.items()) if is_trouble(pair[1]))
-        return ": ".join(next(troubles, ()))
+        for name, seen in self.seen.items():
+            if is_trouble(seen):
+                calls = (
+                    f"{NAMES[one.who]} {one.description}"
+                    for one in self.events
+                    if one.who is not None and one.seen == seen
+                )
+                return f"{next(calls, name)}: {seen}"
+        return ""
 
     @property
     def trips(self) -> int | None:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from ....fs.errors import Code, TideError
+from ...exits import Exit, Failure
 from ..testbed.time_source import now_s
 from .actor import Actor, Link, seen_of
 from .lanes import LANE_MAX_S, BlockedError, Lane, at_once
@@ -78,6 +79,8 @@ BLOCKED_S = 10
 """The time after which a step of a user's experiment, or on a user's path, counts as blocked."""
 BLOCKED_WITH_FAULTS_S = 60
 """Longer than an election and the expiry of a session together."""
+SETTLE_S = (0, 0.25, 1, 2, 4, 8, 16)
+"""The waits that are tried until a closed file has reached the other mounts."""
 SETUP = "the setup"
 
 T = TypeVar("T")
@@ -312,6 +315,7 @@ class Runner:
         self._lanes = [Lane(name) for name in NAMES[: len(points)]]
         self._stop = stop
         self._runs = 0
+        self._settle_s: float | None = None
         self._is_foreign = is_foreign
         self._durations: Durations = {}
 
@@ -378,6 +382,10 @@ class Runner:
         observation of a call that did not succeed."""
         try:
             stage.do(0, partial(stage.actors[0].prepare, test.files))
+            if self._is_foreign and test.files:
+                if self._settle_s is None:
+                    self._settle_s = self._measure_settling()
+                pause(self._stop, self._settle_s * 1000)
             for who in range(1, test.mounts):
                 directory = self._points[who] / stage.directory
                 stage.do(who, partial(self._until_found, directory), FOUND_MAX_S)
@@ -390,6 +398,31 @@ class Runner:
                 raise
             return BLOCKED
         return ""
+
+    def _measure_settling(self) -> float:
+        """Some file systems upload a file long after its close. Polling for the files of a test
+        would fill the caches under test, so each attempt uses a directory of its own. Failure."""
+
+        def write(directory: Path) -> None:
+            directory.mkdir()
+            (directory / "x").write_bytes(b"probe")
+
+        def has_arrived(directory: Path) -> bool:
+            self._until_found(directory)
+            return (directory / "x").exists() and (directory / "x").read_bytes() == b"probe"
+
+        for attempt, wait_s in enumerate(SETTLE_S):
+            name = f"{self._directory}/probe.{self._runs}.{attempt}"
+            first, *others = (point / name for point in self._points)
+            self._lanes[0].do(partial(write, first), BLOCKED_S)
+            pause(self._stop, wait_s * 1000)
+            if all(self._lanes[0].do(partial(has_arrived, one), FOUND_MAX_S) for one in others):
+                return wait_s
+        raise Failure(
+            Exit.FAILURE,
+            f"a file that is closed on {self._points[0]} does not reach the other paths within"
+            f" {SETTLE_S[-1]} s, so none of the three semantics fits; shorten the write-back delay",
+        )
 
     def _until_found(self, directory: Path) -> None:
         if self._is_foreign and not directory.exists():
