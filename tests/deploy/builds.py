@@ -7,10 +7,14 @@ import sys
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.tidy.test_source import product
 
+EXPERIMENTS = [
+    str(path.relative_to(ROOT)) for path in ROOT.glob("deploy/fstest/semantics/experiments/*.txt")
+]
+
 
 def copy_product(directory, *further):
     """Copy the product as it is in the work tree, and ``further`` files, into ``directory``."""
-    for name in [*product(), *further, "setup.cfg", "pyproject.toml", "README.md"]:
+    for name in [*product(), *EXPERIMENTS, *further, "setup.cfg", "pyproject.toml", "README.md"]:
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, directory / name)
     return directory

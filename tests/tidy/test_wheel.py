@@ -2,7 +2,7 @@
 
 import zipfile
 
-from tidefs.tests.deploy.builds import build_wheel, copy_product
+from tidefs.tests.deploy.builds import EXPERIMENTS, build_wheel, copy_product
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.tidy.test_source import product
 
@@ -17,4 +17,4 @@ def test_the_wheel_contains_every_module(tmp_path):
     wheel = build_wheel(copy_product(tmp_path / "tree", *data), tmp_path)
     with zipfile.ZipFile(wheel) as archive:
         inside = {name for name in archive.namelist() if name.startswith("tidefs/")}
-    assert inside == {f"tidefs/{name}" for name in [*product(), *data]}
+    assert inside == {f"tidefs/{name}" for name in [*product(), *EXPERIMENTS, *data]}

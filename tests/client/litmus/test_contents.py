@@ -3,10 +3,11 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.contents import block, counted, described, record, words_of
 from tidefs.deploy.fstest.semantics.model import UNFORESEEN, outcome_of
-from tidefs.deploy.fstest.semantics.of_data import MAPPED, REWRITE_IN_PLACE
-from tidefs.deploy.fstest.semantics.of_races import IRIW
+
+IRIW, MAPPED, REWRITE_IN_PLACE = map(CATALOGUE.get, ("iriw", "mapped", "rewrite-in-place"))
 
 SIZE = 64
 OLD, NEW = block("old", SIZE), block("new", SIZE)
@@ -72,9 +73,9 @@ def test_a_torn_record_is_seen(cut):
         (REWRITE_IN_PLACE, {"r": "new x7 zeros"}),
         (REWRITE_IN_PLACE, {"r": "new x7 nld/old"}),
         (REWRITE_IN_PLACE, {"r": "nothing"}),
-        (REWRITE_IN_PLACE, {"r": "torn"}),
-        (MAPPED, {"r1": "new", "r2": "old", "r3": "new"}),
-        (MAPPED, {"r1": "old", "r2": "new", "r3": "old"}),
+        (CATALOGUE["rewrite-in-place"], {"r": "torn"}),
+        (MAPPED, dict(zip(MAPPED.observed, ("new", "old", "new"), strict=True))),
+        (MAPPED, dict(zip(MAPPED.observed, ("old", "new", "old"), strict=True))),
         (IRIW, {"r1": "new", "r2": "old", "r3": "new", "r4": "zeros"}),
         (IRIW, {"r1": "new"}),
     ],
