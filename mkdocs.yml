@@ -48,6 +48,7 @@ nav:
       - guides/dashboard.md
       - guides/monitor.md
       - guides/find-load.md
+      - guides/semantics.md
       - guides/stress.md
       - guides/benchmark.md
       - guides/locks-and-clients.md
@@ -89,6 +90,7 @@ nav:
       - reference/metrics.md
       - reference/limits.md
       - reference/exit-codes.md
+      - reference/experiments.md
       - reference/stress-results.md
       - reference/local-disk.md
       - reference/flight-recorder.md

@@ -26,7 +26,7 @@ TOPICS = (
     Topic(
         "read-after-close",
         "A writes, closes; B opens and reads",
-        "All three publish at the close, and a later open finds the new version.",
+        "In all three, an open after the close finds the new version.",
     ),
     Topic(
         "already-open",

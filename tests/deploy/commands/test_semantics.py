@@ -22,12 +22,14 @@ from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.mount_refs import live_refs
 from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.private_machine import Machine
+from tidefs.tests.tidy.packages import ROOT
 
 pytestmark = pytest.mark.timeout(400)
 """These tests start dozens of processes, and each start takes seconds on a busy machine."""
 
 CLEAN_UP = "unmounting, and removing the test files ..."
 OFFLINE = [name for name, test in CATALOGUE.items() if test.uses("disconnect")]
+GUIDE = ROOT / "docs/guides/semantics.md"
 QUICK = ["own-write", "read-after-close", "last-close", "store-buffering", "locked-update"]
 
 
@@ -288,3 +290,88 @@ def test_tests_that_cannot_run_are_named(make_cluster):
     done = cluster.call("semantics", cluster.directory, *chosen)
     assert "cut-off-lock is left out: it needs mode coda" in done.stderr
     assert done.stdout.endswith("no test has run\n")
+
+
+@pytest.mark.full
+@pytest.mark.mount
+@pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root")
+def test_an_ordinary_user_gets_the_lesson():
+    with closing(Machine()) as machine:
+        top = machine.directory
+        line = ["env", f"TMPDIR={top}", f"HOME={top}", sys.executable, "-m", "tidefs.deploy"]
+        done = machine.user(*line, "semantics")
+        assert not list(top.glob(f"{DIRECTORY_PREFIX}*"))
+        assert not processes_that_name(f"{top}/{DIRECTORY_PREFIX}")
+    lines = (done.stderr + done.stdout).splitlines()
+    assert len(lines) < 24
+    assert max(map(len, lines)) <= 80
+    assert re.search(r"sequential +close-to-open +session\n", done.stdout)
+    assert re.search(r"both +both +only A's \*\n", done.stdout)
+    sequential, close_to_open, session = map(int, re.findall(r"(\d+) requests", done.stdout))
+    assert sequential > close_to_open > session
+    guide = GUIDE.read_text()
+    assert all(line.strip().split("  ")[0] in guide for line in done.stdout.splitlines())
+
+
+@pytest.mark.full
+@pytest.mark.mount
+@pytest.mark.parametrize("sign", ["cluster/*/log", "clients/*/log", "strict-A/*"])
+def test_an_interrupted_lesson_leaves_nothing(sign, tmp_path, monkeypatch, wait_until):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    line = [*TIDEFS, "semantics", "--rounds=1000", "--modes=sequential"]
+    with subprocess.Popen(line, stderr=subprocess.PIPE, text=True, process_group=0) as running:
+        try:
+            wait_until(lambda: list(tmp_path.glob(f"{DIRECTORY_PREFIX}*/{sign}")))
+        finally:
+            os.killpg(running.pid, signal.SIGINT)
+        said = running.stderr.read()
+    assert running.returncode == Exit.INTERRUPTED
+    assert said.splitlines()[1:] == ["tidefs: interrupted"]
+    assert not list(tmp_path.glob(f"{DIRECTORY_PREFIX}*"))
+    assert not processes_that_name(f"{tmp_path}/{DIRECTORY_PREFIX}")
+
+
+def outcomes_of(texts, directory, tidefs_command, *options):
+    """Run experiment files on a temporary cluster. Their expectations must be met."""
+    for at, text in enumerate(texts):
+        (directory / f"{at}.txt").write_text(text)
+        options += ("--file", directory / f"{at}.txt")
+    results = json.loads(tidefs_command("semantics", "--json", *options).stdout)["results"]
+    return [outcome for one in results for outcome in one["observed"]]
+
+
+@pytest.mark.full
+@pytest.mark.mount
+def test_the_experiments_of_the_guide_meet_their_expectations(tmp_path, tidefs_command):
+    texts = re.findall(r"```text\n(question:.*?)```", GUIDE.read_text(), re.S)
+    assert len(outcomes_of(texts, tmp_path, tidefs_command)) >= 3 * len(texts) > 0
+
+
+@pytest.mark.full
+@pytest.mark.mount
+def test_faults_as_steps(tmp_path, tidefs_command):
+    """The first experiment leaves A offline, which must not affect the second."""
+    steps = "file x contains old\nA opens x to write\nA writes new to x\n{}\nB opens x\nB reads x"
+    faults = ["A disconnects\nA closes x", "the leader is killed\nA closes x", "A crashes"]
+    texts = map(steps.format, faults)
+    assert outcomes_of(texts, tmp_path, tidefs_command, "--modes=coda") == ["old", "new", "old"]
+
+
+@pytest.mark.full
+@pytest.mark.mount
+def test_paths_tell_the_three_semantics_apart(make_cluster, tidefs_command):
+    cluster = make_cluster()
+    fitting = {
+        "strict": ["sequential", "close-to-open"],
+        "nfs": ["close-to-open"],
+        "afs": ["session"],
+    }
+    for mode, fits in fitting.items():
+        points = [cluster.mount(f"{mode}-{name}", "--mode", mode) for name in "ab"]
+        paths = [f"--path={point}" for point in points]
+        found = json.loads(tidefs_command("semantics", *paths, "--rounds=1", "--json").stdout)
+        assert found["fits"] == fits
+        assert len(found["ruled_out"]) == len(fitting) - len(fits)
+        for point in points:
+            assert os.listdir(point) == []
+            cluster.umount(point)
