@@ -5,6 +5,7 @@ Each event is a line of JSON. Recording makes no system call, never waits and re
 pure modules may record too. Frequent callers first test ``recorder.is_on``.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from mmap import mmap
@@ -21,6 +22,10 @@ NO_INODE = 0
 """In place of the inode, for events that concern all inodes."""
 NAMED = "named"
 """The kind of event that gives the ``parent`` and a ``name`` of an inode."""
+REQUEST_SENT = "request sent"
+"""The kind of event that gives the ``name`` of a client's request to any server."""
+RECALL_RECEIVED, RECALL_ANSWERED = "recall received", "recall answered"
+_BLOCK_BYTES = 16 << 10
 
 Detail: TypeAlias = bool | int | str
 
@@ -76,6 +81,34 @@ def events_in(ring: bytes) -> Iterator[Event]:
     for line in ring.partition(b"\0")[0].split(b"\n"):
         with suppress(msgspec.DecodeError):
             yield decoder.decode(line)
+
+
+def events_since(ring: mmap, since_ns: int) -> list[Event]:
+    """The events from a time on, unsorted. Only the blocks that contain them are decoded.
+
+    Threads can record slightly out of order, so the search ends only at a whole block of earlier
+    events.
+    """
+
+    def first_ns(start: int) -> int:
+        return next(events_in(ring[start : start + _BLOCK_BYTES]), (-1,))[0]
+
+    starts = range(0, len(ring), _BLOCK_BYTES)
+    lap_began_ns = max(first_ns(0), 0)
+    written = bisect_left(starts, True, key=lambda start: first_ns(start) < lap_began_ns)
+    found: list[Event] = []
+    for start in reversed([*starts[written:], *starts[:written]]):
+        recent = [event for event in _events_of_block(ring, start) if event.at_ns >= since_ns]
+        if not recent:
+            break
+        found[:0] = recent
+    return found
+
+
+def _events_of_block(ring: mmap, start: int) -> Iterator[Event]:
+    """The events that begin in a block."""
+    end = start + _BLOCK_BYTES
+    return events_in(ring[start : max(end, ring.find(b"\n", end - 1, end + _BLOCK_BYTES))])
 
 
 recorder = Recorder()

@@ -12,6 +12,7 @@ from dataclasses import asdict, dataclass
 from typing import Any, TypeVar
 
 from ...fs.codec import Buffer
+from ...fs.flight_recorder import NO_INODE, REQUEST_SENT, recorder
 from ...fs.messages.base import Request
 from ...fs.messages.monitoring import TRANSFERS_MAX, WATCH_MS, Load, Transfers
 from ...fs.metrics.latencies import Latencies
@@ -72,6 +73,8 @@ class Counters:
     def count_request(self, request: Request[Any]) -> None:
         """Count a request that is being sent."""
         self.round_trips[type(request).__name__] += 1
+        if recorder.is_on:
+            recorder.record(NO_INODE, REQUEST_SENT, name=type(request).__name__)
 
     def as_dict(self) -> dict[str, Any]:
         """The counters in a form suitable for JSON."""

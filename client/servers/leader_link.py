@@ -17,7 +17,7 @@ from ...fs.discovery.leader_search import Leader, LeaderSearch
 from ...fs.discovery.members import Members, Readdress
 from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
-from ...fs.flight_recorder import NO_INODE, recorder
+from ...fs.flight_recorder import NO_INODE, RECALL_ANSWERED, RECALL_RECEIVED, recorder
 from ...fs.internal_errors import internal_errors
 from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_MS
 from ...fs.messages.base import Done, Request
@@ -51,7 +51,7 @@ class RecallAnswers:
 
     def handle(self, incoming: Incoming, recall: Recall) -> Awaitable[None] | None:
         """Handle a recall. A repetition only waits for the work of the first."""
-        _record("recall received", recall)
+        _record(RECALL_RECEIVED, recall)
         key = incoming.peer, identity_of(recall)
         done = self._unanswered.get(key)
         work = self._recalled(recall) if done is None or not recall.generation else None
@@ -95,7 +95,7 @@ async def _answer_after(incoming: Incoming, recall: Recall, done: trio.Event) ->
 
 
 def _answer(incoming: Incoming, recall: Recall) -> None:
-    _record("recall answered", recall)
+    _record(RECALL_ANSWERED, recall)
     incoming.reply(Returned(recall.generation))
 
 

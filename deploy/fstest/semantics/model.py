@@ -133,18 +133,21 @@ class Event(NamedTuple):
     attempts: int = 0
 
 
-class Recording(NamedTuple):
-    """Where the flight recorders have the events of a run, until the mounts are removed.
+REQUEST, RECALL, ANSWER = "request", "recall", "answer"
 
-    ``clients``: the directories of the clients of A, B and so on, for ``recordings.read``.
-    ``directory``: that of the run's files, relative to the root. The times are those of the
-    monotonic clock, and ``began_s`` is the origin of the times of the run's events.
+
+class Message(NamedTuple):
+    """A request of mount ``who``, a recall to it, or its answer to a recall.
+
+    ``at_us``: since the start of the run. ``name``: as in the protocol. ``about``: the files of a
+    recall or an answer, as far as the run has named them.
     """
 
-    clients: tuple[str, ...]
-    directory: str
-    began_s: float
-    ended_s: float
+    who: int
+    at_us: int
+    kind: str
+    name: str
+    about: str = ""
 
 
 class Run(NamedTuple):
@@ -156,7 +159,7 @@ class Run(NamedTuple):
     events: Sequence[Event]
     stale_us: int | None = None
     fresh: bool = True
-    recording: Recording | None = None
+    messages: Sequence[Message] = ()
 
     @property
     def trouble(self) -> str:

@@ -19,13 +19,12 @@ from ..testbed.time_source import now_s
 from .actor import Actor, Link, seen_of
 from .lanes import LANE_MAX_S, BlockedError, Lane, at_once
 from .leader_kills import LeaderKills
-from .model import BLOCKED, Event, Litmus, Recording, Run, Trips, is_trouble, outcome_of
+from .messages import BACKGROUND, messages_of
+from .model import BLOCKED, Event, Litmus, Run, Trips, is_trouble, outcome_of
 from .races import delays_ms
 from .steps import LEADER_DIES, NAMES, KillLeader, Race, Step, Until
 
 ATTRIBUTE = "user.tidefs.stats"
-BACKGROUND = frozenset({"KeepAlive", "GetMember", "Release", "NoteReadings", "ListVolumes"})
-"""Background and deferred requests, which are not attributed to a step."""
 
 
 class Meter:
@@ -102,6 +101,7 @@ class Stage(NamedTuple):
     faults: LeaderKills | None
     stop: threading.Event
     directory: str
+    prepared_s: float
     recorders: tuple[str, ...]
     blocked_s: float | None
     durations: Durations
@@ -148,9 +148,8 @@ class OneRun:
                 raise
             self._note_blocked()
         outcome = outcome_of(self._test, self._seen)
-        clients, directory = self._stage.recorders, self._stage.directory
-        recording = Recording(clients, directory, self._began_s, now_s()) if clients else None
-        return Run(outcome, self._seen, self._events, self._stale_us, self._fresh, recording)
+        messages = messages_of(self._stage.recorders, self._stage.prepared_s, self._began_s)
+        return Run(outcome, self._seen, self._events, self._stale_us, self._fresh, messages)
 
     def _run_program(self, measure: bool) -> None:
         for part in self._test.program:
@@ -372,6 +371,7 @@ class Runner:
             faults=self._faults,
             stop=self._stop,
             directory=directory,
+            prepared_s=now_s(),
             recorders=tuple(link.recorder for link in links if link and link.recorder),
             blocked_s=blocked_s if test.is_own or self._is_foreign else None,
             durations=self._durations,

@@ -4,12 +4,22 @@ Paths are resolved with the recorded names. That needs no mount, and also finds 
 been replaced or removed since.
 """
 
+import mmap
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePath
 from typing import NamedTuple
 
-from ....fs.flight_recorder import NAMED, NO_INODE, RING_SUFFIX, Event, events_in, name_as_text
+from ....fs.flight_recorder import (
+    NAMED,
+    NO_INODE,
+    REQUEST_SENT,
+    RING_SUFFIX,
+    Event,
+    events_in,
+    events_since,
+    name_as_text,
+)
 
 RINGS = "rings"
 """The directory for the rings, in the working directory of each server and client."""
@@ -44,6 +54,16 @@ def read(directories: Iterable[Path]) -> list[Recorded]:
     return sorted(found, key=lambda one: one.event.at_ns)
 
 
+def read_since(directory: Path, since_s: float) -> list[Event]:
+    """The latest events of the processes of one server or client, by time."""
+    found: list[Event] = []
+    for path in (directory / RINGS).glob(f"*{RING_SUFFIX}"):
+        if path.stat().st_size:  # a process that finds no space leaves an empty file
+            with path.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as ring:
+                found += events_since(ring, int(since_s * 1e9))
+    return sorted(found, key=lambda event: event.at_ns)
+
+
 def remove_ended(directory: Path, running_pid: int, retained: int = 0) -> None:
     """Remove the rings of the earlier processes of a server or client, except the latest."""
     rings = (directory / RINGS).glob(f"*{RING_SUFFIX}")
@@ -67,7 +87,8 @@ def around(
     relevant = [
         one
         for one in recorded
-        if one.event.inode == NO_INODE or (one.event.inode in inodes and one.event.kind != NAMED)
+        if (one.event.inode == NO_INODE or one.event.inode in inodes)
+        and one.event.kind not in (NAMED, REQUEST_SENT)
     ]
     moments_s = [at_s for call in calls for at_s in call if at_s]
     if moments_s and all(ended_s for _, ended_s in calls):

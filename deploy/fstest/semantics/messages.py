@@ -1,0 +1,56 @@
+"""Takes the messages of a run from the flight recorders of its clients.
+
+A client records each request that it sends, and each recall that it receives and answers. The
+servers need not record anything, and all times are from the clock of this machine.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
+from pathlib import Path
+
+from ....fs.flight_recorder import NAMED, RECALL_ANSWERED, RECALL_RECEIVED, REQUEST_SENT, Event
+from ....fs.messages.leases import Recall, Returned
+from ..testbed.recordings import read_since
+from .model import ANSWER, RECALL, REQUEST, Message
+
+BACKGROUND = frozenset({"KeepAlive", "GetMember", "Release", "NoteReadings", "ListVolumes"})
+"""Background and deferred requests, which are not attributed to a step."""
+DIRECTORY = "directory"
+_OF_RECALLS = {
+    RECALL_RECEIVED: (RECALL, Recall.__name__),
+    RECALL_ANSWERED: (ANSWER, Returned.__name__),
+}
+
+
+def messages_of(directories: Sequence[str], prepared_s: float, began_s: float) -> list[Message]:
+    """The messages since ``began_s``, by time, of the clients that run in ``directories``.
+    ``prepared_s``: a time before the files of the run were created."""
+    recorded = [read_since(Path(directory), prepared_s) for directory in directories]
+    named = sorted((one for events in recorded for one in events if one.kind == NAMED), key=_time)
+    names = {one.inode: str(one.details["name"]) for one in reversed(named)}
+    names |= {int(one.details["parent"]): DIRECTORY for one in named}
+    found = (
+        message
+        for who, events in enumerate(recorded)
+        for message in _messages(who, events, names, int(began_s * 1e9))
+    )
+    return sorted((one for one in found if one.at_us >= 0), key=lambda one: one.at_us)
+
+
+def _time(event: Event) -> int:
+    return event.at_ns
+
+
+def _messages(
+    who: int, events: Sequence[Event], names: Mapping[int, str], began_ns: int
+) -> Iterator[Message]:
+    """A recall of several inodes is one message, but has an event for each."""
+    relevant = (one for one in events if one.kind == REQUEST_SENT or one.kind in _OF_RECALLS)
+    for (kind, details), group in groupby(relevant, key=lambda one: (one.kind, one.details)):
+        alike = list(group)
+        times_us = [(one.at_ns - began_ns) // 1000 for one in alike]
+        if kind in _OF_RECALLS:
+            about = sorted({names[one.inode] for one in alike if one.inode in names})
+            yield Message(who, times_us[0], *_OF_RECALLS[kind], ", ".join(about))
+        elif (name := str(details["name"])) not in BACKGROUND:
+            yield from (Message(who, at_us, REQUEST, name) for at_us in times_us)
