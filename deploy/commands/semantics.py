@@ -193,7 +193,8 @@ def semantics(
             show(f"only {len(results)} of {wanted.total} tests have finished", err=True)
         elif report is not None:
             now = datetime.fromtimestamp(_clock.wall_ns() // 10**9, UTC)
-            heading = Heading(subject, now.strftime("%Y-%m-%d %H:%M UTC"), wanted.rounds)
+            fit = [*screens.conclusion(results)] if wanted.paths else []
+            heading = Heading(subject, now.strftime("%Y-%m-%d %H:%M UTC"), wanted.rounds, fit)
             write_safely(report.absolute(), page(heading, results))
             show(f"the report is in {report}", err=True)
         if target:

@@ -3,17 +3,19 @@
 from collections.abc import Sequence
 from typing import Any
 
-from .model import Event, Result, Run
+from .comparison import differs
+from .formatting import allowed_outcomes, verdict
+from .model import Event, Message, Result, Run
 from .steps import NAMES
 
 
 def as_json(results: Sequence[Result]) -> list[dict[str, Any]]:
     """One dictionary for each test in each mode. Times are in microseconds; null: unknown.
 
-    ``steps`` are those of the most significant run: a forbidden one if there was any. ``mount`` is
-    null for a step that happened to the servers.
+    ``steps`` and ``messages`` are those of the most significant run: a forbidden one if there was
+    any. ``mount`` is null for a step that happened to the servers.
     """
-    return [_result(result) for result in results]
+    return [_result(result) | {"differs": differs(result, results)} for result in results]
 
 
 def _result(result: Result) -> dict[str, Any]:
@@ -24,17 +26,28 @@ def _result(result: Result) -> dict[str, Any]:
         "source": result.test.source,
         "mode": result.mode,
         "judged_as": result.judge,
-        "allowed": [
-            one.name for one in result.test.outcomes if one.name in result.guarantee.allowed
-        ],
+        "allowed": allowed_outcomes(result),
         "because": result.guarantee.because,
         "observed": result.counts,
         "forbidden": result.forbidden,
         "skipped": result.skipped or None,
+        "undecided": result.undecided or None,
+        "verdict": None if result.skipped else verdict(result),
         "stale_us": None if stalest is None else stalest.stale_us,
         "became_fresh": None if stalest is None else stalest.fresh,
         "round_trips": result.trips,
         "steps": [_step(event) for event in run.events] if run else [],
+        "messages": None if run is None or run.messages is None else [*map(_sent, run.messages)],
+    }
+
+
+def _sent(message: Message) -> dict[str, Any]:
+    return {
+        "mount": NAMES[message.who],
+        "at_us": message.at_us,
+        "kind": message.kind,
+        "name": message.name,
+        "about": message.about or None,
     }
 
 
@@ -55,7 +68,13 @@ def _step(event: Event) -> dict[str, Any]:
 def run_of(result: dict[str, Any]) -> Run:
     """The most significant run of one converted result, without its observations."""
     outcome = (result["forbidden"] or list(result["observed"]))[-1]
-    return Run(outcome, {}, [_event(step) for step in result["steps"]])
+    messages = result["messages"] and [
+        Message(
+            NAMES.index(one["mount"]), one["at_us"], one["kind"], one["name"], one["about"] or ""
+        )
+        for one in result["messages"]
+    ]
+    return Run(outcome, {}, [_event(step) for step in result["steps"]], messages=messages)
 
 
 def _event(step: dict[str, Any]) -> Event:

@@ -1,10 +1,25 @@
 """Times, counts and verdicts as text. Pure."""
 
-from .model import FAILED, UNFORESEEN, Event, Result
+from html import escape
+
+from .model import BLOCKED, FAILED, UNFORESEEN, UNSUPPORTED, Event, Result
 
 UNKNOWN = "-"
 ALLOWED, FORBIDDEN = "allowed", "forbidden"
+OBSERVED = "observed"
+"""The verdict on an experiment that expects no particular outcome."""
+TIMES = "\N{MULTIPLICATION SIGN}"
 _MS, _S = 1_000, 1_000_000
+
+
+def printable(text: str) -> str:
+    """Text with escapes for the characters that a terminal would obey, or that XML excludes."""
+    return "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)
+
+
+def escaped(text: str) -> str:
+    """Text for HTML or SVG."""
+    return escape(printable(text))
 
 
 def time_of(us: int) -> str:
@@ -36,20 +51,30 @@ def trips_of(event: Event) -> str:
     return text if event.trips_of == 1 else f"{text} in all"
 
 
-def observed(result: Result) -> str:
+def observed(result: Result, times: str = "x") -> str:
     """``new x3, old x1``."""
-    return ", ".join(f"{name} x{count}" for name, count in result.counts.items())
+    return printable(", ".join(f"{name} {times}{count}" for name, count in result.counts.items()))
+
+
+def allowed_outcomes(result: Result) -> list[str]:
+    """The allowed outcomes, in the order of the test."""
+    allowed = result.guarantee.allowed
+    listed = [one.name for one in result.test.outcomes if one.name in allowed]
+    return listed + sorted(allowed.difference(listed))
 
 
 def expected(result: Result) -> str:
-    """``new or old``, in the order of the test."""
-    names = [one.name for one in result.test.outcomes if one.name in result.guarantee.allowed]
-    return " or ".join(names)
+    """``new or old``; ``-`` without an expectation."""
+    return " or ".join(allowed_outcomes(result)) or UNKNOWN
 
 
 def verdict(result: Result) -> str:
-    """``allowed`` or ``forbidden``; the reason when the test was not run."""
-    return result.skipped or (FORBIDDEN if result.forbidden else ALLOWED)
+    """The reason if the test was not run; otherwise ``forbidden``, ``blocked``, ``unsupported``,
+    ``not exercised``, ``allowed`` or ``observed``, whichever applies first."""
+    if result.skipped or result.forbidden:
+        return result.skipped or FORBIDDEN
+    unfinished = (name for name in (BLOCKED, UNSUPPORTED) if name in result.counts)
+    return result.undecided or next(unfinished, ALLOWED if result.is_judged else OBSERVED)
 
 
 def complaint(result: Result) -> str:
@@ -58,7 +83,7 @@ def complaint(result: Result) -> str:
     run = result.representative
     if run is not None and run.outcome in (UNFORESEEN, FAILED):
         seen += f" ({', '.join(f'{name}: {value}' for name, value in run.seen.items())})"
-    return (
+    return printable(
         f"{result.mode}, {result.test.name}: {seen}. Guaranteed by {result.judge}:"
         f' "{result.guarantee.because}"'
     )

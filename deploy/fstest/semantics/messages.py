@@ -10,7 +10,9 @@ from pathlib import Path
 
 from ....fs.flight_recorder import NAMED, RECALL_ANSWERED, RECALL_RECEIVED, REQUEST_SENT, Event
 from ....fs.messages.leases import Recall, Returned
+from ....fs.messages.meta import GetAttributes
 from ..testbed.recordings import read_since
+from . import model
 from .model import ANSWER, RECALL, REQUEST, Message
 
 BACKGROUND = frozenset({"KeepAlive", "GetMember", "Release", "NoteReadings", "ListVolumes"})
@@ -22,10 +24,17 @@ _OF_RECALLS = {
 }
 
 
-def messages_of(directories: Sequence[str], prepared_s: float, began_s: float) -> list[Message]:
-    """The messages since ``began_s``, by time, of the clients that run in ``directories``.
-    ``prepared_s``: a time before the files of the run were created."""
+def messages_of(
+    directories: Sequence[str], prepared_s: float, began_s: float, steps: Sequence[model.Event]
+) -> list[Message] | None:
+    """The messages of the ``steps``, by time, of the clients that run in ``directories``.
+
+    ``prepared_s``: a time before the files of the run were created. ``began_s``: the origin of the
+    times of the steps. None unless all clients record.
+    """
     recorded = [read_since(Path(directory), prepared_s) for directory in directories]
+    if not recorded or not all(recorded):
+        return None
     named = sorted((one for events in recorded for one in events if one.kind == NAMED), key=_time)
     names = {one.inode: str(one.details["name"]) for one in reversed(named)}
     names |= {int(one.details["parent"]): DIRECTORY for one in named}
@@ -34,7 +43,17 @@ def messages_of(directories: Sequence[str], prepared_s: float, began_s: float) -
         for who, events in enumerate(recorded)
         for message in _messages(who, events, names, int(began_s * 1e9))
     )
-    return sorted((one for one in found if one.at_us >= 0), key=lambda one: one.at_us)
+    return sorted((one for one in found if _belongs(one, steps)), key=lambda one: one.at_us)
+
+
+def _belongs(message: Message, steps: Sequence[model.Event]) -> bool:
+    """Omit the recalls of other experiments' files, and the GetAttributes that ``run.Meter`` causes
+    between two steps."""
+    if message.kind != REQUEST and not message.about:
+        return False
+    if message.name == GetAttributes.__name__:
+        return any(step.began_us <= message.at_us <= step.ended_us for step in steps)
+    return 0 <= message.at_us <= max((step.ended_us for step in steps), default=0)
 
 
 def _time(event: Event) -> int:

@@ -140,7 +140,7 @@ class Message(NamedTuple):
     """A request of mount ``who``, a recall to it, or its answer to a recall.
 
     ``at_us``: since the start of the run. ``name``: as in the protocol. ``about``: the files of a
-    recall or an answer, as far as the run has named them.
+    recall or an answer.
     """
 
     who: int
@@ -159,7 +159,7 @@ class Run(NamedTuple):
     events: Sequence[Event]
     stale_us: int | None = None
     fresh: bool = True
-    messages: Sequence[Message] = ()
+    messages: Sequence[Message] | None = None
 
     @property
     def trouble(self) -> str:

@@ -1,16 +1,20 @@
 """Renders the report as a self-contained HTML page. Pure."""
 
-from collections.abc import Iterable, Iterator, Sequence
-from html import escape
-from itertools import groupby
-from typing import NamedTuple
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple, TypeAlias
+from urllib.parse import quote
 
 from ..pages.document import BAD, GOOD, document, section, sign
 from ..pages.tables import as_html
+from .comparison import DIFFERS, RULES, TITLE, differs
 from .formatting import (
     ALLOWED,
     FORBIDDEN,
+    OBSERVED,
+    TIMES,
     UNKNOWN,
+    escaped,
     expected,
     number_of,
     observed,
@@ -18,24 +22,41 @@ from .formatting import (
     time_of,
     verdict,
 )
-from .guarantees import MEANING
-from .model import Litmus, Result
+from .guarantees import CODA, MEANING
+from .lesson import COST, SEMANTICS, TOPICS, Topic
+from .model import BLOCKED, NOT_EXERCISED, UNSUPPORTED, Litmus, Result
 from .style import SHEET
-from .svg import drawn
+from .svg import LEGEND, drawn
 from .timeline import lay_out, width_of
 
-SIGNS = {ALLOWED: GOOD, FORBIDDEN: BAD}
-_DOT = " \N{MIDDLE DOT} "
-
+SIGNS = {
+    ALLOWED: GOOD,
+    FORBIDDEN: BAD,
+    BLOCKED: "\N{BLACK SQUARE}",
+    UNSUPPORTED: "\N{CIRCLED DIVISION SLASH}",
+    NOT_EXERCISED: "?",
+}
 _NEEDS_SERVERS = "waits for its servers"
+_REPORT = "TideFS consistency report"
+_TOPICS = {topic.test: topic for topic in (*TOPICS, COST)}
 
 _GLOSSARY = {
     "mount": "one client of the file system. Mounts A and B stand for two machines, even if both"
     " run on this one.",
     "mode": "the consistency mode: the rules for what a mount may cache, and when it sends its"
     " changes to the servers.",
-    "round trip": "a request to the servers and its reply. A step without one is served from the"
-    " mount's cache.",
+    "round trip": "a request to the servers and its reply.",
+    "lease": "the right of a mount to use its cached copy until the servers recall it. A write"
+    " lease also lets it cache changes. A has created the files, so it may begin with leases.",
+    "callback": "the name for a lease in modes afs and coda. After a callback break, the next open"
+    " fetches the file again; files that are open keep their version.",
+    "Lookup, ReadDirectory, GetAttributes, GetContent": "requests that read names, attributes and"
+    " the data of small files.",
+    "Open": "tells the servers that a file is open. A mount with a lease defers this request until"
+    " the recall.",
+    "Claim": "asks for a write lease.",
+    "Commit, Reintegrate": "commit written data; Reintegrate sends a batch of cached changes.",
+    "Publish": "replaces the whole contents of a file with a new version.",
     "offline": "disconnected from the servers. In all modes but coda, such a mount blocks until it"
     " reconnects.",
     "stale": "how long after a change another mount still showed the old state.",
@@ -43,138 +64,221 @@ _GLOSSARY = {
     " guarantees.",
     "race": "concurrent steps of several mounts, drawn between dotted lines. Races are repeated,"
     " because the outcome depends on timing.",
+    BLOCKED: "a call did not return in time.",
+    UNSUPPORTED: "the file system lacks a call that the experiment needs.",
+    NOT_EXERCISED: "no run of a race reached the situation that the experiment asks about.",
 }
+
+_Row: TypeAlias = Mapping[str, Result]
+"""The results of one experiment, by mode."""
 
 
 class Heading(NamedTuple):
-    """The cluster, the time and the number of rounds, as text."""
+    """The cluster, the time and the number of rounds. ``fit``: for another file system, the lines
+    that say which semantics it has; an indented line continues the previous one."""
 
     source: str
     when: str
     rounds: int
+    fit: Sequence[str] = ()
 
 
 def page(heading: Heading, results: Sequence[Result]) -> str:
-    """Render the page. ``results`` must be grouped by test, in test order."""
-    tests = [list(group) for _, group in groupby(results, key=lambda one: one.test.name)]
-    modes = list(dict.fromkeys(result.mode for result in results))
-    return document(
-        "TideFS consistency report",
-        SHEET,
-        (
-            *_front(heading, results, modes),
-            _overview(tests, modes),
-            *section("How to read the diagrams", _legend()),
-            *(part for one in tests for part in _section(one)),
-        ),
-    )
+    """Render the page. The experiments and the modes of the lesson come first."""
+    modes = _ordered((one.mode for one in results), SEMANTICS)
+    rows: dict[str, dict[str, Result]] = {
+        name: {} for name in _ordered((one.test.name for one in results), _TOPICS)
+    }
+    for result in sorted(results, key=lambda one: modes.index(one.mode)):
+        rows[result.test.name][result.mode] = result
+    compared = [mode for mode in modes if mode in SEMANTICS]
+    lesson = {
+        topic: row
+        for row in rows.values()
+        if len(compared) > 1 and row.keys() >= {*compared} and (topic := _topic(_test_of(row)))
+    }
+    body = [*_front(TITLE if lesson else _REPORT, heading, results)]
+    if lesson:
+        body += _comparison(lesson, compared)
+    if len(lesson) * len(compared) < len(results):
+        body += section("All experiments", _overview(rows.values(), modes))
+    body += section("How to read the diagrams", _legend())
+    body += (part for row in rows.values() for part in _section(row))
+    return document(_REPORT, SHEET, body)
 
 
-def _front(heading: Heading, results: Sequence[Result], modes: Iterable[str]) -> Iterator[str]:
-    wrong = sum(bool(result.forbidden) for result in results)
-    done = sum(not result.skipped for result in results)
+def _ordered(names: Iterable[str], first: Iterable[str]) -> list[str]:
+    present = dict.fromkeys(names)
+    return [name for name in dict.fromkeys(first) | present if name in present]
+
+
+def _test_of(row: _Row) -> Litmus:
+    return next(iter(row.values())).test
+
+
+def _topic(test: Litmus) -> Topic | None:
+    """A user's experiment may have the name of a built-in one, but other steps."""
+    return None if test.is_own else _TOPICS.get(test.name)
+
+
+def _front(title: str, heading: Heading, results: Sequence[Result]) -> Iterator[str]:
     rounds = f"{heading.rounds} round{'' if heading.rounds == 1 else 's'}"
-    yield "<header><h1>TideFS consistency report</h1>"
+    yield f"<header><h1>{title}</h1>"
     yield (
         "<p>Several computers use the same files. When does one of them see what another has"
-        " changed? It depends on the mode of its mount. Each row is a small experiment, done on a"
-        " real cluster.</p>"
+        " changed? Each row is a small experiment on real mounts.</p>"
     )
-    kind, text = ALLOWED, f"{done} experiments, and every outcome is one that the mode allows."
-    if wrong:
-        kind, text = FORBIDDEN, f"In {wrong} of {done} experiments a guarantee was violated."
-    yield f'<p class="{kind}">{_sign(kind)} {text}</p>'
-    yield f"<p><small>{escape(heading.source)}, {escape(heading.when)}, {rounds}</small></p><dl>"
-    for mode in modes:
-        yield f"<dt><code>{mode}</code></dt><dd>{escape(MEANING[mode])}</dd>"
-    yield "</dl></header>"
+    yield _conclusion(Counter(verdict(one) for one in results if not one.skipped))
+    yield f"<p><small>{escaped(heading.source)}, {escaped(heading.when)}, {rounds}</small></p>"
+    for sentence in "\n".join(heading.fit).replace("\n ", " ").splitlines():
+        yield f'<p class="fit">{escaped(sentence)}</p>'
+    yield "</header>"
+
+
+def _conclusion(verdicts: Counter[str]) -> str:
+    done = f"{verdicts.total()} experiment{'' if verdicts.total() == 1 else 's'}"
+    if wrong := verdicts[FORBIDDEN]:
+        kind, text = FORBIDDEN, f"In {wrong} of {done} a guarantee was violated."
+    elif verdicts.keys() == {ALLOWED}:
+        kind, text = ALLOWED, f"{done}, and every outcome is one that the mode allows."
+    else:
+        counts = ", ".join(f"{count} {kind}" for kind, count in verdicts.items())
+        kind, text = OBSERVED, f"{done}: {counts}." if counts else "No experiment has run."
+    return f'<p class="{kind}">{_sign(kind)}{text}</p>'
 
 
 def _sign(kind: str) -> str:
-    return sign(SIGNS.get(kind, ""), kind)
+    return f"{sign(SIGNS[kind], kind)} " if kind in SIGNS else ""
 
 
-def _overview(tests: Sequence[Sequence[Result]], modes: Sequence[str]) -> str:
-    heads = "".join(f'<th scope="col"><code>{mode}</code></th>' for mode in modes)
-    rows = []
-    for results in tests:
-        test = results[0].test
-        link = f'<a href="#{test.name}">{test.name}</a>'
-        found = {result.mode: result for result in results}
-        cells = "".join(_cell(found.get(mode)) for mode in modes)
-        rows.append(f'<th scope="row">{link}<small>{escape(test.question)}</small></th>{cells}')
-    return as_html(f'<th scope="col">Experiment</th>{heads}', rows)
+def _class(kind: str) -> str:
+    return kind.replace(" ", "-")
 
 
-def _cell(result: Result | None) -> str:
-    if result is None:
-        return f"<td><small>{_NEEDS_SERVERS}</small></td>"
+def _mode(mode: str) -> str:
+    return f"{SEMANTICS.get(mode, '')} <code>{escaped(mode)}</code>".lstrip()
+
+
+def _link(name: str, text: str) -> str:
+    return f'<a href="#{_anchor(name)}">{escaped(text)}</a>'
+
+
+def _anchor(name: str) -> str:
+    return quote(name, safe="", errors="backslashreplace")
+
+
+def _table(kind: str, heads: Sequence[str], rows: Iterable[str]) -> str:
+    heading = "".join(f'<th scope="col">{head}</th>' for head in ("Experiment", *heads))
+    return (
+        f'<div class="cells {kind}" style="--columns: {len(heads)}">{as_html(heading, rows)}</div>'
+    )
+
+
+def _comparison(lesson: Mapping[Topic, _Row], modes: Sequence[str]) -> Iterator[str]:
+    rows = [
+        f'<th scope="row">{_link(topic.test, topic.situation)}<small>{escaped(topic.why)}</small>'
+        f"</th>{''.join(_brief_cell(topic, row[mode], row) for mode in modes)}"
+        for topic, row in lesson.items()
+    ]
+    yield _table("comparison", [f"{_mode(one)}<small>{RULES[one]}</small>" for one in modes], rows)
+    yield f"<p><small><mark>*</mark> {DIFFERS}. Each experiment links to its diagrams.</small></p>"
+    if COST not in lesson:
+        yield "<p>Without SOURCE, <code>tidefs semantics</code> also measures the cost.</p>"
+
+
+def _brief_cell(topic: Topic, result: Result, row: _Row) -> str:
+    if verdict(result) not in (ALLOWED, OBSERVED):
+        return _cell(result, row)
+    if topic is COST:
+        return (
+            f"<td><b>{number_of(result.trips)}</b> request{'' if result.trips == 1 else 's'}</td>"
+        )
+    return f"<td>{_marked(' or '.join(result.counts), result, row)}</td>"
+
+
+def _marked(text: str, result: Result, row: _Row) -> str:
+    if not differs(result, row.values()):
+        return escaped(text)
+    symbol = f'<span role="img" aria-label="{DIFFERS}">*</span>'
+    return f"<mark>{escaped(text)}&nbsp;{symbol}</mark>"
+
+
+def _overview(rows: Iterable[_Row], modes: Sequence[str]) -> Iterator[str]:
+    meanings = (f"<dt>{_mode(one)}</dt><dd>{MEANING[one]}</dd>" for one in modes if one in MEANING)
+    yield f"<dl>{''.join(meanings)}</dl>"
+    lines = []
+    for row in rows:
+        test = _test_of(row)
+        absent = _NEEDS_SERVERS if test.guarantees.keys() == {CODA} else "not run"
+        cells = (
+            _cell(row[mode], row) if mode in row else f"<td><small>{absent}</small></td>"
+            for mode in modes
+        )
+        name = f"{_link(test.name, test.name)}<small>{escaped(test.question)}</small>"
+        lines.append(f'<th scope="row">{name}</th>{"".join(cells)}')
+    yield _table("overview", [*map(_mode, modes)], lines)
+    yield f"<p><small><mark>*</mark> {DIFFERS}.</small></p>"
+
+
+def _cell(result: Result, row: _Row) -> str:
     if result.skipped:
-        return f"<td><small>{escape(result.skipped)}</small></td>"
+        return f"<td><small>{escaped(result.skipped)}</small></td>"
     kind = verdict(result)
     numbers = [
-        f"{name} {text}"
-        for name, text in (
-            ("stale", staleness(result)),
-            ("round trips", number_of(result.trips)),
-        )
+        f'<small class="number">{name} {escaped(text)}</small>'
+        for name, text in (("stale", staleness(result)), ("round trips", number_of(result.trips)))
         if text != UNKNOWN
     ]
-    return (
-        f'<td class="{kind}">{_sign(kind)} {escape(_times(observed(result)))}'
-        f"<br><small>{escape(_DOT.join(numbers))}</small></td>"
-    )
-
-
-def _times(text: str) -> str:
-    """``new x3`` with a multiplication sign."""
-    return " ".join(
-        f"\N{MULTIPLICATION SIGN}{part[1:]}" if part[:1] == "x" and part[1:2].isdigit() else part
-        for part in text.split(" ")
-    )
+    text = _marked(observed(result, TIMES), result, row)
+    if kind not in (ALLOWED, OBSERVED):
+        text = f"<b>{text}</b>" if [*result.counts] == [kind] else f"<b>{kind}:</b> {text}"
+    return f'<td class="{_class(kind)}">{_sign(kind)}{text}{"".join(numbers)}</td>'
 
 
 def _legend() -> Iterator[str]:
-    yield (
-        "<p>Time goes down. Each mount has a line, and a step is a bar on it, from the call to its"
-        " return; two bars stand side by side when they happened at the same time. Distances are"
-        " not to scale: the times stand beside them. A line to the servers and back is a request"
-        " and its reply, with the number of round trips; no line means that no server was"
-        " contacted. In a race they are counted for all steps of a mount together. A hollow bar is"
-        " a mount that polls until it sees the change. A dotted line is a mount that is offline,"
-        " or has a slow link.</p><dl>"
-    )
+    yield f"<p>{LEGEND}</p><details><summary>Terms and requests</summary><dl>"
     for word, meaning in _GLOSSARY.items():
         yield f"<dt>{word}</dt><dd>{meaning}</dd>"
-    yield "</dl>"
+    yield "</dl></details>"
 
 
-def _section(results: Sequence[Result]) -> Iterator[str]:
-    test = results[0].test
-    yield f'<section id="{test.name}"><span class="name">{test.name}</span>'
-    yield f"<h2>{escape(test.question)}</h2>"
+def _section(row: _Row) -> Iterator[str]:
+    test = _test_of(row)
+    yield f'<section id="{_anchor(test.name)}"><span class="name">{escaped(test.name)}</span>'
+    yield f"<h2>{escaped(test.question)}</h2>"
     if test.setup_description:
-        yield f"<p>{escape(test.setup_description)}</p>"
-    yield f'<p class="source">{escape(test.source)}</p>'
-    yield f'<div class="modes" style="--least: {width_of(test.mounts)}px">'
-    for result in results:
+        yield f"<p>{escaped(test.setup_description)}</p>"
+    if (topic := _topic(test)) and row.keys() & SEMANTICS.keys():
+        yield f"<p>{escaped(topic.why)}</p>"
+    yield f'<p class="source">{escaped(test.source)}</p>'
+    yield f'<div class="modes" style="--width: {width_of(test.mounts)}px">'
+    for result in row.values():
         yield from _figure(test, result)
     yield "</div></section>"
 
 
 def _figure(test: Litmus, result: Result) -> Iterator[str]:
-    yield f"<figure><h3><code>{result.mode}</code></h3>"
+    yield f"<figure><h3>{_mode(result.mode)}</h3>"
     run = result.representative
     if run is None:
-        yield f"<figcaption><p><small>{escape(result.skipped)}</small></p></figcaption></figure>"
+        yield f"<figcaption><p><small>{escaped(result.skipped)}</small></p></figcaption></figure>"
         return
     kind, outcome = verdict(result), test.description(run.outcome)
-    yield drawn(lay_out(run, test.mounts), f"{test.question} In mode {result.mode}: {outcome}.")
-    yield f'<figcaption><p class="{kind}">{_sign(kind)} <b>{kind}:</b> {escape(outcome)}</p>'
-    yield f"<p>Seen: {escape(_times(observed(result)))}. Allowed: {escape(expected(result))}.</p>"
+    title = f"{test.question} In mode {result.mode}: {outcome}."
+    yield f'<div class="diagram">{drawn(lay_out(run, test.mounts, result.mode), title)}</div>'
+    yield "<figcaption>"
+    yield f'<p class="{_class(kind)}">{_sign(kind)}<b>{kind}:</b> {escaped(outcome)}</p>'
+    allowed = f" Allowed: {expected(result)}." if result.is_judged else ""
+    yield f"<p>Seen: {escaped(observed(result, TIMES))}.{escaped(allowed)}</p>"
     if result.stalest is not None:
         yield f"<p>The old state was shown for {staleness(result)}.</p>"
-    yield f"<p>All steps together: {time_of(result.took_us)}.</p>"
-    judge = "" if result.judge == result.mode else f"As guaranteed by {result.judge}: "
-    yield f"<p><small>{judge}\N{LEFT DOUBLE QUOTATION MARK}{escape(result.guarantee.because)}"
-    yield "\N{RIGHT DOUBLE QUOTATION MARK}</small></p></figcaption></figure>"
+    trips = "" if result.trips is None else f" Round trips: {number_of(result.trips)}."
+    yield f"<p>All steps together: {time_of(result.took_us)}.{trips}</p>"
+    if run.trouble:
+        yield f"<p>{escaped(run.trouble)}</p>"
+    if run.messages is None:
+        yield "<p>The messages of these mounts were not recorded.</p>"
+    if because := result.guarantee.because:
+        judge = "" if result.judge == result.mode else f"As guaranteed by {result.judge}: "
+        yield f"<p><small>{judge}<q>{escaped(because)}</q></small></p>"
+    yield "</figcaption></figure>"

@@ -148,7 +148,9 @@ class OneRun:
                 raise
             self._note_blocked()
         outcome = outcome_of(self._test, self._seen)
-        messages = messages_of(self._stage.recorders, self._stage.prepared_s, self._began_s)
+        messages = messages_of(
+            self._stage.recorders, self._stage.prepared_s, self._began_s, self._events
+        )
         return Run(outcome, self._seen, self._events, self._stale_us, self._fresh, messages)
 
     def _run_program(self, measure: bool) -> None:

@@ -5,8 +5,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
 from ..pages.tables import aligned, folded
+from .comparison import differs
 from .fit import fit_of
-from .formatting import UNKNOWN, expected, number_of, observed, staleness
+from .formatting import expected, number_of, observed, staleness
 from .guarantees import NFS, STRICT
 from .lesson import COST, SEMANTICS, TOPICS
 from .model import NOT_EXERCISED, Result
@@ -55,7 +56,7 @@ def side_by_side(results: Sequence[Result]) -> Iterator[str]:
                 rows.append(_step(part, row, ""))
         rows.append(["outcome", *_outcomes(row)])
         if any(result.is_judged for result in row):
-            rows.append(["expected", *(expected(result) or UNKNOWN for result in row)])
+            rows.append(["expected", *(expected(result) for result in row)])
         if any(result.stalest for result in row):
             rows.append(["stale for", *map(staleness, row)])
         yield from _wrapped(f"{test.name}: {test.question} {test.setup_description}")
@@ -127,10 +128,9 @@ def _step(step: Step, row: Sequence[Result], prefix: str) -> list[str]:
 
 
 def _outcomes(row: Sequence[Result]) -> list[str]:
-    strict = next((result.counts.keys() for result in row if result.mode == STRICT), None)
     cells = []
     for result in row:
-        mark = f" {_DIFFERS}" if strict and result.counts.keys() != strict else ""
+        mark = f" {_DIFFERS}" if differs(result, row) else ""
         cells.append(result.skipped or result.undecided or " or ".join(result.counts) + mark)
     return cells
 

@@ -3,11 +3,41 @@
 from ..pages.document import sheet
 
 _RULES = """
-tbody th small { display: block; font-weight: 400; max-width: 22rem }
+body { overflow-wrap: anywhere }
+.fit:last-child { font-weight: 600 }
+summary { cursor: pointer }
+th small, .number { display: block; font-weight: 400 }
+:is(th, h3, dt) code { font-weight: 400 }
+mark { padding: .1rem .35rem; border-radius: 4px; color: inherit; font-weight: 600;
+  background: color-mix(in srgb, var(--old) 22%, var(--paper)); box-decoration-break: clone }
+.cells table { table-layout: fixed; max-width: 82rem; margin: 1rem 0 .5rem }
+.cells thead { position: sticky; top: 0; background: var(--paper) }
+.cells thead th:first-child { width: 28% }
+.comparison thead th:first-child { width: 44% }
+.comparison table { font-size: 1rem }
+.comparison td { vertical-align: middle }
 .allowed b, .allowed .sign { color: var(--good) }
 .forbidden b, .forbidden .sign { color: var(--bad) }
-.modes { display: grid; gap: 1.2rem 2.5rem; margin-top: 1rem;
-  grid-template-columns: repeat(auto-fit, minmax(min(100%, var(--least)), 1fr)) }
+:is(.blocked, .unsupported, .not-exercised) :is(b, .sign) { color: var(--old); font-weight: 700 }
+.modes { display: grid; gap: 1.5rem; margin-top: 1rem;
+  grid-template-columns: repeat(auto-fill, minmax(min(100%, var(--width) * .88), 1fr)) }
+.modes h3 { border-bottom: 1px solid var(--rule); padding-bottom: .2rem }
+.diagram { overflow-x: auto }
+.diagram svg { min-width: calc(var(--width) * .75) }
+@media screen and (max-width: 50rem) {
+  body { padding: 1.2rem .8rem }
+  h1 { font-size: 1.45rem }
+  .cells :is(table, thead, tbody) { display: block }
+  .cells tr { display: grid; grid-template-columns: repeat(var(--columns), minmax(0, 1fr)) }
+  .cells :is(th, td) { padding-right: .3rem }
+  .cells thead th:first-child { display: none }
+  .cells thead code { display: block }
+  .cells tbody th { grid-column: 1 / -1; border: 0; padding-bottom: 0 }
+  .comparison table { font-size: .9rem }
+  .comparison thead small, .overview :is(td, td small) { font-size: .75rem }
+  .overview thead th { font-size: .72rem; font-weight: 400 }
+  .number { display: none }
+}
 """
 TIMELINE = """\
 svg { display: block; max-width: 100%; height: auto;
@@ -15,7 +45,6 @@ svg { display: block; max-width: 100%; height: auto;
 svg text { fill: var(--ink); stroke: var(--paper); stroke-width: 3px; paint-order: stroke }
 svg .faint { fill: var(--faint); font-size: 10.5px }
 svg .who { font-size: 13px; font-weight: 600 }
-svg .count { fill: var(--faint); font-size: 10.5px }
 svg .value { font-weight: 700 }
 svg .value.old { fill: var(--old) }
 svg .value.new { fill: var(--new) }
@@ -25,9 +54,14 @@ svg .life { stroke: var(--rule); stroke-width: 1 }
 svg .away { stroke: var(--bad); stroke-dasharray: 1 7; stroke-linecap: round; stroke-width: 4 }
 svg .step { fill: var(--ink) }
 svg .measured { fill: var(--paper); stroke: var(--ink); stroke-width: 1.2 }
-svg .asked { fill: var(--faint) }
-svg .trip { stroke: var(--faint); stroke-width: 1 }
-svg .back { stroke-dasharray: 3 3 }
+svg .stuck { fill: var(--paper); stroke: var(--old); stroke-width: 1.5; stroke-dasharray: 3 2 }
+svg .request { color: var(--faint) }
+svg :is(.recall, .answer) { color: light-dark(#7a35c2, #c9a2ff) }
+svg .message { fill: currentColor; font-size: 11px }
+svg path { fill: currentColor }
+svg .shaft { stroke: currentColor }
+svg .recall .shaft { stroke-width: 2 }
+svg .answer .shaft { stroke-dasharray: 3 3 }
 svg .death { stroke: var(--bad); stroke-width: 2.5 }
 """
 """The rules for the drawings of svg.py, which the dashboard also shows."""

@@ -1,15 +1,23 @@
 """A timeline as an SVG element; colours and fonts come from the page (style.py). Pure."""
 
 from collections.abc import Iterator
-from html import escape
 
-from .timeline import HEAD, LINE, TOGETHER, Bar, Line, Mark, RoundTrips, Text, Timeline
+from .formatting import escaped
+from .timeline import ARROW_LINE, HEAD, LINE, TOGETHER, Arrow, Bar, Line, Mark, Text, Timeline
+
+LEGEND = (
+    "Time goes down, and is not to scale. Each mount has a line, and each step is a bar on it. A"
+    " grey arrow is a request, with its name in the protocol; replies and background requests are"
+    " omitted. A step without an arrow was served from the cache. With a coloured Recall, the"
+    " servers end a lease or break a callback: the mount commits what it has changed under that"
+    " lease, and answers Returned. A hollow bar polls until it sees the change, and a dashed bar is"
+    " blocked. A dotted line is a mount that is offline, or has a slow link."
+)
 
 _FIRST_LINE = 9
 _CROSS = 5
-_BESIDE = 36
-_UNDER = 8
-"""The distance of the text about round trips from the lines of the mount and the reply."""
+_TIP = 3
+"""Half the width of a bar, and of the head of an arrow."""
 _COLOURED = frozenset({"old", "new"})
 """The observations that are shown in colour."""
 
@@ -19,7 +27,7 @@ def drawn(timeline: Timeline, title: str) -> str:
     return "".join(
         (
             f'<svg viewBox="0 0 {timeline.width} {timeline.height}" width="{timeline.width}"'
-            f' height="{timeline.height}" role="img"><title>{escape(title)}</title>',
+            f' height="{timeline.height}" role="img"><title>{escaped(title)}</title>',
             *_parts(timeline),
             "</svg>",
         )
@@ -35,14 +43,9 @@ def _parts(timeline: Timeline) -> Iterator[str]:
         yield from _line(line, timeline.height)
     for absence in timeline.absences:
         yield _segment("away", absence.x, absence.top, absence.x, absence.bottom)
-    for moment in timeline.moments:
-        yield _text(0, moment.y + _FIRST_LINE, "faint", escape(moment.description))
-    for exchange in timeline.round_trips:
-        yield from _exchange(exchange)
+    yield from map(_arrow, timeline.arrows)
     for bar in timeline.bars:
         yield from _bar(bar)
-    for exchange in timeline.round_trips:
-        yield _count(exchange)
     for mark in timeline.marks:
         yield from _mark(mark)
 
@@ -56,12 +59,12 @@ def _segment(kind: str, x1: int, y1: int, x2: int, y2: int) -> str:
 
 
 def _line(line: Line, height: int) -> Iterator[str]:
-    yield _text(line.x, HEAD - 14, "who", escape(line.name), "middle")
+    yield _text(line.x, HEAD - 14, "who", escaped(line.name), "middle")
     yield _segment("life", line.x, HEAD - 6, line.x, height)
 
 
 def _bar(bar: Bar) -> Iterator[str]:
-    kind = "step measured" if bar.measured else "step"
+    kind = "step stuck" if bar.blocked else "step measured" if bar.measured else "step"
     yield (
         f'<rect class="{kind}" x="{bar.x - 3}" y="{bar.top}" width="6"'
         f' height="{bar.bottom - bar.top}" rx="3"/>'
@@ -74,35 +77,30 @@ def _bar(bar: Bar) -> Iterator[str]:
 
 def _inner(text: Text) -> str:
     words = " ".join(
-        _value(word) if word in _COLOURED else escape(word) for word in text.description.split(" ")
+        _value(word) if word in _COLOURED else escaped(word) for word in text.description.split(" ")
     )
     return words + (_value(text.value) if text.value else "")
 
 
 def _value(value: str) -> str:
     kind = f"value {value}" if value in _COLOURED else "value"
-    return f'<tspan class="{kind}">{escape(value)}</tspan>'
+    return f'<tspan class="{kind}">{escaped(value)}</tspan>'
 
 
-def _exchange(exchange: RoundTrips) -> Iterator[str]:
-    """Draw a request line to the servers, and a reply line back."""
-    x, to_x, top, bottom = exchange.x, exchange.to_x, exchange.top + 3, exchange.bottom - 3
-    yield _segment("trip", x, top, to_x, top)
-    yield _segment("trip back", to_x, bottom, x, bottom)
-    yield (
-        f'<rect class="asked" x="{to_x - 3}" y="{top}" width="6" height="{bottom - top}" rx="3"/>'
+def _arrow(arrow: Arrow) -> str:
+    ahead, y = _TIP if arrow.x < arrow.to_x else -_TIP, arrow.y
+    base = arrow.to_x - 3 * ahead
+    head = f'<path d="M{arrow.to_x - ahead} {y}L{base} {y - _TIP}V{y + _TIP}z"/>'
+    label = (
+        _text(arrow.label_x, y - 4 + number * ARROW_LINE, "message", escaped(text), "middle")
+        for number, text in enumerate(arrow.texts, 1 - len(arrow.texts))
     )
-
-
-def _count(exchange: RoundTrips) -> str:
-    """Draw the round trip count. It is drawn after all lines, because the lines of a race may cross
-    it."""
-    x = exchange.x + (_BESIDE if exchange.x < exchange.to_x else -_BESIDE)
-    return _text(x, exchange.bottom - 3 - _UNDER, "count", exchange.description, "middle")
+    shaft = _segment("shaft", arrow.x, y, base, y)
+    return f'<g class="{arrow.kind}">{"".join(label)}{shaft}{head}</g>'
 
 
 def _mark(mark: Mark) -> Iterator[str]:
     x, y = mark.x, mark.y
     yield _segment("death", x - _CROSS, y - _CROSS, x + _CROSS, y + _CROSS)
     yield _segment("death", x - _CROSS, y + _CROSS, x + _CROSS, y - _CROSS)
-    yield _text(x + 2 * _CROSS, y + 4, "label", escape(mark.description))
+    yield _text(x + 2 * _CROSS, y + 4, "label", escaped(mark.description))

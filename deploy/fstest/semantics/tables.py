@@ -7,17 +7,22 @@ from itertools import zip_longest
 
 from ..pages.tables import aligned, folded
 from .formatting import (
+    ALLOWED,
+    FORBIDDEN,
+    OBSERVED,
     UNKNOWN,
     complaint,
     expected,
     number_of,
     observed,
+    printable,
     staleness,
     time_of,
     trips_of,
+    verdict,
 )
 from .guarantees import STRICT
-from .model import Event, Litmus, Result
+from .model import BLOCKED, NOT_EXERCISED, UNSUPPORTED, Event, Litmus, Result
 from .steps import NAMES
 
 WIDTH = 100
@@ -31,10 +36,13 @@ _COLUMNS = (
     ("TRIPS", 5),
 )
 assert sum(width for _, width in _COLUMNS) + 2 * (len(_COLUMNS) - 1) <= WIDTH
+_STRONG, _WEAK, _FORBIDDEN = "ok", "~", "NO"
+_OTHER_SIGNS = {BLOCKED: "bl", UNSUPPORTED: "us", NOT_EXERCISED: "?", OBSERVED: "."}
+_SIGNS = {ALLOWED: _STRONG, FORBIDDEN: _FORBIDDEN, **_OTHER_SIGNS}
 
 
 def summary(results: Sequence[Result]) -> Iterator[str]:
-    """The table, and a sentence for each forbidden outcome."""
+    """The table, and a sentence for each result that is forbidden or undecided."""
     yield from _row([name for name, _ in _COLUMNS])
     previous_name = ""
     for result in results:
@@ -45,23 +53,31 @@ def summary(results: Sequence[Result]) -> Iterator[str]:
     yield ""
     for result in wrong:
         yield from textwrap.wrap(f"FORBIDDEN: {complaint(result)}", WIDTH)
-    if all(result.skipped for result in results):
+    undecided = [one for one in results if verdict(one) in (BLOCKED, UNSUPPORTED, NOT_EXERCISED)]
+    for result in undecided:
+        yield printable(f"{verdict(result).upper()}: {result.mode}, {result.test.name}")
+    verdicts = {verdict(result) for result in results if not result.skipped}
+    if not verdicts:
         yield "no test has run"
-    elif not wrong:
+    elif verdicts == {ALLOWED}:
         yield "every outcome that was seen is allowed"
+    elif not wrong:
+        yield "no forbidden outcome was seen"
 
 
 def steps(result: Result) -> Iterator[str]:
     """The steps of the most significant run: time, mount, action, observation."""
     run = result.representative
-    yield f"{result.test.name}, {result.mode}: {result.skipped or (run and run.outcome)}"
+    yield printable(f"{result.test.name}, {result.mode}: {result.skipped or (run and run.outcome)}")
     for event in run.events if run else ():
         who = "servers" if event.who is None else NAMES[event.who]
         seen = f": {event.seen}" if event.seen else ""
         line = f"  {time_of(event.began_us):>9} {who} {_raced(event)}{event.description}{seen}"
         took = [time_of(event.ended_us - event.began_us), trips_of(event)]
         yield from textwrap.wrap(
-            f"{line} ({', '.join(filter(None, took))})", WIDTH, subsequent_indent=" " * 14
+            f"{printable(line)} ({', '.join(filter(None, took))})",
+            WIDTH,
+            subsequent_indent=" " * 14,
         )
 
 
@@ -73,20 +89,20 @@ def _raced(event: Event) -> str:
 def _cells(result: Result) -> list[str]:
     if result.skipped:
         return [result.mode, UNKNOWN, expected(result), result.skipped, UNKNOWN, UNKNOWN]
-    sign = "NO" if result.forbidden else "ok"
+    sign = _SIGNS[verdict(result)]
     counts = [staleness(result), number_of(result.trips)]
     return [result.mode, sign, expected(result), observed(result), *counts]
 
 
 def _row(cells: Sequence[str]) -> Iterator[str]:
     widths = [width for _, width in _COLUMNS]
+    cells = [*map(printable, cells)]
     return map(str.rstrip, aligned(folded(cells, widths, at_hyphens=True), "  ", widths))
 
 
 ROWS_MAX = 16
 """With more tests, the table has two halves side by side, and the modes are abbreviated."""
 
-_STRONG, _WEAK, _FORBIDDEN = "ok", "~", "NO"
 _SHORT = 2
 _LEGEND = (
     f"{_STRONG:2} allowed, and also allowed in mode {STRICT}   {_FORBIDDEN} a forbidden outcome",
@@ -111,6 +127,8 @@ def overview(results: Sequence[Result]) -> Iterator[str]:
         yield ""
         yield "modes: " + ", ".join(f"{short} = {mode}" for mode, short in headings.items())
     yield from _LEGEND
+    if used := [f"{one:2} {kind}" for kind, one in _OTHER_SIGNS.items() if one in signs.values()]:
+        yield "   ".join(used)
 
 
 def _block(
@@ -118,19 +136,22 @@ def _block(
 ) -> list[str]:
     """A heading and one row for each test, all of the same length."""
     rows = [["TEST", *headings.values()]]
-    rows += [[test, *(signs.get((test, mode), UNKNOWN) for mode in headings)] for test in tests]
+    rows += [
+        [printable(test), *(signs.get((test, mode), UNKNOWN) for mode in headings)]
+        for test in tests
+    ]
     return aligned(rows, " ")
 
 
 def _sign(result: Result) -> str:
     if result.skipped:
         return UNKNOWN
-    if result.forbidden:
-        return _FORBIDDEN
+    if (kind := verdict(result)) != ALLOWED:
+        return _SIGNS[kind]
     return _STRONG if result.counts.keys() <= _strong_outcomes(result.test) else _WEAK
 
 
 def _strong_outcomes(test: Litmus) -> frozenset[str]:
     """The outcomes that mode ``strict`` allows; for an offline test, that of a local disk."""
     strict = test.guarantees.get(STRICT)
-    return frozenset({test.outcomes[0].name}) if strict is None else strict.allowed
+    return frozenset(one.name for one in test.outcomes[:1]) if strict is None else strict.allowed

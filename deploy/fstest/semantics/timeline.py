@@ -2,29 +2,37 @@
 
 It is a space-time diagram (Lamport 1978). The order of all starts and ends is exact, but distances
 are not to scale, because a step may take microseconds or seconds. Two steps overlap in the diagram
-exactly if they overlapped in the run.
+exactly if they overlapped in the run. A message is drawn when its client recorded it.
 """
 
 import textwrap
+from bisect import bisect_right
+from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import groupby
 from typing import NamedTuple
 
-from .formatting import time_of
-from .model import Event, Run
+from .formatting import TIMES, printable, time_of
+from .guarantees import AFS, CODA
+from .model import BLOCKED, RECALL, Event, Message, Run
 from .steps import NAMES, disconnects, reconnects
 
-TIME_WIDTH = 58
-LABEL_WIDTH = 138
-LABEL_GAP = 10
-REACH = 74
+LABEL_WIDTH = 104
+LABEL_GAP = 8
+REACH = 102
 """The distance between the line of the servers and that of a mount beside it."""
 HEAD = 34
 FOOT = 12
 LINE = 15
-GAP = 11
+GAP = 8
 BAND = 2 * LINE
 """The space above a race for its heading."""
-LABEL_CHARACTERS = 21
+LABEL_CHARACTERS = 15
+ARROW_LINE = 12
+ARROW_CHARACTERS = 16
+ARROWS_MAX = 24
+"""If more arrows lie between two starts or ends of steps, equal ones are drawn as one."""
+CALLBACK = "callback break"
 SERVERS = "servers"
 TOGETHER = "at the same time"
 _LEAVES = frozenset(disconnects(weak=weak).description for weak in (False, True))
@@ -56,21 +64,18 @@ class Bar(NamedTuple):
     label_left: bool
     texts: tuple[Text, ...]
     measured: bool
+    blocked: bool
 
 
-class RoundTrips(NamedTuple):
-    """Round trips between a mount (``x``) and the servers (``to_x``): of one step, or of all steps
-    of that mount in a race."""
+class Arrow(NamedTuple):
+    """A message of a ``kind``, or several equal ones. Its label is above it."""
 
     x: int
     to_x: int
-    top: int
-    bottom: int
-    trips: int
-
-    @property
-    def description(self) -> str:
-        return f"{self.trips} trip{'' if self.trips == 1 else 's'}"
+    y: int
+    kind: str
+    label_x: int
+    texts: tuple[str, ...]
 
 
 class Mark(NamedTuple):
@@ -89,13 +94,6 @@ class Absence(NamedTuple):
     bottom: int
 
 
-class Moment(NamedTuple):
-    """A time at the margin."""
-
-    y: int
-    description: str
-
-
 class Timeline(NamedTuple):
     """All elements of the diagram, in pixels. ``bands``: the start and end of each race."""
 
@@ -103,10 +101,9 @@ class Timeline(NamedTuple):
     height: int
     lines: tuple[Line, ...]
     bars: tuple[Bar, ...]
-    round_trips: tuple[RoundTrips, ...]
+    arrows: tuple[Arrow, ...]
     marks: tuple[Mark, ...]
     absences: tuple[Absence, ...]
-    moments: tuple[Moment, ...]
     bands: tuple[tuple[int, int], ...]
 
 
@@ -120,30 +117,32 @@ class _Lanes(NamedTuple):
         return self.xs[who] + (-LABEL_GAP if who < self.left else LABEL_GAP)
 
 
-def lay_out(run: Run, mounts: int) -> Timeline:
+class _Labelled(NamedTuple):
+    message: Message
+    texts: tuple[str, ...]
+
+
+def lay_out(run: Run, mounts: int, mode: str = "") -> Timeline:
     """Lay out the diagram of a run with the given number of mounts."""
     lanes = _lanes(mounts)
-    rows = _rows(run.events)
+    labelled = [_Labelled(one, _label(one, count, mode)) for one, count in _merged(run)]
+    rows, ys = _rows(run.events, labelled)
     names = [Line(NAMES[who], x) for who, x in enumerate(lanes.xs)]
-    bars, round_trips, marks = [], [], []
+    bars, marks = [], []
     for event, (top, bottom) in zip(run.events, rows, strict=True):
         if event.who is None:
             marks.append(Mark(lanes.servers_x, (top + bottom) // 2, event.description))
-            continue
-        bars.append(_bar(event, top, bottom, lanes))
-        if count := sum((event.trips or {}).values()):
-            first = _first_of(event, run.events, rows) if event.raced else top
-            x = lanes.xs[event.who]
-            round_trips.append(RoundTrips(x, lanes.servers_x, first, bottom, count))
+        else:
+            bars.append(_bar(event, top, bottom, lanes))
+    height = max([HEAD, *ys, *(bottom for _, bottom in rows)]) + GAP + FOOT
     return Timeline(
         width=lanes.width,
-        height=max((bottom for _, bottom in rows), default=HEAD) + GAP + FOOT,
+        height=height,
         lines=(*names, Line(SERVERS, lanes.servers_x)),
         bars=tuple(bars),
-        round_trips=tuple(round_trips),
+        arrows=tuple(_arrow(one, y, lanes) for one, y in zip(labelled, ys, strict=True)),
         marks=tuple(marks),
-        absences=tuple(_absences(run.events, rows, lanes)),
-        moments=_moments(run.events, rows),
+        absences=tuple(_absences(run.events, rows, lanes, height)),
         bands=_bands(run.events, rows),
     )
 
@@ -153,54 +152,89 @@ def _lanes(mounts: int) -> _Lanes:
     mount."""
     left = (mounts + 1) // 2
     space = LABEL_WIDTH + LABEL_GAP
-    xs = [TIME_WIDTH + space * (who + 1) for who in range(left)]
+    xs = [space * (who + 1) for who in range(left)]
     servers_x = xs[-1] + REACH
     xs += [servers_x + REACH + space * number for number in range(mounts - left)]
-    return _Lanes(xs, servers_x, servers_x + REACH + space * (mounts - left), left)
+    return _Lanes(xs, servers_x, servers_x + REACH + space * max(mounts - left, 1), left)
 
 
-def _rows(events: Sequence[Event]) -> list[tuple[int, int]]:
-    """The top and bottom of each event, in the order of time, with space for the labels."""
-    moments = [
-        (at_us, kind, index)
-        for index, event in enumerate(events)
-        for kind, at_us in enumerate((event.began_us, max(event.ended_us, event.began_us + 1)))
-    ]
-    # An end comes before a start at the same moment.
-    moments.sort(key=lambda moment: (moment[0], -moment[1], moment[2]))
+def _merged(run: Run) -> Iterator[tuple[Message, int]]:
+    """The messages to draw, each with the number of equal ones that it stands for."""
+
+    def timeless(message: Message) -> Message:
+        return message._replace(at_us=0)
+
+    edges_us = sorted(at_us for one in run.events for at_us in (one.began_us, one.ended_us))
+    for _, group in groupby(run.messages or (), lambda one: bisect_right(edges_us, one.at_us)):
+        messages = list(group)
+        counts = [(one, len([*equal])) for one, equal in groupby(messages, timeless)]
+        if len(counts) > ARROWS_MAX:
+            counts = [*Counter(map(timeless, messages)).items()]
+        yield from ((one._replace(at_us=messages[0].at_us), count) for one, count in counts)
+
+
+def _label(message: Message, count: int, mode: str) -> tuple[str, ...]:
+    is_recall = message.kind == RECALL
+    words = message.name, message.about if is_recall else "", f"{TIMES}{count}" if count > 1 else ""
+    width = max(ARROW_CHARACTERS, len(message.name))
+    lines = textwrap.wrap(" ".join(filter(None, words)), width)
+    return (*lines, CALLBACK) if is_recall and mode in (AFS, CODA) else tuple(lines)
+
+
+def _arrow(labelled: _Labelled, y: int, lanes: _Lanes) -> Arrow:
+    message, texts = labelled
+    x, to_x = lanes.xs[message.who], lanes.servers_x
+    label_x = to_x + (REACH if x > to_x else -REACH) // 2
+    if message.kind == RECALL:
+        x, to_x = to_x, x
+    return Arrow(x, to_x, y, message.kind, label_x, texts)
+
+
+_END, _START, _MESSAGE = range(3)
+"""The order of things that happen at the same moment."""
+
+
+def _rows(
+    events: Sequence[Event], labelled: Sequence[_Labelled]
+) -> tuple[list[tuple[int, int]], list[int]]:
+    """The top and bottom of each event, and the height of each message, in the order of time, with
+    space for the labels."""
+    moments = [(one.message.at_us, _MESSAGE, index) for index, one in enumerate(labelled)]
+    for index, event in enumerate(events):
+        ended_us = max(event.ended_us, event.began_us + 1)
+        moments += (event.began_us, _START, index), (ended_us, _END, index)
     tops: dict[int, int] = {}
     bottoms: dict[int, int] = {}
+    ys = []
     y, in_race = HEAD, False
-    for _, kind, index in moments:
+    for _, kind, index in sorted(moments):
+        if kind == _MESSAGE:
+            y += ARROW_LINE * len(labelled[index].texts) + GAP - 2
+            ys.append(y)
+            continue
         y += GAP
         if events[index].raced != in_race:
             y += GAP if in_race else BAND
             in_race = not in_race
-        if kind == 0:
+        if kind == _START:
             tops[index] = y
         else:
             y = max(y, tops[index] + LINE * len(_texts(events[index])))
             bottoms[index] = y
-    return [(tops[index], bottoms[index]) for index in range(len(events))]
-
-
-def _first_of(last: Event, events: Sequence[Event], rows: Sequence[tuple[int, int]]) -> int:
-    """The top of the first step of the same mount in the race."""
-    raced = zip(events, rows, strict=True)
-    return min(top for event, (top, _) in raced if event.raced and event.who == last.who)
+    return [(tops[index], bottoms[index]) for index in range(len(events))], ys
 
 
 def _texts(event: Event) -> tuple[Text, ...]:
     """The action, the observation, and the duration."""
-    value = f" {event.seen}" if event.seen else ""
-    words = event.description + (":" if value else "")
-    lines = textwrap.wrap(words + value, LABEL_CHARACTERS) or [""]
+    seen = printable(event.seen)
+    words = printable(event.description) + (f": {seen}" if seen else "")
+    lines = textwrap.wrap(words, LABEL_CHARACTERS) or [""]
     texts = [Text(line) for line in lines]
-    if value and lines[-1].endswith(event.seen):
-        texts[-1] = Text(lines[-1].removesuffix(event.seen), event.seen)
-    took = f"{event.attempts:,} times in " if event.attempts else ""
-    took += time_of(event.ended_us - event.began_us)
-    return (*texts, Text(took, faint=True))
+    if seen and lines[-1].endswith(seen):
+        texts[-1] = Text(lines[-1].removesuffix(seen), seen)
+    if event.attempts:
+        texts.append(Text(f"{event.attempts:,} times in", faint=True))
+    return (*texts, Text(time_of(event.ended_us - event.began_us), faint=True))
 
 
 def _bar(event: Event, top: int, bottom: int, lanes: _Lanes) -> Bar:
@@ -213,33 +247,24 @@ def _bar(event: Event, top: int, bottom: int, lanes: _Lanes) -> Bar:
         label_left=event.who < lanes.left,
         texts=_texts(event),
         measured=bool(event.attempts),
+        blocked=event.seen == BLOCKED,
     )
 
 
 def _absences(
-    events: Sequence[Event], rows: Sequence[tuple[int, int]], lanes: _Lanes
+    events: Sequence[Event], rows: Sequence[tuple[int, int]], lanes: _Lanes, height: int
 ) -> Iterator[Absence]:
     """Yield the offline intervals: from the end of a disconnect step to the start of the reconnect
-    step."""
-    left: dict[int | None, int] = {}
+    step, if there is one."""
+    left: dict[int, int] = {}
     for event, (top, bottom) in zip(events, rows, strict=True):
+        if event.who is None:
+            continue
         if event.description in _LEAVES:
             left[event.who] = bottom
         elif event.description == _RETURNS and event.who in left:
-            assert event.who is not None
             yield Absence(lanes.xs[event.who], left.pop(event.who), top)
-
-
-def _moments(events: Sequence[Event], rows: Sequence[tuple[int, int]]) -> tuple[Moment, ...]:
-    """The start of each step, where there is space for it."""
-    found: list[Moment] = []
-    start_us = min((event.began_us for event in events), default=0)
-    for top, at_us in sorted(
-        (top, event.began_us) for event, (top, _) in zip(events, rows, strict=True)
-    ):
-        if not found or top - found[-1].y >= LINE:
-            found.append(Moment(top, time_of(at_us - start_us)))
-    return tuple(found)
+    yield from (Absence(lanes.xs[who], top, height) for who, top in left.items())
 
 
 def _bands(events: Sequence[Event], rows: Sequence[tuple[int, int]]) -> tuple[tuple[int, int], ...]:

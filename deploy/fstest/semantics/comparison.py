@@ -1,0 +1,28 @@
+"""The comparison with which the report and the dashboard begin. Pure."""
+
+from collections.abc import Iterable
+
+from .formatting import ALLOWED, FORBIDDEN, OBSERVED, verdict
+from .guarantees import AFS, NFS, STRICT
+from .model import Result
+
+TITLE = "Sequential, close-to-open and session semantics"
+RULES = {
+    STRICT: "Every read sees the latest write. The servers recall leases first.",
+    NFS: "An open sees what was closed before. Caches expire by timeout.",
+    AFS: "An open file keeps its version. A close publishes it, and breaks callbacks.",
+}
+"""The rule of each semantics, and the mechanism behind it."""
+DIFFERS = "differs from sequential semantics"
+
+
+def differs(result: Result, results: Iterable[Result]) -> bool:
+    """Whether a result has an outcome that mode ``strict`` neither allows nor has shown. Chance
+    alone therefore never marks a race that has a guarantee."""
+    guarantee = result.test.guarantees.get(STRICT)
+    sequential = set(guarantee.allowed if guarantee else ())
+    for other in results:
+        if (other.test.name, other.mode) == (result.test.name, STRICT):
+            sequential.update(other.counts)
+    has_answer = verdict(result) in (ALLOWED, FORBIDDEN, OBSERVED)
+    return has_answer and bool(sequential) and not result.counts.keys() <= sequential
