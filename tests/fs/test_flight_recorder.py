@@ -7,7 +7,7 @@ import sys
 from itertools import count
 from mmap import mmap
 
-from tidefs.fs.flight_recorder import DIRECTORY_VARIABLE, Event, Recorder, events_in
+from tidefs.fs.flight_recorder import DIRECTORY_VARIABLE, Event, Recorder, events_in, events_since
 
 KILLED = """
 import os
@@ -29,6 +29,16 @@ def test_a_full_ring_has_the_latest_events_and_no_damaged_one():
         found = sorted(events_in(ring[:]))
         assert found[-15:] == written[-15:]
         assert all(one == written[one.at_ns] for one in found)
+
+
+def test_the_latest_events_are_found_wherever_the_ring_has_wrapped():
+    recorder, ring = Recorder(), mmap(-1, 128 << 10)
+    recorder.start(ring, count().__next__)
+    assert events_since(ring, 0) == []
+    for at in range(1500):
+        recorder.record(5, "kind", text="x" * (200 + at * 7 % 23))
+        since = max(0, at + 1 - at * 13 % 300)
+        assert sorted(one.at_ns for one in events_since(ring, since)) == [*range(since, at + 1)]
 
 
 def test_nothing_is_recorded_before_the_start_or_in_a_pause():

@@ -2,7 +2,7 @@
 
 from hypothesis import strategies as st
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
-from tidefs.deploy.fstest.semantics.model import Event, Result, Run
+from tidefs.deploy.fstest.semantics.model import RECALL, REQUEST, Event, Message, Result, Run
 
 STALE = Run(
     "old",
@@ -59,4 +59,13 @@ def runs(draw, mounts=4):
             raced = who is not None and draw(st.booleans())
             events.append(Event(who, words, seen, began, ended, trips, raced=raced))
     events.sort(key=lambda event: event.began_us)
-    return Run("old", {}, events)
+    messages = [
+        Message(
+            draw(st.integers(0, mounts - 1)),
+            at_us,
+            draw(st.sampled_from([REQUEST, RECALL])),
+            f"M{at}",
+        )
+        for at, at_us in enumerate(sorted(draw(st.lists(st.integers(0, 45), max_size=6))))
+    ]
+    return Run("old", {}, events, messages=messages)

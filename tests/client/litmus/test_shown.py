@@ -5,15 +5,29 @@ import re
 from html.parser import HTMLParser
 
 import pytest
+from tidefs.deploy.fstest.pages.document import GOOD
 from tidefs.deploy.fstest.semantics import tables
-from tidefs.deploy.fstest.semantics.as_json import as_json
-from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.fstest.semantics.as_json import as_json, run_of
+from tidefs.deploy.fstest.semantics.catalogue import BUILT_IN, CATALOGUE
 from tidefs.deploy.fstest.semantics.formatting import number_of, staleness, time_of, verdict
 from tidefs.deploy.fstest.semantics.guarantees import MEANING, MODES
-from tidefs.deploy.fstest.semantics.model import FAILED, UNFORESEEN, Result, Run
-from tidefs.deploy.fstest.semantics.page import Heading, page
+from tidefs.deploy.fstest.semantics.lesson import COST, SEMANTICS, TOPICS
+from tidefs.deploy.fstest.semantics.model import (
+    BLOCKED,
+    FAILED,
+    NOT_EXERCISED,
+    RECALL,
+    UNFORESEEN,
+    UNSUPPORTED,
+    Event,
+    Guarantee,
+    Message,
+    Result,
+    Run,
+)
+from tidefs.deploy.fstest.semantics.page import SIGNS, Heading, page
 from tidefs.deploy.fstest.semantics.style import SHEET
-from tidefs.tests.client.litmus.results import ALL, BUFFERING, OPEN, RACE, STALE, UNMEASURED
+from tidefs.tests.client.litmus.results import ALL, BUFFERING, FRESH, OPEN, RACE, STALE, UNMEASURED
 
 HEADING = Heading("/a & b", "2026-01-02 03:04 UTC", 3)
 VOID = {"meta", "br"}
@@ -163,9 +177,92 @@ def test_a_picture_for_each_run(read):
 
 def test_every_colour_variable_is_defined_in_both_themes():
     assert SHEET.count("{") == SHEET.count("}")
-    used = set(re.findall(r"var\(--(\w+)\)", SHEET)) - {"least"}
+    used = set(re.findall(r"var\(--(\w+)\)", SHEET)) - {"width", "columns"}
     light, dark = [re.findall(r"--(\w+):", part) for part in SHEET.split("@media screen")]
     assert used == set(light) == set(dark)
+
+
+def first_table(results):
+    """The text of each cell, by row."""
+    rows = re.findall("<tr>(.*?)</tr>", page(HEADING, results).partition("</table>")[0])
+    return [[Reader(one).text for one in re.findall("<t[hd].*?</t[hd]>", row)] for row in rows]
+
+
+def side_by_side(test):
+    runs = {"afs": STALE, "nfs": FRESH, "strict": FRESH}
+    return [Result(test, mode, mode, [run]) for mode, run in runs.items()]
+
+
+def test_the_page_begins_with_the_comparison():
+    costs = [
+        Result(BUILT_IN[COST.test], mode, "", [Run("", {}, [Event(0, "", "", 0, 1, {"Claim": n})])])
+        for mode, n in zip(SEMANTICS, (40, 1, 0), strict=True)
+    ]
+    heads, row, cost = first_table([*ALL[2:], *costs, *side_by_side(OPEN)])
+    assert [head.split()[0] for head in heads[1:]] == ["sequential", "close-to-open", "session"]
+    (topic,) = (one for one in TOPICS if one.test == OPEN.name)
+    assert row == [topic.situation + topic.why, "new", "new", "old *"]
+    assert cost[1:] == ["40 requests", "1 request", "0 requests"]
+
+
+def test_a_namesake_of_a_built_in_experiment_is_marked_but_not_explained():
+    _, row = first_table(side_by_side(OPEN._replace(question="Mine?", is_own=True, guarantees={})))
+    assert row[0] == "already-openMine?"
+    assert ["*" in cell for cell in row[1:]] == [False, False, True]
+
+
+def test_chance_does_not_mark_a_race():
+    seen = {"strict": "both see", "uncached": "one sees", "afs": "none sees"}
+    results = [Result(BUFFERING, mode, mode, [Run(one, {}, [])]) for mode, one in seen.items()]
+    assert [one["differs"] for one in as_json(results)] == [False, False, True]
+
+
+MAY_BLOCK = OPEN._replace(guarantees={"nfs": Guarantee(frozenset({BLOCKED}), "")})
+
+
+@pytest.mark.parametrize(
+    ("kind", "result"),
+    [
+        (BLOCKED, Result(OPEN, "path", "", [FRESH._replace(outcome=BLOCKED)])),
+        (BLOCKED, Result(MAY_BLOCK, "nfs", "nfs", [FRESH._replace(outcome=BLOCKED)])),
+        (UNSUPPORTED, Result(OPEN, "path", "", [FRESH, FRESH._replace(outcome=UNSUPPORTED)])),
+        (NOT_EXERCISED, Result(OPEN, "nfs", "nfs", [FRESH], is_exercised=False)),
+        ("observed", Result(OPEN._replace(outcomes=(), guarantees={}), "nfs", "nfs", [FRESH])),
+    ],
+)
+def test_a_result_that_confirms_nothing_gets_no_tick(kind, result):
+    text = Reader(page(HEADING, [result])).text
+    assert GOOD not in text
+    assert f"{SIGNS.get(kind, '')} {kind}:" in text
+    assert len({*SIGNS.values()}) == len(SIGNS)
+    _, row, *_, legend = tables.overview([result])
+    assert legend.split(maxsplit=1) == [row.split()[1], kind]
+    assert not {"ok", "allowed"} & {*" ".join(tables.summary([result])).split()}
+    assert as_json([result])[0]["verdict"] == kind
+
+
+@pytest.mark.parametrize("text", ['"><i>&lt;', "\x1b[2J\x9b\u202e\udcff"])
+def test_the_text_of_an_experiment_stays_text(text):
+    allowed = {"nfs": Guarantee(frozenset({f"{text}!"}), text)}
+    fields = dict.fromkeys(("name", "question", "source", "setup_description"), text)
+    events = [Event(0, text, text, 0, 9), Event(None, text, "", 10, 11)]
+    run = Run(text, {}, events, messages=[Message(1, 5, RECALL, "Recall", text)])
+    results = [Result(OPEN._replace(**fields, guarantees=allowed), "nfs", "nfs", [run])]
+    html = page(HEADING._replace(source=text, fit=[text]), results)
+    reader = Reader(html)
+    assert text not in html
+    assert ascii(text)[1:-1] in reader.text
+    assert "i" not in dict(reader.tags)
+    assert reader.links[0][1:] in reader.ids
+    lines = *tables.overview(results), *tables.summary(results), *tables.steps(results[0])
+    assert all(line.isprintable() for line in (*lines, *html.split("\n")))
+
+
+@pytest.mark.parametrize("messages", [None, [], [Message(1, 5, RECALL, "Recall", "x")]])
+def test_unrecorded_messages_are_not_taken_for_none(messages):
+    results = [Result(OPEN, "nfs", "nfs", [FRESH._replace(messages=messages)])]
+    assert run_of(as_json(results)[0]).messages == messages
+    assert ("not recorded" in page(HEADING, results)) == (messages is None)
 
 
 def test_json_has_everything():

@@ -3,12 +3,12 @@
 from itertools import combinations, pairwise
 from xml.etree import ElementTree
 
-import pytest
 from hypothesis import given
-from tidefs.deploy.fstest.semantics.model import Event, Run
+from tidefs.deploy.fstest.semantics.model import ANSWER, RECALL, REQUEST, Event, Message, Run
 from tidefs.deploy.fstest.semantics.steps import disconnects, reconnects
 from tidefs.deploy.fstest.semantics.svg import drawn
 from tidefs.deploy.fstest.semantics.timeline import (
+    ARROW_LINE,
     GAP,
     LABEL_CHARACTERS,
     LABEL_WIDTH,
@@ -16,7 +16,7 @@ from tidefs.deploy.fstest.semantics.timeline import (
     lay_out,
     width_of,
 )
-from tidefs.tests.client.litmus.results import FRESH, RACE, STALE, runs
+from tidefs.tests.client.litmus.results import RACE, STALE, runs
 
 
 def placed(run, mounts=4):
@@ -64,23 +64,47 @@ def test_all_elements_are_within_the_bounds(run):
         assert LABEL_WIDTH <= bar.label_x <= timeline.width
         assert bar.label_left or bar.label_x + LABEL_WIDTH <= timeline.width
         assert 0 < bar.top < bar.bottom < timeline.height
-    for exchange in timeline.round_trips:
-        assert 0 < exchange.top < exchange.bottom < timeline.height
-        assert exchange.to_x == timeline.lines[-1].x
+    assert all(0 < arrow.y < timeline.height for arrow in timeline.arrows)
     for top, bottom in timeline.bands:
         assert 0 < top < bottom < timeline.height
-    ys = [moment.y for moment in timeline.moments]
-    assert all(other - one >= LINE for one, other in pairwise(ys))
 
 
-def test_round_trips_are_drawn_at_their_steps():
-    timeline, steps = placed(STALE, 2)
-    asked = {(exchange.x, exchange.top): exchange.trips for exchange in timeline.round_trips}
-    for event, bar in steps:
-        assert asked.get((bar.x, bar.top), 0) == sum(event.trips.values())
+@given(runs())
+def test_a_message_is_drawn_within_the_steps_during_which_it_was_sent(run):
+    timeline, steps = placed(run)
+    for message, arrow in zip(run.messages, timeline.arrows, strict=True):
+        ends = timeline.lines[message.who].x, timeline.lines[-1].x
+        assert (arrow.x, arrow.to_x) == (ends[::-1] if message.kind == RECALL else ends)
+        for event, bar in steps:
+            if event.began_us < event.ended_us:
+                is_during = event.began_us <= message.at_us < event.ended_us
+                assert (bar.top < arrow.y < bar.bottom) == is_during
+    for one, other in pairwise(timeline.arrows):
+        assert other.y - one.y > ARROW_LINE * len(other.texts)
+
+
+def labels(messages, mode):
+    timeline = lay_out(STALE._replace(messages=messages), 2, mode)
+    return [" ".join(arrow.texts) for arrow in timeline.arrows]
+
+
+def test_a_recall_breaks_a_callback_only_under_session_semantics():
+    recall = [Message(1, 3_000, RECALL, "Recall", "x"), Message(1, 3_001, ANSWER, "Returned", "x")]
+    assert labels(recall, "strict") == ["Recall x", "Returned"]
+    assert labels(recall, "afs") == ["Recall x callback break", "Returned"]
+
+
+def test_the_many_messages_of_a_poll_are_counted():
+    polls = [Message(1, 20_000 + at, REQUEST, ("Lookup", "Open")[at % 2]) for at in range(99)]
+    assert labels(polls[:3], "nfs") == ["Lookup", "Open", "Lookup"]
+    assert labels(polls, "nfs") == ["Lookup \xd750", "Open \xd749"]
+
+
+def test_a_kill_and_a_poll_are_marked():
+    timeline = lay_out(STALE, 2)
     assert [mark.description for mark in timeline.marks] == ["the leader is killed"]
     assert [bar.measured for bar in timeline.bars] == [False] * 6 + [True]
-    assert timeline.bars[-1].texts[-1].description == "560 times in 3,000 ms"
+    assert [one.description for one in timeline.bars[-1].texts[-2:]] == ["560 times in", "3,000 ms"]
 
 
 def test_the_value_read_is_a_separate_text_element():
@@ -89,15 +113,11 @@ def test_the_value_read_is_a_separate_text_element():
     assert [text.description for text in timeline.bars[1].texts] == ["reads x: ", "0.1 ms"]
 
 
-def test_a_race_has_a_band_and_its_round_trips_span_all_steps():
+def test_a_race_has_a_band():
     timeline, steps = placed(RACE, 2)
     ((top, bottom),) = timeline.bands
     for _, bar in steps:
         assert top < bar.top < bar.bottom < bottom
-    for exchange in timeline.round_trips:
-        bars = [bar for bar in timeline.bars if bar.x == exchange.x]
-        assert (exchange.top, exchange.bottom) == (bars[0].top, bars[-1].bottom)
-        assert exchange.description == "2 trips"
     assert not lay_out(STALE, 2).bands
 
 
@@ -117,13 +137,8 @@ def test_a_disconnected_mount_has_a_different_line_until_it_reconnects():
     assert leaves.bottom == absence.top < writes.top < writes.bottom < absence.bottom == returns.top
     assert drawn(timeline, "").count('class="away"') == 1
     assert not lay_out(STALE, 2).absences
-
-
-@pytest.mark.parametrize("mounts", [2, 3, 4])
-def test_times_count_from_the_first_step(mounts):
-    later = [event._replace(began_us=event.began_us + 5_000) for event in FRESH.events]
-    timeline = lay_out(FRESH._replace(events=later), mounts)
-    assert [moment.description for moment in timeline.moments] == ["0.0 ms"]
+    for_good = lay_out(Run("old", {}, events[:3]), 2)
+    assert [one.bottom for one in for_good.absences] == [for_good.height]
 
 
 @given(runs())

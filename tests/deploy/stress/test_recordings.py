@@ -11,7 +11,7 @@ from tidefs.deploy.fstest.testbed import process
 from tidefs.deploy.fstest.testbed.clients import Client
 from tidefs.deploy.fstest.testbed.janitor import employed
 from tidefs.deploy.fstest.testbed.recordings import OF_FILES_MAX, RINGS, Recorded, around
-from tidefs.fs.flight_recorder import NAMED, NO_INODE, Event
+from tidefs.fs.flight_recorder import NAMED, NO_INODE, REQUEST_SENT, Event
 from tidefs.tests.deploy.builds import changed_build
 from tidefs.tests.deploy.stress.runs import stress, violations
 
@@ -37,6 +37,13 @@ def shown(path, events, *periods):
 def test_a_path_selects_the_inodes_that_have_had_it(path, inodes):
     events = [event(3, inode, "kind", size=1) for inode in range(NO_INODE, 9)]
     assert shown(path, events) == [f"2.0000 meta-1 {inode} kind: size=1" for inode in inodes]
+
+
+def test_requests_do_not_displace_the_general_events():
+    requests = [event(at_s, NO_INODE, REQUEST_SENT, name="Open") for at_s in range(3, 99)]
+    assert shown("top/a", [event(2, NO_INODE, "failover"), *requests]) == [
+        "1.0000 meta-1 - failover"
+    ]
 
 
 def test_the_events_near_the_steps_are_shown():
