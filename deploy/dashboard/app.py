@@ -27,7 +27,7 @@ PAGES: list[Callable[[Context], list[Route]]] = [
     semantics.routes,
 ]
 """Each function returns the routes of a page, and registers its feeds."""
-HARMLESS = frozenset({"/api/ticket", semantics.RUN, semantics.CANCEL})
+HARMLESS = frozenset({"/api/ticket", semantics.COMPARE, semantics.RUN, semantics.CANCEL})
 """The POST requests that do not change the cluster."""
 
 _DIRECTORY = Path(__file__).with_name("static")

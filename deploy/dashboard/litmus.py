@@ -1,7 +1,6 @@
 """Runs ``tidefs semantics`` on a temporary cluster, so that the user's cluster is never touched."""
 
 import json
-import shutil
 import subprocess
 import tempfile
 from collections.abc import Callable, Sequence
@@ -12,8 +11,6 @@ from typing import Any
 import trio
 
 from ..exits import Exit, Failure
-from ..local_cluster.cluster import Cluster, make_directory, open_or_create
-from ..local_cluster.cluster_file import EMBEDDED
 from ..local_cluster.processes import command_line
 
 PREFIX = "tidefs-dashboard-"
@@ -21,30 +18,13 @@ CLEANUP_MAX_S = 90
 
 
 async def run_litmus(
-    test: str, modes: Sequence[str], on_progress: Callable[[str], None]
+    options: Sequence[str], on_progress: Callable[[str], None]
 ) -> list[dict[str, Any]]:
     """Return the results as ``--json`` prints them. A cancellation waits until the mounts, the
     servers and the directory are gone."""
-    top, cluster = Path(tempfile.mkdtemp(prefix=PREFIX)), None
-    try:
-        cluster = await trio.to_thread.run_sync(_create, top)
-        options = ["--only", test, "--modes", ",".join(modes), "--json"]
-        command = command_line("semantics", str(cluster.directory))
-        return await _run([*command, *options], top / "results.json", on_progress)
-    finally:
-        with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(_remove, top, cluster)
-
-
-def _create(top: Path) -> Cluster:
-    """Create the cluster. The command starts its servers, and stops them."""
-    return open_or_create(make_directory(top / "cluster"), EMBEDDED)[0]
-
-
-def _remove(top: Path, cluster: Cluster | None) -> None:
-    if cluster is not None and cluster.running():  # the command was killed
-        cluster.stop(lambda message: None)
-    shutil.rmtree(top)
+    with tempfile.TemporaryDirectory(prefix=PREFIX) as top:
+        command = command_line("semantics", *options, "--json")
+        return await _run(command, Path(top, "results.json"), on_progress)
 
 
 async def _run(

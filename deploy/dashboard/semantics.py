@@ -1,4 +1,4 @@
-"""The Semantics page: runs one litmus test at a time, and publishes its timelines to all tabs."""
+"""The Semantics page: runs the lesson or one litmus test, and publishes the results to all tabs."""
 
 import errno
 import logging
@@ -13,10 +13,13 @@ from starlette.routing import Route
 
 from ..admin.library_errors import library_errors
 from ..fstest.semantics.as_json import run_of
-from ..fstest.semantics.catalogue import CATALOGUE
-from ..fstest.semantics.guarantees import MEANING
-from ..fstest.semantics.model import Litmus
-from ..fstest.semantics.svg import drawn
+from ..fstest.semantics.catalogue import BUILT_IN
+from ..fstest.semantics.comparison import DIFFERS, RULES, TITLE
+from ..fstest.semantics.formatting import expected
+from ..fstest.semantics.guarantees import MEANING, STRICT
+from ..fstest.semantics.lesson import COST, SEMANTICS, TOPICS, Topic
+from ..fstest.semantics.model import Result
+from ..fstest.semantics.svg import LEGEND, drawn
 from ..fstest.semantics.timeline import lay_out
 from .context import Context
 from .feeds import Feed
@@ -25,8 +28,8 @@ from .web import body, get, message_of, post
 
 log = logging.getLogger(__name__)
 
-RUN, CANCEL = "/api/semantics/run", "/api/semantics/cancel"
-TESTS = {name: test for name, test in CATALOGUE.items() if not test.kills}
+COMPARE, RUN, CANCEL = "/api/semantics/compare", "/api/semantics/run", "/api/semantics/cancel"
+TESTS = {name: test for name, test in BUILT_IN.items() if not test.kills}
 """The temporary cluster has only one metaserver."""
 
 
@@ -39,7 +42,12 @@ def routes(context: Context) -> list[Route]:
     """The routes of the page. Also registers its feed."""
     runs = Runs(context)
     context.feeds.add("litmus", runs.produce)
-    return [get("/api/semantics", _catalogue), post(RUN, runs.start), post(CANCEL, runs.cancel)]
+    return [
+        get("/api/semantics", _catalogue),
+        post(COMPARE, runs.compare),
+        post(RUN, runs.start),
+        post(CANCEL, runs.cancel),
+    ]
 
 
 async def _catalogue(request: Request) -> dict[str, Any]:
@@ -47,11 +55,31 @@ async def _catalogue(request: Request) -> dict[str, Any]:
         name: {"question": test.question, "setup": test.setup_description, "source": test.source}
         for name, test in TESTS.items()
     }
-    return {"tests": tests, "modes": MEANING}
+    lesson = {
+        "title": TITLE,
+        "semantics": SEMANTICS,
+        "rules": RULES,
+        "differs": DIFFERS,
+        "topics": [*map(_topic, (*TOPICS, COST))],
+    }
+    return {"tests": tests, "modes": MEANING, "lesson": lesson, "legend": LEGEND}
+
+
+def _topic(topic: Topic) -> dict[str, Any]:
+    """A row of the comparison, with the allowed outcomes, which it shows until it is measured."""
+    results = {mode: Result(TESTS[topic.test], mode, mode, []) for mode in SEMANTICS}
+    sequential = results[STRICT].guarantee.allowed
+    allowed = {
+        mode: {"text": expected(one), "differs": not one.guarantee.allowed <= sequential}
+        for mode, one in results.items()
+    }
+    return topic._asdict() | {"is_cost": topic is COST, "allowed": allowed}
 
 
 class Runs:
-    """The current or last run. Its ``state`` is idle, running, cancelling, failed or done."""
+    """The current or last run. Its ``state`` is idle, running, cancelling, failed or done.
+    ``lesson`` has the last comparison, by test and mode; a comparison has no ``test``.
+    """
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -64,6 +92,10 @@ class Runs:
             feed.publish(self._run)
             await feed.pause(math.inf)
 
+    async def compare(self, request: Request) -> None:
+        """Start the lesson, which continues without the request."""
+        self._begin(None, [*SEMANTICS])
+
     async def start(self, request: Request) -> None:
         """Start a run, which continues without the request."""
         choice = await body(request, _Choice)
@@ -73,12 +105,15 @@ class Runs:
             raise ValueError(f"choose two different modes from {', '.join(MEANING)}")
         if not test.guarantees.keys() & choice.modes:
             raise ValueError(f"this test needs the mode {' or '.join(test.guarantees)}")
+        self._begin(test.name, [*choice.modes])
+
+    def _begin(self, test: str | None, modes: list[str]) -> None:
         if self._scope is not None:
             raise OSError(errno.EBUSY, "a test is running: wait for its end, or cancel it")
         self._scope = trio.CancelScope()
-        self._run = {"test": test.name, "modes": choice.modes}
+        self._run = {"test": test, "modes": modes, "lesson": self._run.get("lesson")}
         self._update(state="running", message="creating a temporary cluster")
-        self._context.nursery.start_soon(self._execute, test, choice.modes, self._scope)
+        self._context.nursery.start_soon(self._execute, test, modes, self._scope)
 
     async def cancel(self, request: Request) -> None:
         """Cancel the run, if there is one."""
@@ -91,29 +126,30 @@ class Runs:
         if feed := self._context.feeds.running.get("litmus"):
             feed.outdated.set()
 
-    async def _execute(self, test: Litmus, modes: tuple[str, str], scope: trio.CancelScope) -> None:
+    async def _execute(self, test: str | None, modes: list[str], scope: trio.CancelScope) -> None:
         outcome: dict[str, Any] = {"state": "idle"}
         try:
             with scope, library_errors():
-                results = await run_litmus(
-                    test.name, modes, lambda line: self._update(message=line)
-                )
-                figures = {one["mode"]: _figure(test, one) for one in results}
-                outcome = {"state": "done", "results": figures}
+                options = ["--only", test, "--modes", ",".join(modes)] if test else []
+                figures: dict[str, dict[str, Any]] = {}
+                for one in await run_litmus(options, lambda line: self._update(message=line)):
+                    figures.setdefault(one["test"], {})[one["mode"]] = _figure(one)
+                found = {"results": figures[test]} if test else {"lesson": figures}
+                outcome = {"state": "done", **found}
         except (OSError, ValueError) as error:
             outcome = {"state": "failed", "message": message_of(error)}
         except Exception as error:
-            log.exception("the litmus test %s has failed", test.name)
+            log.exception("the run of %s has failed", test or "the lesson")
             outcome = {"state": "failed", "message": f"internal error: {error!r}"}
         self._scope = None
         self._update(**outcome)
 
 
-def _figure(test: Litmus, result: dict[str, Any]) -> dict[str, Any]:
+def _figure(result: dict[str, Any]) -> dict[str, Any]:
     """A result with the description and the timeline of its most significant run."""
-    run = run_of(result)
+    test, mode, run = TESTS[result["test"]], result["mode"], run_of(result)
     outcome = test.description(run.outcome)
-    svg = drawn(lay_out(run, test.mounts), f"{test.question} In mode {result['mode']}: {outcome}.")
+    svg = drawn(lay_out(run, test.mounts, mode), f"{test.question} In mode {mode}: {outcome}.")
     return result | {"outcome": outcome, "timeline": _tree(ElementTree.fromstring(svg))}
 
 

@@ -1,4 +1,4 @@
-// The Semantics page: one litmus test in two modes, with the timelines side by side.
+// The Semantics page: the comparison of three semantics, and one litmus test in two modes, with their timelines.
 
 import { get, post } from "../lib/api.js";
 import { field } from "../lib/dialogs.js";
@@ -10,21 +10,21 @@ import { badge, button, card, empty, errorBox, facts, heading, notice, sentence 
 const INTRODUCTION =
   "A litmus test shows when one mount sees the changes of another. It runs on real mounts of a temporary cluster on" +
   " the dashboard's machine, and does not touch your cluster.";
-const LEGEND =
-  "Time goes down, and is not to scale. Each mount has a line, and each step is a bar on it. A line to the servers and" +
-  " back is a round trip. A hollow bar polls until it sees the change; a dotted line is offline or has a slow link.";
+const TONES = { allowed: "good", forbidden: "bad", observed: "plain" };
+const FIRST_TEST = "already-open";
 
 export async function show(root, parameters, signal) {
   root.append(heading("Semantics"));
   const catalogue = await get("/api/semantics", {}, signal);
-  const modes = Object.keys(catalogue.modes).map((mode) => [mode, mode]);
+  const modes = Object.keys(catalogue.modes).map((mode) => [mode, titleOf(mode, catalogue)]);
   const tests = Object.entries(catalogue.tests).map(([key, test]) => [key, `${key}: ${test.question}`]);
-  const [buttons, problem, output] = [
+  const [lesson, buttons, problem, output] = [
+    h("div", { class: "stack", id: "lesson" }),
     h("div", { class: "actions" }),
     h("div"),
     h("div", { class: "stack", id: "run" }),
   ];
-  let [isFirst, isBusy] = [true, false];
+  let [isFirst, isBusy, shown] = [true, false, FIRST_TEST];
 
   async function send(path, body) {
     render(problem);
@@ -41,46 +41,106 @@ export async function show(root, parameters, signal) {
     const { test, left, right } = form.elements;
     if (isFirst && run.test) [test.value, left.value, right.value] = [run.test, ...run.modes];
     [isFirst, isBusy] = [false, ["running", "cancelling"].includes(run.state)];
-    const cancel = isBusy && button("Cancel", () => send("/api/semantics/cancel"));
-    render(buttons, h("button", { class: "button primary", "aria-disabled": String(isBusy) }, "Run"), cancel);
-    render(output, view(run, catalogue));
+    const cancel = () => isBusy && button("Cancel", () => send("/api/semantics/cancel"));
+    const disabled = { "aria-disabled": String(isBusy) };
+    const measure = button("Measure", () => isBusy || send("/api/semantics/compare"), "primary", disabled);
+    const actions = h("div", { class: "actions" }, measure, !run.test && cancel());
+    const choose = (name) => {
+      shown = name;
+      update(run);
+      lesson.querySelector(".question").scrollIntoView({ block: "center" });
+    };
+    render(
+      lesson,
+      card(
+        null,
+        h("div", { class: "heading" }, h("h2", {}, catalogue.lesson.title), actions),
+        !run.test && progress(run),
+        comparison(catalogue.lesson, run.lesson, shown, choose),
+      ),
+      run.lesson && timelines(shown, Object.keys(catalogue.lesson.semantics), run.lesson[shown], catalogue),
+    );
+    render(buttons, h("button", { class: "button primary", ...disabled }, "Run"), run.test && cancel());
+    render(output, run.test && progress(run), run.results && timelines(run.test, run.modes, run.results, catalogue));
   }
 
   const form = h(
     "form",
     { class: "choice", onsubmit },
-    field("test", "Test", { choices: tests }),
+    field("test", "Test", { choices: tests, value: FIRST_TEST }),
     field("left", "First mode", { choices: modes, value: "strict" }),
-    field("right", "Second mode", { choices: modes, value: "nfs" }),
+    field("right", "Second mode", { choices: modes, value: "afs" }),
     buttons,
   );
-  const choice = card(null, h("div", { class: "stack" }, h("p", { class: "faint" }, INTRODUCTION), form, problem));
-  root.append(choice, liveBox("litmus", signal, output, update));
+  const choice = h("div", { class: "stack" }, h("p", { class: "faint" }, INTRODUCTION), form, problem);
+  const content = h("div", { class: "stack" }, lesson, card("Any test in two modes", choice), output);
+  root.append(liveBox("litmus", signal, content, update));
 }
 
-function view(run, catalogue) {
-  if (run.state === "idle") return empty("Choose a test and two modes, and press Run.");
+const titleOf = (mode, { lesson }) => (mode in lesson.semantics ? `${lesson.semantics[mode]} (${mode})` : mode);
+
+const verdictOf = ({ verdict }) => badge(TONES[verdict] ?? "warn", verdict);
+
+function progress(run) {
   if (run.state === "failed") return errorBox(run);
-  if (run.state !== "done")
-    return h("div", { role: "status" }, notice("info", [h("progress"), " ", sentence(run.message)]));
-  const { question, setup, source } = catalogue.tests[run.test];
+  if (["idle", "done"].includes(run.state)) return null;
+  return h("div", { role: "status" }, notice("info", [h("progress"), " ", sentence(run.message)]));
+}
+
+/** The table of the lesson: the `measured` outcomes, or else the allowed ones. */
+function comparison({ semantics, rules, topics, differs }, measured, shown, choose) {
+  const modes = Object.keys(semantics);
+  const head = (mode) =>
+    h("th", { scope: "col" }, semantics[mode], " ", h("code", {}, mode), h("small", {}, rules[mode]));
+  const link = ({ test, situation }) =>
+    h("button", { "aria-pressed": String(test === shown), onclick: () => choose(test) }, situation);
+  const row = (topic) =>
+    h(
+      "tr",
+      {},
+      h("th", { scope: "row" }, measured ? link(topic) : topic.situation, h("small", {}, topic.why)),
+      modes.map((mode) => h("td", {}, cell(topic, mode, measured?.[topic.test][mode]))),
+    );
+  const note = measured
+    ? "These outcomes were measured. Choose an experiment to see its messages."
+    : "These outcomes are allowed. Measure runs the experiments on a temporary cluster.";
   return [
-    h("div", { role: "status" }, h("h2", {}, question), h("p", {}, setup), h("small", {}, source)),
+    h(
+      "table",
+      { class: "comparison" },
+      h("thead", {}, h("tr", {}, h("th", { scope: "col" }, "Experiment"), modes.map(head))),
+      h("tbody", {}, topics.map(row)),
+    ),
+    h("small", {}, h("mark", {}, "*"), ` ${differs}. ${note}`),
+  ];
+}
+
+function cell(topic, mode, result) {
+  const { differs, text = Object.keys(result.observed).join(" or ") } = result ?? topic.allowed[mode];
+  if (result && !["allowed", "observed"].includes(result.verdict)) return verdictOf(result);
+  if (!topic.is_cost) return differs ? h("mark", {}, `${text}\u00a0*`) : text;
+  if (!result) return h("small", {}, "not measured");
+  return [h("strong", {}, number(result.round_trips)), result.round_trips === 1 ? " request" : " requests"];
+}
+
+function timelines(test, modes, results, catalogue) {
+  const { question, setup, source } = catalogue.tests[test];
+  return [
+    h("div", { class: "question", role: "status" }, h("h2", {}, question), h("p", {}, setup), h("small", {}, source)),
     h(
       "div",
       { class: "grid" },
-      run.modes.map((mode) => figure(mode, catalogue.modes[mode], run.results[mode])),
+      modes.map((mode) => figure(titleOf(mode, catalogue), catalogue.modes[mode], results[mode])),
     ),
-    h("small", {}, LEGEND),
+    h("small", {}, catalogue.legend),
   ];
 }
 
 const drawing = (node) => (Array.isArray(node) ? svg(node[0], node[1], node.slice(2).map(drawing)) : node);
 
-function figure(mode, meaning, result) {
-  const verdict = result && (result.forbidden.length ? badge("bad", "forbidden") : badge("good", "allowed"));
+function figure(title, meaning, result) {
   const top = [
-    h("div", { class: "heading" }, h("h2", { class: "mono" }, mode), verdict),
+    h("div", { class: "heading" }, h("h2", {}, title), result && verdictOf(result)),
     h("p", { class: "faint" }, meaning),
   ];
   if (!result)
@@ -92,7 +152,7 @@ function figure(mode, meaning, result) {
         .map(([outcome, times]) => `${outcome} ×${times}`)
         .join(", "),
     ],
-    ["Allowed", result.allowed.join(" or ")],
+    result.allowed.length && ["Allowed", result.allowed.join(" or ")],
     result.stale_us !== null && ["Stale for", `${result.became_fresh ? "" : "> "}${number(result.stale_us / 1000)} ms`],
     result.round_trips !== null && ["Round trips", number(result.round_trips)],
   ];
@@ -107,7 +167,8 @@ function figure(mode, meaning, result) {
       outcome,
       facts(pairs),
       timeline,
-      h("small", {}, sentence(`“${result.because}”`)),
+      result.messages === null && h("p", {}, "The messages of these mounts were not recorded."),
+      result.because && h("small", {}, sentence(`“${result.because}”`)),
     ),
   );
 }
