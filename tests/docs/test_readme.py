@@ -141,9 +141,11 @@ def test_the_readme(who, request):
     suggested = commands_in(output_of("make mount").split("Try next:")[1])
     assert suggested == [command for command in outputs if command in suggested]
     assert "README.md" in output_of("cp ")
-    tested = re.findall(r"^\d+/\d+ (\w+), ([\w-]+): ", output_of("tidefs semantics"), re.M)
+    assert re.search("sequential +close-to-open +session", outputs["tidefs semantics"])
+    complete = output_of("tidefs semantics ./tide")
+    tested = re.findall(r"^\d+/\d+ (\w+), ([\w-]+): ", complete, re.M)
     assert {*tested} == {(mode, name) for name, one in CATALOGUE.items() for mode in one.guarantees}
-    assert output_of("tidefs semantics").endswith("test files ...\n"), "the clean-up is complete"
+    assert complete.endswith("test files ...\n"), "the clean-up is complete"
     assert "fault: " in output_of("tidefs stress")
     for report in ("modes.html", "stress.html"):
         assert "<svg" in (reader.clone / report).read_text()
