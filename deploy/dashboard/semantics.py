@@ -14,7 +14,7 @@ from starlette.routing import Route
 from ..admin.library_errors import library_errors
 from ..fstest.semantics.as_json import run_of
 from ..fstest.semantics.catalogue import BUILT_IN
-from ..fstest.semantics.comparison import DIFFERS, RULES, TITLE
+from ..fstest.semantics.comparison import DIFFERS, RULES, SETTING, TITLE
 from ..fstest.semantics.formatting import expected
 from ..fstest.semantics.guarantees import MEANING, STRICT
 from ..fstest.semantics.lesson import COST, SEMANTICS, TOPICS, Topic
@@ -58,6 +58,7 @@ async def _catalogue(request: Request) -> dict[str, Any]:
     lesson = {
         "title": TITLE,
         "semantics": SEMANTICS,
+        "setting": SETTING,
         "rules": RULES,
         "differs": DIFFERS,
         "topics": [*map(_topic, (*TOPICS, COST))],

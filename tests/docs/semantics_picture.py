@@ -13,6 +13,7 @@ from tidefs.tests.tidy.packages import ROOT
 
 EXCERPT = """
 header p, section:not(#already-open), section > :is(p, span), figcaption p + p { display: none }
+svg .faint { display: none } /* the times depend on the machine */
 body { padding-block: 1.2rem }
 section { margin-top: 0; border: 0 }
 """

@@ -7,6 +7,7 @@ from .guarantees import AFS, NFS, STRICT
 from .model import Result
 
 TITLE = "Sequential, close-to-open and session semantics"
+SETTING = 'Machines A and B share a file x. It contains "old", and A writes "new".'
 RULES = {
     STRICT: "Every read sees the latest write. The servers recall leases first.",
     NFS: "An open sees what was closed before. Caches expire by timeout.",
@@ -18,8 +19,8 @@ DIFFERS = "differs from sequential semantics"
 
 def differs(result: Result, results: Iterable[Result]) -> bool:
     """Whether a result has an outcome that mode ``strict`` neither allows nor has shown. Chance
-    alone therefore never marks a race that has a guarantee."""
-    guarantee = result.test.guarantees.get(STRICT)
+    alone therefore never marks a built-in race. A user's expectation does not count."""
+    guarantee = None if result.test.is_own else result.test.guarantees.get(STRICT)
     sequential = set(guarantee.allowed if guarantee else ())
     for other in results:
         if (other.test.name, other.mode) == (result.test.name, STRICT):

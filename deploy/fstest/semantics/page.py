@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from ..pages.document import BAD, GOOD, document, section, sign
 from ..pages.tables import as_html
-from .comparison import DIFFERS, RULES, TITLE, differs
+from .comparison import DIFFERS, RULES, SETTING, TITLE, differs
 from .formatting import (
     ALLOWED,
     FORBIDDEN,
@@ -45,12 +45,13 @@ _GLOSSARY = {
     " run on this one.",
     "mode": "the consistency mode: the rules for what a mount may cache, and when it sends its"
     " changes to the servers.",
-    "round trip": "a request to the servers and its reply.",
+    "round trip": "a request to the servers and its reply. The number is the median of all runs,"
+    " without polls, and without what a mount sends after its last step.",
     "lease": "the right of a mount to use its cached copy until the servers recall it. A write"
     " lease also lets it cache changes. A has created the files, so it may begin with leases.",
     "callback": "the name for a lease in modes afs and coda. After a callback break, the next open"
     " fetches the file again; files that are open keep their version.",
-    "Lookup, ReadDirectory, GetAttributes, GetContent": "requests that read names, attributes and"
+    "Lookup, ReadDirectory, ReadTree, GetAttributes, GetContent": "read names, attributes and"
     " the data of small files.",
     "Open": "tells the servers that a file is open. A mount with a lease defers this request until"
     " the recall.",
@@ -168,10 +169,9 @@ def _anchor(name: str) -> str:
 
 
 def _table(kind: str, heads: Sequence[str], rows: Iterable[str]) -> str:
-    heading = "".join(f'<th scope="col">{head}</th>' for head in ("Experiment", *heads))
-    return (
-        f'<div class="cells {kind}" style="--columns: {len(heads)}">{as_html(heading, rows)}</div>'
-    )
+    heading = "".join(f'<th scope="col">{head}</th>' for head in heads)
+    table = as_html(heading, rows)
+    return f'<div class="cells {kind}" style="--columns: {len(heads) - 1}">{table}</div>'
 
 
 def _comparison(lesson: Mapping[Topic, _Row], modes: Sequence[str]) -> Iterator[str]:
@@ -180,7 +180,8 @@ def _comparison(lesson: Mapping[Topic, _Row], modes: Sequence[str]) -> Iterator[
         f"</th>{''.join(_brief_cell(topic, row[mode], row) for mode in modes)}"
         for topic, row in lesson.items()
     ]
-    yield _table("comparison", [f"{_mode(one)}<small>{RULES[one]}</small>" for one in modes], rows)
+    heads = (f"{_mode(one)}<small>{RULES[one]}</small>" for one in modes)
+    yield _table("comparison", [f"Experiment<small>{SETTING}</small>", *heads], rows)
     yield f"<p><small><mark>*</mark> {DIFFERS}. Each experiment links to its diagrams.</small></p>"
     if COST not in lesson:
         yield "<p>Without SOURCE, <code>tidefs semantics</code> also measures the cost.</p>"
@@ -216,7 +217,7 @@ def _overview(rows: Iterable[_Row], modes: Sequence[str]) -> Iterator[str]:
         )
         name = f"{_link(test.name, test.name)}<small>{escaped(test.question)}</small>"
         lines.append(f'<th scope="row">{name}</th>{"".join(cells)}')
-    yield _table("overview", [*map(_mode, modes)], lines)
+    yield _table("overview", ["Experiment", *map(_mode, modes)], lines)
     yield f"<p><small><mark>*</mark> {DIFFERS}.</small></p>"
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
 from ..pages.tables import aligned, folded
-from .comparison import differs
+from .comparison import SETTING, differs
 from .fit import fit_of
 from .formatting import expected, number_of, observed, staleness
 from .guarantees import NFS, STRICT
@@ -30,7 +30,7 @@ def lesson(results: Sequence[Result]) -> Iterator[str]:
         costs = [f"{number_of(result.trips)} requests" for result in row]
         rows.append([topic.situation, *(costs if topic is COST else _outcomes(row))])
     lines = [line.rstrip() for line in aligned(rows, _GAP)]
-    yield 'Machines A and B share a file x. It contains "old", and A writes "new".'
+    yield SETTING
     yield ""
     yield from lines[:2]
     for topic, line in zip(topics, lines[2:], strict=True):

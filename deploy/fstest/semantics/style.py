@@ -24,15 +24,16 @@ mark { padding: .1rem .35rem; border-radius: 4px; color: inherit; font-weight: 6
 .modes h3 { border-bottom: 1px solid var(--rule); padding-bottom: .2rem }
 .diagram { overflow-x: auto }
 .diagram svg { min-width: calc(var(--width) * .75) }
-@media screen and (max-width: 50rem) {
+@media (max-width: 50rem) {
   body { padding: 1.2rem .8rem }
   h1 { font-size: 1.45rem }
   .cells :is(table, thead, tbody) { display: block }
   .cells tr { display: grid; grid-template-columns: repeat(var(--columns), minmax(0, 1fr)) }
   .cells :is(th, td) { padding-right: .3rem }
-  .cells thead th:first-child { display: none }
+  .overview thead th:first-child { display: none }
+  .comparison thead { position: static }
   .cells thead code { display: block }
-  .cells tbody th { grid-column: 1 / -1; border: 0; padding-bottom: 0 }
+  .cells table tr th:first-child { grid-column: 1 / -1; width: auto; border: 0; padding-bottom: 0 }
   .comparison table { font-size: .9rem }
   .comparison thead small, .overview :is(td, td small) { font-size: .75rem }
   .overview thead th { font-size: .72rem; font-weight: 400 }

@@ -206,7 +206,10 @@ def test_the_page_begins_with_the_comparison():
 
 
 def test_a_namesake_of_a_built_in_experiment_is_marked_but_not_explained():
-    _, row = first_table(side_by_side(OPEN._replace(question="Mine?", is_own=True, guarantees={})))
+    mistaken = {"strict": Guarantee(frozenset({"old"}), "")}
+    _, row = first_table(
+        side_by_side(OPEN._replace(question="Mine?", is_own=True, guarantees=mistaken))
+    )
     assert row[0] == "already-openMine?"
     assert ["*" in cell for cell in row[1:]] == [False, False, True]
 

@@ -48,7 +48,7 @@ def test_the_page_begins_with_the_comparison_and_measures_it(running, scratch, v
     page = visit(running, "semantics")
     table = page.locator("main .card").first.locator("table")
     expect(table.locator("thead th")).to_contain_text(["sequential", "close-to-open", "session"])
-    halves, cost = (table.locator("tr", has_text=text) for text in ("a half each", "Cost"))
+    halves, cost = (table.locator("tr", has_text=text) for text in ("half", "Cost"))
     expect(halves.locator("td").last).to_have_text("only A's *")
     expect(cost.locator("td")).to_have_text(["not measured"] * 3)
 

@@ -88,7 +88,7 @@ function progress(run) {
 }
 
 /** The table of the lesson: the `measured` outcomes, or else the allowed ones. */
-function comparison({ semantics, rules, topics, differs }, measured, shown, choose) {
+function comparison({ setting, semantics, rules, topics, differs }, measured, shown, choose) {
   const modes = Object.keys(semantics);
   const head = (mode) =>
     h("th", { scope: "col" }, semantics[mode], " ", h("code", {}, mode), h("small", {}, rules[mode]));
@@ -108,7 +108,7 @@ function comparison({ semantics, rules, topics, differs }, measured, shown, choo
     h(
       "table",
       { class: "comparison" },
-      h("thead", {}, h("tr", {}, h("th", { scope: "col" }, "Experiment"), modes.map(head))),
+      h("thead", {}, h("tr", {}, h("th", { scope: "col" }, "Experiment", h("small", {}, setting)), modes.map(head))),
       h("tbody", {}, topics.map(row)),
     ),
     h("small", {}, h("mark", {}, "*"), ` ${differs}. ${note}`),
