@@ -1,6 +1,7 @@
 """Runs a program whose processes all end with the block that started it, or with its caller."""
 
 import os
+import re
 import signal
 import subprocess
 import threading
@@ -12,6 +13,8 @@ from typing import Any
 TAIL_BYTES = 8_192
 TERMINATE_S = 5
 DRAIN_S = 1
+LINES_SHOWN = 12
+LINE_CHARACTERS_MAX = 200
 _GUARD = ("/bin/sh", "-c", "trap '' TERM; read line; kill -KILL 0")
 """The leader of the group. It kills the group when its input ends, as when the caller is killed."""
 _IN_DIRECTORY = ("sh", "-c", 'cd "$0" && exec "$@"')
@@ -36,10 +39,12 @@ class ProcessGroup:
 
 
 class Program:
-    """A running program. ``output``: the end of its standard output and standard error."""
+    """A running program. ``output``: the end of its standard output and standard error. Nothing
+    after the first match of ``decisive`` is retained, so that further output cannot displace it."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]", group: int) -> None:
+    def __init__(self, process: "subprocess.Popen[bytes]", group: int, decisive: str = "") -> None:
         self.output = b""
+        self._decisive = decisive.encode()
         self._process = process
         self._group = group
         self._ended = threading.Event()
@@ -51,7 +56,13 @@ class Program:
         assert self._process.stdout is not None
         with self._process.stdout as stream:
             while data := os.read(stream.fileno(), 1 << 16):
-                self.output = (self.output + data)[-TAIL_BYTES:]
+                output = self.output + data
+                if self._decisive and (found := re.search(self._decisive, output)):
+                    self.output = output[: found.end()][-TAIL_BYTES:] + b"[the rest is omitted]"
+                    break
+                self.output = output[-TAIL_BYTES:]
+            while os.read(stream.fileno(), 1 << 16):
+                pass
 
     def _reap(self) -> None:
         self._process.wait()
@@ -75,7 +86,7 @@ class Program:
 
 @contextmanager
 def running(
-    line: Sequence[str], directory: Path, variables: Mapping[str, str]
+    line: Sequence[str], directory: Path, variables: Mapping[str, str], decisive: str = ""
 ) -> Iterator[Program]:
     """Start the program in ``directory``, without input, and with additional ``variables``."""
     with closing(ProcessGroup()) as group:
@@ -85,8 +96,20 @@ def running(
             stderr=subprocess.STDOUT,
             env={**os.environ, **variables},
         )
-        program = Program(process, group.id)
+        program = Program(process, group.id, decisive)
         try:
             yield program
         finally:
             program.end()
+
+
+def ending(status: int) -> str:
+    """Describe an exit code, which is negative after a signal."""
+    return f"exit code {status}" if status >= 0 else f"killed by signal {-status}"
+
+
+def with_output(sentences: str, output: str) -> str:
+    """Append the last lines of a program's output to sentences about the program."""
+    lines = [line[:LINE_CHARACTERS_MAX] for line in output.strip().splitlines()[-LINES_SHOWN:]]
+    heading = "Its output ends with:" if lines else "It printed nothing."
+    return "\n".join([f"{sentences} {heading}", *lines])

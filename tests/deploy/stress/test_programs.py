@@ -1,6 +1,7 @@
 """The workloads that run programs, on a local directory."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -8,10 +9,16 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.fstest.stress.model import CannotContinueError, Fault, ViolationError
+from tidefs.deploy.fstest.stress.model import CannotContinueError, Fault, Verdict, ViolationError
+from tidefs.deploy.fstest.stress.outcome import Outcome
+from tidefs.deploy.fstest.stress.report import text as text_report
+from tidefs.deploy.fstest.stress.report.as_json import as_json
+from tidefs.deploy.fstest.stress.report.page import page
 from tidefs.deploy.fstest.stress.workloads import programs
-from tidefs.deploy.fstest.stress.workloads.programs import Fio, StressNg, anchored
+from tidefs.deploy.fstest.stress.workloads.commands import anchored
+from tidefs.deploy.fstest.stress.workloads.programs import Fio, StressNg
 from tidefs.tests.deploy.stress.local_round import local_round
+from tidefs.tests.deploy.stress.outcomes import PLAN
 from tidefs.tests.waiting import wait_until
 
 
@@ -107,10 +114,72 @@ def test_only_a_fault_that_can_cause_errors_excuses_a_failure(tmp_path, effects,
         round_.fault(**effects)
         if is_excused:
             round_.run(1)
-            assert [*round_.check().values()] == [0]
+            assert round_.excuses() == {"failed-program"}
         else:
             with pytest.raises(ViolationError):
                 round_.run(1)
+
+
+@pytest.mark.parametrize("excused_runs", [0, 2])
+def test_a_program_that_stays_broken_fails_its_last_run(tmp_path, excused_runs):
+    with commands(tmp_path, "true", f"! cat {tmp_path}/damage") as round_:
+        round_.run(2)
+        round_.fault(loses_power=True)
+        (tmp_path / "damage").write_text("DAMAGED")
+        round_.run(excused_runs)
+        with pytest.raises(ViolationError, match=r"the last run.*\nDAMAGED"):
+            round_.check()
+
+
+def test_a_program_that_recovers_passes_and_its_first_output_is_shown(tmp_path):
+    outcome = Outcome(PLAN, {}, 0, 0)
+    with commands(tmp_path, f"! cat {tmp_path}/damage") as round_:
+        round_.fault(loses_power=True)
+        for text in "<FIRST>", "SECOND":
+            (tmp_path / "damage").write_text(text)
+            round_.run(1)
+        (tmp_path / "damage").unlink()
+        assert [*round_.check().values()] == [2]
+    outcome.add_excuses(round_.workers[0].ledger.usages())
+    assert "  <FIRST>" in text_report.lines(outcome)
+    assert "<pre>&lt;FIRST&gt;</pre>" in page(outcome)
+    (output,) = as_json(outcome)["excuses"][0]["outputs"]
+    assert output.endswith("\n<FIRST>")
+
+
+def test_a_last_run_that_hangs_does_not_pass(tmp_path, monkeypatch):
+    monkeypatch.setattr(programs, "LAST_S", 0)
+    with commands(tmp_path, f". {tmp_path}/script") as round_:
+        round_.fault(loses_power=True)
+        for script in "true", "false":
+            (tmp_path / "script").write_text(script)
+            round_.run(1)
+        (tmp_path / "script").write_text("sleep 1000")
+        for worker in round_.workers:
+            worker.stopping.set()
+        assert [check.verdict for check in round_.workload.check()] == [Verdict.UNKNOWN]
+
+
+@pytest.mark.parametrize(
+    ("line", "is_mismatch"),
+    [
+        ("READ BAD DATA: offset = 0x1f, size = 0x20, fname = file", True),
+        ("Mapped Read: non-zero data past EOF (0x1f) page offset 0x20 is 0x0001", True),
+        ("Size error: expected 0x20 stat 0x0 seek 0x0", True),
+        ("Size error: expected 0x20 stat 0x20 seek 0xffffffffffffffff", False),
+        ("dowrite: write: Input/output error", False),
+    ],
+)
+def test_no_fault_excuses_a_mismatch_of_fsx(tmp_path, line, is_mismatch):
+    (tmp_path / "output").write_text(f"{line}\n")
+    with commands(tmp_path, f"cat {tmp_path}/output; seq 100000; false") as round_:
+        round_.fault(loses_power=True)
+        if is_mismatch:
+            with pytest.raises(ViolationError, match=re.escape(line)):
+                round_.run(1)
+        else:
+            round_.run(1)
+            assert round_.excuses() == {"failed-program"}
 
 
 def test_an_old_fault_excuses_nothing(tmp_path, monkeypatch):

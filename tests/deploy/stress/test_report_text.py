@@ -176,6 +176,7 @@ def test_all_reports_show_the_excuses_of_all_rounds():
             "source": "index.md#part",
             "bug": True,
             "count": 4,
+            "outputs": [],
             "first": {"file": "file-1", "mount": "mount-1", "began_s": 1, "ended_s": 2},
         }
     ]

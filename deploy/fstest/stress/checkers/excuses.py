@@ -32,33 +32,37 @@ class Scope(Struct, frozen=True):
 
 
 class Usage(Struct, frozen=True):
-    """How often an excuse was used, and where it was used first."""
+    """How often an excuse was used, and where it was used first. ``outputs``: by program, the
+    description of its first excused run."""
 
     excuse: Excuse
     count: int
     first: Scope
+    outputs: dict[str, str] = {}
 
 
 class ExcuseLedger:
     """The uses of excuses in one round or one simulation. Threads can share a ledger."""
 
     def __init__(self) -> None:
-        self._uses: dict[tuple[Excuse, Scope], None] = {}
+        self._uses: dict[tuple[Excuse, Scope], dict[str, str]] = {}
 
-    def use(self, excuse: Excuse, scope: Scope) -> None:
+    def use(self, excuse: Excuse, scope: Scope, outputs: dict[str, str] | None = None) -> None:
         """Record a use. A check that is repeated for the same scope counts once."""
-        self._uses[excuse, scope] = None
+        self._uses[excuse, scope] = outputs or {}
 
     def usages(self) -> list[Usage]:
         """The excuses that were used, by name."""
-        return summed(Usage(excuse, 1, scope) for excuse, scope in [*self._uses])
+        uses = self._uses.copy().items()
+        return summed(Usage(excuse, 1, scope, outputs) for (excuse, scope), outputs in uses)
 
 
 def summed(usages: Iterable[Usage]) -> list[Usage]:
     """One usage for each excuse, by name."""
     totals: dict[str, Usage] = {}
     for usage in usages:
-        known = totals.get(usage.excuse.name)
-        total = usage if known is None else replace(known, count=known.count + usage.count)
-        totals[usage.excuse.name] = total
+        known = totals.get(usage.excuse.name) or replace(usage, count=0)
+        totals[usage.excuse.name] = replace(
+            known, count=known.count + usage.count, outputs=usage.outputs | known.outputs
+        )
     return [totals[name] for name in sorted(totals)]

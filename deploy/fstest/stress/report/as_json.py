@@ -95,6 +95,7 @@ def _usage(outcome: Outcome, usage: Usage) -> dict[str, Any]:
         "source": excuse.source,
         "bug": bool(excuse.bug_test),
         "count": usage.count,
+        "outputs": sorted(usage.outputs.values()),
         "first": {"file": first.file, "mount": first.mount}
         | _period(outcome, first.began_s, first.ended_s),
     }

@@ -136,10 +136,7 @@ def _finding(outcome: Outcome, check: Check) -> Iterator[str]:
     yield f'<section class="finding {verdict.value}"><span class="name">{verdict_sign(verdict)}'
     yield f"<b>{verdict.value}</b> \N{MIDDLE DOT} {as_text(check.subject)}</span>"
     yield f"<h2>{as_text(check.guarantee)}</h2>"
-    detail = check.detail.splitlines()
-    yield from _paragraphs(detail[:1])
-    if output := "\n".join(map(as_text, detail[1:])):
-        yield f"<pre>{output}</pre>"
+    yield from _sentence_and_output(check.detail)
     if check.steps:
         faults = summary.faults_around(outcome, check.steps)
         yield from timeline(check.steps, faults)
@@ -155,9 +152,18 @@ def _finding(outcome: Outcome, check: Check) -> Iterator[str]:
     yield "</section>"
 
 
+def _sentence_and_output(text: str) -> Iterator[str]:
+    lines = text.splitlines()
+    yield from _paragraphs(lines[:1])
+    if output := "\n".join(map(as_text, lines[1:])):
+        yield f"<pre>{output}</pre>"
+
+
 def _excuses(outcome: Outcome) -> Iterator[str]:
     yield html_table(summary.excuse_table(outcome))
     yield from _paragraphs(summary.excuse_sentences(outcome))
+    for text in summary.excused_outputs(outcome):
+        yield from _sentence_and_output(text)
 
 
 def _over_time(outcome: Outcome) -> Iterator[str]:

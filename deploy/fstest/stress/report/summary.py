@@ -186,6 +186,12 @@ def excuse_sentences(outcome: Outcome) -> list[str]:
     return sentences or ["No excuse was counted."]
 
 
+def excused_outputs(outcome: Outcome) -> list[str]:
+    """The first excused run of each program: a sentence, and then the lines of its output."""
+    outputs = (text for usage in outcome.excuses for text in usage.outputs.values())
+    return [f"First excused run: {text}" for text in sorted(outputs)]
+
+
 def events_heading(check: Check) -> str:
     """The line above the events of a violation."""
     return f"Recorded events of {', '.join(check.paths)}:" if check.paths else "Recorded events:"

@@ -24,6 +24,7 @@ def lines(outcome: Outcome) -> list[str]:
         _aligned(summary.workload_table(outcome)),
         _wrapped(summary.fault_sentences(outcome) + summary.omission_sentences(outcome)),
         _aligned(summary.excuse_table(outcome)) + _wrapped(summary.excuse_sentences(outcome)),
+        *map(_excused_run, summary.excused_outputs(outcome)),
         *(_finding(outcome, check) for check in summary.findings(outcome)),
         [
             *_wrapped([summary.as_if_note(outcome)]),
@@ -47,6 +48,11 @@ def _aligned(content: summary.Table) -> list[str]:
     cells = ([*map(on_one_line, row)] for row in (content.heading, *content.rows))
     rows = [line for row in cells for line in folded(row, repeat(CELL_WIDTH), at_hyphens=False)]
     return [line.rstrip() for line in aligned(rows, "  ", right=content.numeric)]
+
+
+def _excused_run(text: str) -> list[str]:
+    sentence, *output = text.splitlines()
+    return _wrapped([sentence]) + [INDENT + on_one_line(line) for line in output]
 
 
 def _finding(outcome: Outcome, check: Check) -> list[str]:

@@ -52,7 +52,7 @@ WORKLOADS = {
         "the file system stressors of stress-ng, if installed", "programs:StressNg", "stress-ng"
     ),
 }
-_OF_RUN = Entry("the commands of --run", "programs:Commands")
+_OF_RUN = Entry("the commands of --run", "commands:Commands")
 
 
 def obstacle(name: str, plan: Plan) -> str:

@@ -1,20 +1,23 @@
-"""Workloads that run other programs: the commands of ``--run``, fio and stress-ng."""
+"""Runs other programs under faults, and the workloads of fio and stress-ng."""
 
 import errno
 import os
 import re
 import tempfile
+import threading
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
-from ...testbed.process_group import running
+from ...testbed.process_group import ending, running, with_output
+from ...testbed.time_source import now_s
 from ..checkers import excused
-from ..checkers.exposure import AFTERMATH_S
+from ..checkers.exposure import AFTERMATH_S, RECOVERY_S
 from ..model import (
     CannotContinueError,
     Check,
@@ -32,8 +35,18 @@ from .file_calls import remove_tree, sync_directory
 
 FINISH_S = 30
 """The time that a running program gets after the end of the load."""
-LINES_SHOWN = 12
-LINE_CHARACTERS_MAX = 200
+LAST_S = 120
+"""The time for a run that has no excuse. A workload counts as stuck after ``rounds.STUCK_S``."""
+NO_RUN = (
+    f"no run has completed: faults interrupted each one, or it was terminated {FINISH_S} s"
+    " after the end of the load; give a longer --duration, or fewer faults and workloads"
+)
+NO_LAST_RUN = (
+    f"a run has failed, and the last run after the repair did not finish in {LAST_S} s: check"
+    " whether the program hangs, or give it less work"
+)
+LAST_RUN = "This was the last run, after all faults had been repaired. "
+WRONG_DATA = "No fault excuses wrong data."
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 """The exit codes of the shell (POSIX, Shell Command Language, 2.8.2)."""
 
@@ -53,6 +66,14 @@ class Job(NamedTuple):
     """Whether the output reports a failure that no fault excuses."""
     advice: Callable[[int], str] = lambda status: ""
     """Sentences on the probable cause of a failure, if no run has succeeded."""
+    decisive: str = ""
+    """See ``Program``."""
+
+
+class _Run(NamedTuple):
+    number: int
+    began_s: float
+    has_failed: bool
 
 
 class JobRunner:
@@ -69,6 +90,8 @@ class JobRunner:
         self._numbers = {worker: count() for worker in workers}
         self._leftovers: dict[Worker, list[Path]] = {worker: [] for worker in workers}
         self._passed: dict[Worker, Counter[str]] = {worker: Counter() for worker in workers}
+        self._latest: dict[Worker, dict[str, _Run]] = {worker: {} for worker in workers}
+        """The latest complete run for each guarantee."""
 
     def passed(self, guarantee: str) -> int:
         """The number of successful runs in this round."""
@@ -85,51 +108,64 @@ class JobRunner:
         """Run the worker's next job."""
         self.remove_leftovers(worker)
         number = next(self._numbers[worker])
+        self._run(worker, number, self._new_directory(worker, number))
+
+    def _new_directory(self, worker: Worker, number: int) -> Path:
         directory = worker.directory / worker.mount.name / f"run-{number + 1}"
         self._leftovers[worker].append(directory)
         with worker.operation(f"mkdir {directory.name}", counted=False):
             directory.mkdir()
-        self._run(worker, self._job_of(worker, number), directory)
+        return directory
 
     def check(self, guarantees: Iterable[str]) -> list[Check]:
-        """Count the successful runs, and remove the last directories."""
-        for worker in self._workers:  # a fault may have interrupted the last removal
-            self.remove_leftovers(worker)
-        detail = (
-            f"no run has completed: faults interrupted each one, or it was terminated {FINISH_S} s"
-            " after the end of the load; give a longer --duration, or fewer faults and workloads"
-        )
+        """Make the last runs, count the successful runs, and remove the last directories."""
+        with ThreadPoolExecutor(len(self._workers)) as pool:
+            unknown = {one for found in pool.map(self._run_last, self._workers) for one in found}
         name = self._workers[0].directory.name
         return [
-            Check(name, guarantee, Verdict.PASSED, self.passed(guarantee), if_unchecked=detail)
+            Check(name, guarantee, Verdict.UNKNOWN, self.passed(guarantee), NO_LAST_RUN)
+            if guarantee in unknown
+            else Check(name, guarantee, Verdict.PASSED, self.passed(guarantee), if_unchecked=NO_RUN)
             for guarantee in guarantees
         ]
 
-    def _run(self, worker: Worker, job: Job, directory: Path) -> None:
-        output = ""
+    def _run_last(self, worker: Worker) -> list[str]:
+        """Repeat each job without excuses, unless its latest run has succeeded after the faults.
+        Returns the guarantees whose latest complete run is still a failure."""
+        for run in [*self._latest[worker].values()]:
+            faults = worker.log.since(run.began_s)
+            if run.has_failed or any(can_cause_errors(one, worker.mount) for one in faults):
+                wait_for_recovery(worker)
+                directory = self._new_directory(worker, next(self._numbers[worker]))
+                self._run(worker, run.number, directory, is_last=True)
+        self.remove_leftovers(worker)
+        return [guarantee for guarantee, run in self._latest[worker].items() if run.has_failed]
+
+    def _run(self, worker: Worker, number: int, directory: Path, *, is_last: bool = False) -> None:
+        job, output = self._job_of(worker, number), ""
         try:
             with worker.operation(f"run {job.title}") as step:
-                status, output = self._execute(worker, job, directory)
+                status, output = execute(worker, job, directory, LAST_S if is_last else FINISH_S)
                 step.result = _ending(status)
+                if job.is_corruption(output):
+                    raise violation(job, step, output, WRONG_DATA)
                 if status is None:
                     return
-                if job.has_failed(status, output):
-                    faults = worker.log.since(step.began_s - AFTERMATH_S)
-                    if causes := [one for one in faults if can_cause_errors(one, worker.mount)]:
-                        worker.presume(causes, Harm.LOSS, _violation(job, step, output, ""))
-                        scope = step.scope(directory.relative_to(worker.directory))
-                        worker.ledger.use(excused.FAILED_PROGRAM, scope)
-                        raise InterruptedByFaultError(step, restarted=False)
+                has_failed = job.has_failed(status, output)
+                self._latest[worker][job.guarantee] = _Run(number, step.began_s, has_failed)
+                if has_failed:
+                    if not is_last:
+                        _excuse(worker, step, directory, violation(job, step, output, ""))
                     advice = "" if self.passed(job.guarantee) else job.advice(status)
-                    failure = _violation(job, step, output, advice)
+                    failure = violation(job, step, output, LAST_RUN * is_last + advice)
                     if status in (NOT_FOUND, NOT_EXECUTABLE) and not self.passed(job.guarantee):
                         raise CannotContinueError(failure.detail)
-                    if job.runs_anywhere and not job.is_corruption(output):
+                    if job.runs_anywhere:
                         self._check_usable(worker, job)
                     raise failure
         except InterruptedByFaultError as error:
             if job.is_corruption(output):
-                raise _violation(job, error.step, output, "") from None
+                raise violation(job, error.step, output, WRONG_DATA) from None
             raise
         self._passed[worker][job.guarantee] += status == 0
 
@@ -138,22 +174,13 @@ class JobRunner:
         with tempfile.TemporaryDirectory(
             dir=self._scratch, ignore_cleanup_errors=True
         ) as directory:
-            status, output = self._execute(worker, job, Path(directory))
+            status, output = execute(worker, job, Path(directory), FINISH_S)
         if status is not None and job.has_failed(status, output):
             sentence = (
                 f"{job.title} also fails in the temporary directory ({_ending(status)}): repair its"
                 " installation, or choose other workloads with --workload."
             )
-            raise CannotContinueError(_with_output(sentence, output))
-
-    def _execute(self, worker: Worker, job: Job, directory: Path) -> tuple[int | None, str]:
-        """Return the exit code, or None if the program had to be terminated, and the output."""
-        with running(job.line, directory, job.variables) as program:
-            while (status := program.wait(POLL_S)) is None:
-                if worker.stopping.is_set():
-                    status = program.wait(FINISH_S)
-                    break
-        return status, program.output.decode(errors="replace")
+            raise CannotContinueError(with_output(sentence, output))
 
     def remove_leftovers(self, worker: Worker) -> None:
         """Remove the directories of earlier runs. A killed background process can still change
@@ -174,90 +201,45 @@ def can_cause_errors(fault: Fault, mount: Mount) -> bool:
     return is_affected or fault.fills_disk or fault.loses_power or mount.mode == "coda"
 
 
+def _excuse(worker: Worker, step: Step, directory: Path, failure: ViolationError) -> None:
+    """InterruptedByFaultError if a fault explains the failure of a run."""
+    faults = worker.log.since(step.began_s - AFTERMATH_S)
+    if causes := [one for one in faults if can_cause_errors(one, worker.mount)]:
+        worker.presume(causes, Harm.LOSS, failure)
+        scope = step.scope(directory.relative_to(worker.directory))
+        worker.ledger.use(excused.FAILED_PROGRAM, scope, {failure.guarantee: failure.detail})
+        raise InterruptedByFaultError(step, restarted=False)
+
+
+def wait_for_recovery(worker: Worker) -> None:
+    """Wait until all faults have been repaired, and can no longer make a call fail."""
+    while any(
+        fault.ended_s is None or fault.fills_disk or fault.harms(worker.mount.name, Harm.LOSS)
+        for fault in worker.log.since(now_s() - RECOVERY_S)
+    ):
+        threading.Event().wait(POLL_S)
+    worker.wait_until_mounted()
+
+
+def execute(worker: Worker, job: Job, directory: Path, finish_s: float) -> tuple[int | None, str]:
+    """Return the exit code and the output. The code is None if the program had to be terminated,
+    because it ran for ``finish_s`` after the end of the load."""
+    with running(job.line, directory, job.variables, job.decisive) as program:
+        while (status := program.wait(POLL_S)) is None:
+            if worker.stopping.is_set():
+                status = program.wait(finish_s)
+                break
+    return status, program.output.decode(errors="replace")
+
+
 def _ending(status: int | None) -> str:
-    if status is None:
-        return "terminated at the end of the round"
-    return f"exit code {status}" if status >= 0 else f"killed by signal {-status}"
+    return "terminated at the end of the round" if status is None else ending(status)
 
 
-def _violation(job: Job, step: Step, output: str, advice: str) -> ViolationError:
+def violation(job: Job, step: Step, output: str, advice: str) -> ViolationError:
+    """The error for a failed run."""
     sentences = f"{job.title} failed on {step.mount} ({step.result}). {advice}".rstrip()
-    return ViolationError(job.guarantee, _with_output(sentences, output), [step])
-
-
-def _with_output(sentences: str, output: str) -> str:
-    lines = [line[:LINE_CHARACTERS_MAX] for line in output.strip().splitlines()[-LINES_SHOWN:]]
-    heading = "Its output ends with:" if lines else "It printed nothing."
-    return "\n".join([f"{sentences} {heading}", *lines])
-
-
-ORIGIN = "TIDEFS_STRESS_ORIGIN"
-
-
-class Commands(Workload):
-    """The commands of ``--run``. Each mount runs them in turn, and starts with another one."""
-
-    STEPS_PER_S = 5
-
-    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
-        super().__init__(setting, workers)
-        self._runner = JobRunner(workers, self.job, setting.scratch)
-        self._guarantees = [*dict.fromkeys(map(_exits_with_0, setting.plan.commands))]
-
-    def prepare(self) -> None:
-        with self.workers[0].operation("mkdir shared", counted=False):
-            (self.workers[0].directory / "shared").mkdir()
-        self._runner.prepare()
-
-    def step(self, worker: Worker) -> None:
-        self._runner.run_next(worker)
-
-    def finish(self, worker: Worker) -> None:
-        self._runner.remove_leftovers(worker)
-
-    def needs_time(self) -> bool:
-        return not all(map(self._runner.passed, self._guarantees))
-
-    def check(self) -> list[Check]:
-        return self._runner.check(self._guarantees)
-
-    def job(self, worker: Worker, number: int) -> Job:
-        """See ``JobRunner``."""
-        plan = self.setting.plan
-        turn = self.setting.number - 1 + self.workers.index(worker) + number
-        command = plan.commands[turn % len(plan.commands)]
-        line = ["sh", "-c", anchored(command, plan.origin)]
-        variables = {
-            "TIDEFS_STRESS_SHARED": str(worker.directory / "shared"),
-            "TIDEFS_STRESS_MOUNT": worker.mount.point,
-            "TIDEFS_STRESS_SEED": str(worker.rng.randrange(1, 1 << 31)),
-            ORIGIN: self.setting.plan.origin,
-        }
-        return Job(_exits_with_0(command), f"`{command}`", line, variables, advice=_advice)
-
-
-def _advice(status: int) -> str:
-    cause = {
-        NOT_FOUND: "The mistake is in the command: the shell did not find a program.",
-        NOT_EXECUTABLE: "The mistake is in the command: a program is not executable.",
-    }.get(status, "No run has succeeded in this round, so check the command itself.")
-    return (
-        f"{cause} The command runs in an empty directory: write a path relative to your"
-        f' working directory as "${ORIGIN}"/PATH, within single quotes.'
-    )
-
-
-def _exits_with_0(command: str) -> str:
-    return f"`{command}` exits with 0"
-
-
-def anchored(command: str, origin: str) -> str:
-    """Make a command that begins with the relative path of a program in ``origin`` run that
-    program. The path could not be valid in the empty directory of a run."""
-    first = re.match(r"\s*([\w.][\w.+-]*/[\w./+-]+)(?=$|[\s;&|<>])", command)
-    if first and origin and os.path.isfile(os.path.join(origin, first[1])):
-        return f'"${ORIGIN}"/{command.lstrip()}'
-    return command
+    return ViolationError(job.guarantee, with_output(sentences, output), [step])
 
 
 class Fio(Workload):
