@@ -5,6 +5,7 @@ import os
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Collection
+from functools import partial
 from pathlib import Path
 
 import click
@@ -20,7 +21,7 @@ from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
 from ..fstest.command_line import SEVERAL, names_in, show
 from ..fstest.stress import faults, rounds
-from ..fstest.stress.model import Plan, Verdict
+from ..fstest.stress.model import COMMAND, Plan, Verdict
 from ..fstest.stress.outcome import Outcome
 from ..fstest.stress.report.as_json import as_json
 from ..fstest.stress.report.page import page
@@ -42,6 +43,18 @@ EXITS = {Verdict.PASSED: Exit.OK, Verdict.VIOLATED: Exit.FAILURE, Verdict.UNKNOW
 
 def _listing(title: str, summaries: dict[str, str]) -> str:
     return "\n".join(["\b", title, *(f"  {name:<19}{text}" for name, text in summaries.items())])
+
+
+def _one_command(context: click.Context, parameter: click.Parameter, given: tuple[str, ...]) -> str:
+    """click would silently ignore all but the last value of a repeated option."""
+    if len(given) > 1:
+        raise click.BadParameter("give the option once, and join the commands with &&")
+    if given and not given[0].strip():
+        raise click.BadParameter("the command is empty")
+    return "".join(given)
+
+
+_command_option = partial(click.option, multiple=True, metavar="COMMAND", callback=_one_command)
 
 
 @click.command(
@@ -97,6 +110,11 @@ def _listing(title: str, summaries: dict[str, str]) -> str:
     help="Run this shell command repeatedly on each mount, in a new directory. It must exit with 0."
     " Repeat the option for several commands.",
 )
+@_command_option(
+    "--check",
+    help="After each repair, run this shell command in the directory of the program of --run. It"
+    " must exit with 0: no fault excuses a failure.",
+)
 @click.option(
     "--call",
     "calls",
@@ -116,8 +134,15 @@ def _listing(title: str, summaries: dict[str, str]) -> str:
     multiple=True,
     type=click.Path(exists=True, file_okay=False, writable=True, resolve_path=True),
     metavar="DIRECTORY",
-    help="Test any mounted file system, without faults. Repeat the option for each mount of the"
-    " same directory.",
+    help="Test any mounted file system. Repeat the option for each mount of the same directory.",
+)
+@_command_option(
+    "--fault-command",
+    help="With --path: a shell command that injects a fault, every few seconds.",
+)
+@_command_option(
+    "--repair-command",
+    help="The shell command that undoes --fault-command. It also runs after Ctrl-C or a failure.",
 )
 @click.option(
     "--seed",
@@ -145,9 +170,12 @@ def stress(
     workloads: tuple[str, ...],
     kinds: tuple[str, ...],
     commands: tuple[str, ...],
+    check: str,
     calls: tuple[str, ...],
     mounts: int | None,
     paths: tuple[str, ...],
+    fault_command: str,
+    repair_command: str,
     seed: int | None,
     report: Path | None,
     logs: Path | None,
@@ -160,7 +188,7 @@ def stress(
             "--path tests existing mounts, and excludes SOURCE, --mode and --mounts; --as-if"
             " selects the guarantees",
         )
-    _check_texts(source, commands, paths)
+    _check_texts(source, commands, [*paths, check, fault_command, repair_command])
     _check_calls(calls, mode)
     plan = Plan(
         source=source or "",
@@ -175,7 +203,11 @@ def stress(
         seed=RealRandomness().below(SEEDS) if seed is None else seed,
         origin=_working_directory() if commands else "",
         calls=calls,
+        check=check,
+        fault_command=fault_command,
+        repair_command=repair_command,
     )
+    _check_commands(plan, kinds)
     plan, omitted = _completed(plan, workloads, kinds)
     _check_temporary_directory()
     if not paths:
@@ -190,14 +222,23 @@ def stress(
     _finish(trio.run(rounds.run, plan, omitted), report, in_json=in_json)
 
 
-def _check_texts(source: str | None, commands: Collection[str], paths: Collection[str]) -> None:
+def _check_texts(source: str | None, commands: Collection[str], others: Collection[str]) -> None:
     if source == "":
         raise Failure(Exit.USAGE, f"SOURCE is empty: omit it, or give {HELP}")
     if not all(command.strip() for command in commands):
         raise Failure(Exit.USAGE, "--run: the command is empty")
-    for text in (source or "", *commands, *paths, tempfile.gettempdir()):
+    for text in (source or "", *commands, *others, tempfile.gettempdir()):
         if os.fsencode(text).decode(errors="replace") != text:
             raise Failure(Exit.USAGE, f"{text!r} is not UTF-8 text")
+
+
+def _check_commands(plan: Plan, kinds: Collection[str]) -> None:
+    if plan.check and not plan.commands:
+        raise Failure(Exit.USAGE, "--check examines the files of a program: give --run too")
+    if bool(plan.fault_command) != bool(plan.repair_command):
+        raise Failure(Exit.USAGE, "give both --fault-command and --repair-command")
+    if plan.fault_command and (kinds or not plan.paths):
+        raise Failure(Exit.USAGE, "--fault-command needs --path, and excludes --fault")
 
 
 def _check_calls(calls: syntax.Program, mode: str | None) -> None:
@@ -272,6 +313,7 @@ def _completed(
         lambda name: faults.obstacle(name, plan),
         faults.GROUPS,
     )
+    injected += [COMMAND] * bool(plan.fault_command)
     return replace(plan, workloads=chosen, faults=injected), omitted | impossible
 
 

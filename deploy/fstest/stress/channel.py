@@ -29,13 +29,15 @@ class Done(Struct, tag=True):
 
 class Progress(Struct, tag=True):
     """The operations since the last message. ``pending``: the operations that have not returned.
-    ``needs_time``: see ``Workload.needs_time``. ``excuses``: all that were needed so far."""
+    ``needs_time``: see ``Workload.needs_time``. ``excuses``: all that were needed so far.
+    ``faults_max``: see ``Workload.faults_max``."""
 
     at_s: float
     latencies: Histogram
     pending: list[Step]
     needs_time: bool = False
     excuses: tuple[Usage, ...] = ()
+    faults_max: int | None = None
 
 
 class Checked(Struct, tag=True):

@@ -29,6 +29,7 @@ class Child:
         self.pending: list[Step] = []
         self.omitted: dict[str, str] = {}
         self.needs_time = False
+        self.faults_max: int | None = None
         self.excuses: tuple[Usage, ...] = ()
         """The excuses so far, until ``checks`` has them."""
         self.concluded = trio.Event()
@@ -85,6 +86,7 @@ class Child:
             case Progress():
                 self.pending = message.pending
                 self.needs_time = message.needs_time
+                self.faults_max = message.faults_max
                 self.excuses = () if self.concluded.is_set() else message.excuses
                 if message.latencies.buckets:
                     self.advanced_s = message.at_s

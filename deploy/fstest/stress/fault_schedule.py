@@ -54,7 +54,8 @@ class Schedule:
     """Injects the kinds of fault in ``variants``. ``must_repair``: the cluster outlives the test,
     so a cancellation waits for the repair. ``is_broken``: whether further faults are pointless.
     ``recover`` waits until the servers work again, so that the workloads advance between faults.
-    ``assess`` finds the harm of a repaired outage; None if the servers record nothing."""
+    ``assess`` finds the harm of a repaired outage; None if the servers record nothing.
+    ``repeats_stalls``: a round can have several faults that stall the mounts."""
 
     def __init__(
         self,
@@ -64,23 +65,32 @@ class Schedule:
         is_broken: Callable[[], bool],
         must_repair: bool,
         assess: Callable[[Fault], Awaitable[Harm]] | None = None,
+        repeats_stalls: bool = False,
     ) -> None:
         self._kinds = Deck([(kind, Deck(cards)) for kind, cards in variants.items()])
         self._recover = recover
         self._is_broken = is_broken
         self._must_repair = must_repair
         self._assess = assess
+        self._repeats_stalls = repeats_stalls
         self._may_stall = True
         self._failures: list[str] = []
 
-    async def run(self, log: FaultLog, rng: random.Random, until: trio.Event) -> list[str]:
-        """Inject faults for one round. Returns why faults could not be repaired."""
+    async def run(
+        self,
+        log: FaultLog,
+        rng: random.Random,
+        until: trio.Event,
+        is_ready: Callable[[], bool] = lambda: True,
+    ) -> list[str]:
+        """Inject faults for one round, each when the workloads are ready for it. Returns why
+        faults could not be repaired."""
         self._may_stall, self._failures = True, []
         while not (self._failures or self._is_broken()):
             await _wait(until, rng.uniform(*CALM_S))
             if until.is_set():
                 break
-            if (first := await self._draw(rng, Part(0))) is not None:
+            if is_ready() and (first := await self._draw(rng, Part(0))) is not None:
                 await self._inject_with_another(first, log, rng, until)
                 if not self._failures:
                     await self._recover()
@@ -130,7 +140,7 @@ class Schedule:
                     continue
                 if found.stalls and not self._may_stall:
                     continue
-                self._may_stall &= not found.stalls
+                self._may_stall &= self._repeats_stalls or not found.stalls
                 self._kinds.use(kind_number)
                 variants.use(number)
                 return found._replace(fault=replace(found.fault, kind=kind))

@@ -20,7 +20,7 @@ from ..testbed.health import GROUP_MIN, Health
 from ..testbed.network import CUT, Links
 from ..testbed.servers import Server, Servers
 from ..testbed.time_source import now_s
-from .model import TAKEOVER, Fault, Plan
+from .model import COMMAND, TAKEOVER, Fault, Plan
 
 ISOLATION_S = SESSION_LEASE_MS / 1000 + 3
 CLIENT_REST_S = SESSION_KEEPALIVE_MS / 1000
@@ -58,7 +58,7 @@ class Injection(NamedTuple):
     @property
     def stalls(self) -> bool:
         """Whether the other mounts can have to wait until a session has expired."""
-        return bool(self.fault.restarts or self.fault.isolates)
+        return self.fault.kind != COMMAND and bool(self.fault.restarts or self.fault.isolates)
 
 
 Variant = Callable[[random.Random], Awaitable[Injection | None]]
@@ -309,7 +309,7 @@ _TEMPORARY_ONLY = frozenset({"kill-servers", "bitflip", *NEED_RELAY, *NEED_DISKS
 def obstacle(name: str, plan: Plan) -> str:
     """Why the fault cannot be injected; empty if it can."""
     if plan.paths:
-        return "--path injects no faults"
+        return "with --path, give --fault-command and --repair-command instead"
     if plan.is_temporary:
         return disks.obstacle() if name in NEED_DISKS else ""
     if name in _TEMPORARY_ONLY:

@@ -23,7 +23,8 @@ class Plan(Struct, frozen=True):
     empty with ``paths``. ``guarantees``: the mode whose guarantees the checkers apply. ``origin``:
     the working directory of the user.
     ``logs``: the directory that receives the logs of servers and clients; empty: none. ``calls``:
-    the only program of the workload ``reference``; empty for random programs.
+    the only program of the workload ``reference``; empty for random programs. ``check``,
+    ``fault_command``, ``repair_command``: the shell commands of these options; empty: none.
     """
 
     source: str
@@ -39,6 +40,9 @@ class Plan(Struct, frozen=True):
     origin: str = ""
     logs: str = ""
     calls: tuple[str, ...] = ()
+    check: str = ""
+    fault_command: str = ""
+    repair_command: str = ""
 
     @property
     def is_temporary(self) -> bool:
@@ -75,6 +79,8 @@ class Setting(Struct, frozen=True):
 
 TAKEOVER = "takeover"
 """The kind of fault that applications must not notice, so it excuses nothing."""
+COMMAND = "command"
+"""The kind of fault of ``--fault-command``. Its effects end when the repair command returns."""
 
 
 class Harm(IntEnum):

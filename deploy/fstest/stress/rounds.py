@@ -58,7 +58,8 @@ class Rounds:
             try:
                 await self._round(setting, min(left_s, LOAD_MAX_S))
             finally:
-                self._testbed.note_files(None)
+                if self._testbed.is_repaired:
+                    self._testbed.note_files(None)
             if self._is_over():
                 return
             await self._testbed.trim()
@@ -100,11 +101,11 @@ class Rounds:
                     self._display.phase(setting.number, CHECKING_SERVERS)
                 self._outcome.add(await self._testbed.check())
                 self._note_omitted(self._testbed.omitted)
-            if not (self._plan.is_temporary and self._is_over()):
+            if self._testbed.is_repaired and not (self._plan.is_temporary and self._is_over()):
                 self._display.phase(setting.number, "removing the files")
                 await self._run_alone("removal_process", setting, TREE_MAX_S)
         except BaseException:
-            if not self._plan.is_temporary:
+            if self._testbed.is_repaired and not self._plan.is_temporary:
                 with trio.CancelScope(shield=True):
                     self._display.phase(setting.number, "removing the files")
                     await self._run_alone("removal_process", setting, REMOVAL_AFTER_INTERRUPT_S)
@@ -156,11 +157,15 @@ class Rounds:
                     await trio.sleep(POLL_S)
             over.set()
 
+        def is_ready() -> bool:
+            injected = len(log.injected())
+            return all(one.faults_max is None or injected < one.faults_max for one in children)
+
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(end_on_time)
                 rng = random.Random(f"{self._plan.seed} {setting.number}")
-                self._outcome.add(await self._testbed.inject(log, rng, over))
+                self._outcome.add(await self._testbed.inject(log, rng, over, is_ready))
                 nursery.cancel_scope.cancel()
         finally:
             self._outcome.rounds.append((began_s, now_s()))

@@ -3,7 +3,7 @@
 import os
 import random
 import shutil
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -36,12 +36,26 @@ from .channel import JANITOR
 from .checkers.exposure import RECOVERY_S
 from .child import command
 from .cluster_checks import ClusterChecks, repeated_if_unknown
+from .command_fault import CommandFault
 from .fault_log import FaultLog
 from .fault_schedule import Schedule
 from .faults import NEED_DISKS, NEED_RELAY, ClientChoices, ServerChoices
-from .model import CLUSTER, DIRECTORY_PREFIX, Check, Fault, Harm, Mount, Plan, Setting, Verdict
+from .model import (
+    CLUSTER,
+    COMMAND,
+    DIRECTORY_PREFIX,
+    MOUNTS,
+    Check,
+    Fault,
+    Harm,
+    Mount,
+    Plan,
+    Setting,
+    Verdict,
+)
 from .outage_harm import harm_of
-from .workloads.catalogue import HOLE_BYTES, MIXED
+from .workload_process import COMPLETES
+from .workloads.catalogue import HOLE_BYTES, MIXED, RUN
 
 WORKER_BYTES, WORKER_INODES = 10 * MIB, 1_000
 """What one workload on one mount creates in a round, including the files that it deletes."""
@@ -99,6 +113,8 @@ NO_FAULT = (
     "no fault was injected: give a longer --duration, and check that the cluster can do without the"
     " servers concerned"
 )
+COMMANDS_SUCCEED = "the fault command and the repair command exit with 0"
+NO_COMMAND = "no fault was injected: give a longer --duration"
 NO_CRASH = "no server or client crashes"
 NO_INTERNAL_ERROR = "no server or client logs an internal error"
 UNMOUNT_MAX_S = 20
@@ -112,7 +128,7 @@ CLUSTER_BYTES = 3 * GIB
 
 class Testbed:
     """Mounts, and the means to disturb them. See ``Setting`` for the attributes. With ``--path``,
-    there are no processes and no faults, and nothing is known about the servers.
+    there are no processes, and nothing is known about the servers.
 
     No method makes a call on a mount from the event loop, and each one can be cancelled.
     """
@@ -141,11 +157,19 @@ class Testbed:
         self._injected = 0
         """The directory of the round, and the number of its faults."""
 
-    async def start(self, say: Callable[[str], None]) -> None:
-        """Start the servers and the clients. Failure, TideError."""
+    async def start(self, say: Callable[[str], None], of_user: Mapping[str, str]) -> None:
+        """Start the servers and the clients. ``of_user``: the user's environment.
+        Failure, TideError."""
         self.scratch.chmod(SCRATCH_MODE)
         if self._plan.paths:
             await self._check_paths()
+            fault = CommandFault(self._plan, self.mounts, self._janitor, of_user)
+            self._schedule = Schedule(
+                {COMMAND: [fault.prepare]} if self._plan.fault_command else {},
+                recover=trio.lowlevel.checkpoint,
+                is_broken=lambda: False,
+                must_repair=True,
+            )
             return
         mounts = count(len(self.mounts), "mount") + " with a laptop" * (self.laptop is not None)
         self._check_space()
@@ -199,6 +223,7 @@ class Testbed:
             is_broken=lambda: any(process.crash() for process in self._processes()),
             must_repair=not self._plan.is_temporary,
             assess=self._assess if self._plan.is_temporary else None,
+            repeats_stalls=bool(self._plan.check) and self._plan.workloads == [RUN],
         )
 
     async def _assess(self, outage: Fault) -> Harm:
@@ -266,21 +291,31 @@ class Testbed:
         self._janitor.duties.removal = removal
         self._janitor.update()
 
-    async def inject(self, log: FaultLog, rng: random.Random, until: trio.Event) -> list[Check]:
+    @property
+    def is_repaired(self) -> bool:
+        """False after the repair command has failed. The janitor tries it again, and then removes
+        the files of the round."""
+        return not self._janitor.duties.repair
+
+    async def inject(
+        self, log: FaultLog, rng: random.Random, until: trio.Event, is_ready: Callable[[], bool]
+    ) -> list[Check]:
         """Inject the faults of the plan until ``until`` is set, and return when all of them have
         been repaired. The result names a server or mount that did not start again."""
-        if self._plan.paths:
-            await until.wait()
-            return []
-        failures = await self._schedule.run(log, rng, until)
+        failures = await self._schedule.run(log, rng, until, is_ready)
         self._injected = len(log.injected())
+        if self._plan.paths:
+            return [Check(MOUNTS, COMPLETES, Verdict.UNKNOWN, 0, detail) for detail in failures]
         checks = [Check(CLUSTER, RECOVERS, Verdict.VIOLATED, 1, detail) for detail in failures]
         return checks + self._crashes()
 
     async def settle(self) -> list[Check]:
         """Wait until the cluster is healthy and every mount has reintegrated its offline log."""
         if self._plan.paths:
-            return []
+            check = Check(
+                MOUNTS, COMMANDS_SUCCEED, Verdict.PASSED, self._injected, if_unchecked=NO_COMMAND
+            )
+            return [check] if self._plan.fault_command else []
         if crashes := self._crashes():
             return crashes
         if missing := await self._health.wait_until_up(RECOVERY_MAX_S, self._absent_before):
@@ -374,10 +409,11 @@ async def open_testbed(
     """
     target = await trio.to_thread.run_sync(Target, plan.source) if plan.source else None
     directory = target.cluster.directory if target and target.cluster else None
+    of_user = {**os.environ}
     with ExitStack() as after_clean_up:
         async with employed(NAME, directory, say, plan.logs, began_s) as janitor:
             testbed = Testbed(plan, janitor, target.source if target else "")
             after_clean_up.callback(testbed.close)
             with environment({DIRECTORY_VARIABLE: recordings.RINGS}):
-                await testbed.start(say)
+                await testbed.start(say, of_user)
                 yield testbed

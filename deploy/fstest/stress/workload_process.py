@@ -47,6 +47,7 @@ class Runner:
         """Obey the orders of the command, and end the process."""
         threading.Thread(target=self._report_progress, daemon=True).start()
         self._guarded(self._prepare)
+        self._send_progress()
         channel.send(Done(self._workload.omitted))
         self._await(WORK)
         threads = [
@@ -142,8 +143,10 @@ class Runner:
     def _send_progress(self) -> None:
         latest = [worker.recent[-1] for worker in self._workers if worker.recent]
         pending = [channel.printable(step) for step in latest if step.ended_s is None]
-        needs_time = self._workload.needs_time()
-        channel.send(Progress(now_s(), self._meter.take(), pending, needs_time, self._excuses()))
+        needs_time, faults_max = self._workload.needs_time(), self._workload.faults_max()
+        channel.send(
+            Progress(now_s(), self._meter.take(), pending, needs_time, self._excuses(), faults_max)
+        )
 
 
 if __name__ == "__main__":

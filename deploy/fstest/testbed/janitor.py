@@ -34,7 +34,7 @@ class Duties(msgspec.Struct):
     test's processes. ``session``: the process session of the command. ``logs``: where to copy the
     logs. ``cluster``: the directory of an existing cluster. ``disturbed``: its servers that a fault
     has paused or killed. ``directories``: empty directories to remove. ``began_s``: the origin of
-    the times in the report.
+    the times in the report. ``repair``: the user's command for a fault that is still active.
     """
 
     name: str
@@ -46,6 +46,7 @@ class Duties(msgspec.Struct):
     disturbed: list[str] = []
     directories: list[str] = []
     removal: Removal | None = None
+    repair: str = ""
 
 
 class Greeting(msgspec.Struct):

@@ -34,6 +34,7 @@ from .janitor import Duties, Greeting, as_line
 from .layout import Layout
 from .process import has_ended
 from .time_source import now_s
+from .user_command import run_user_command
 
 
 class MarkedProcesses:
@@ -133,6 +134,9 @@ class CleanUp:
 
     def run(self) -> None:
         """Clean up. Only what outlives the test is treated gently."""
+        if self._duties.repair:
+            with _reported("repair the fault, so repair the file system yourself"):
+                run_user_command(self._duties.repair, os.environ)
         if self._cluster is not None and self._duties.disturbed:
             with _reported(f"restart {', '.join(self._duties.disturbed)}"):
                 self._restore_servers(self._cluster)

@@ -28,9 +28,12 @@ def command_line(outcome: Outcome) -> str:
     if workloads != ("none" if plan.commands or plan.calls else "all"):
         words += ["--workload", workloads]
     faults = _selection("fault", plan.faults, FAULTS, outcome.omitted)
-    if faults != ("all" if plan.is_temporary and not plan.calls else "none"):
+    if plan.fault_command:
+        words += ["--fault-command", plan.fault_command, "--repair-command", plan.repair_command]
+    elif faults != ("all" if plan.is_temporary and not plan.calls else "none"):
         words += ["--fault", faults]
     words += [word for command in plan.commands for word in ("--run", command)]
+    words += ["--check", plan.check] * bool(plan.check)
     words += [word for call in plan.calls for word in ("--call", call)]
     words += ["--duration", _duration(plan.duration_s), "--seed", str(plan.seed)]
     if plan.source:

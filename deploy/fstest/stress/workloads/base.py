@@ -50,6 +50,11 @@ class Workload(ABC):
         """Whether the load should go on, if this is the only workload and the duration allows."""
         return False
 
+    def faults_max(self) -> int | None:
+        """A fault, or a pair that overlaps, begins only while the round has had fewer faults than
+        this. The number never decreases. None: no limit."""
+        return None
+
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
         """Note that ``step`` or ``finish`` has raised ``error``. The mount may still be dead."""
 

@@ -19,6 +19,7 @@ from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..checkers.exposure import AFTERMATH_S, RECOVERY_S
 from ..model import (
+    COMMAND,
     CannotContinueError,
     Check,
     Fault,
@@ -79,11 +80,19 @@ class _Run(NamedTuple):
 class JobRunner:
     """Runs one job after another on each mount, each in a new directory. Only the jobs count as
     operations. ``job_of`` returns a worker's run with a number, which counts from 0. ``scratch``: a
-    local directory."""
+    local directory. ``retains``: the directory of a worker's latest run survives a crash, and stays
+    until another run has begun."""
 
     def __init__(
-        self, workers: list[Worker], job_of: Callable[[Worker, int], Job], scratch: str
+        self,
+        workers: list[Worker],
+        job_of: Callable[[Worker, int], Job],
+        scratch: str,
+        *,
+        retains: bool = False,
     ) -> None:
+        self.retained: dict[Worker, tuple[Job, Path]] = {}
+        self._retains = retains
         self._workers = workers
         self._job_of = job_of
         self._scratch = scratch
@@ -113,8 +122,10 @@ class JobRunner:
     def _new_directory(self, worker: Worker, number: int) -> Path:
         directory = worker.directory / worker.mount.name / f"run-{number + 1}"
         self._leftovers[worker].append(directory)
-        with worker.operation(f"mkdir {directory.name}", counted=False):
+        with worker.operation(f"mkdir {directory.name}", counted=False, reports=self._retains):
             directory.mkdir()
+            if self._retains:
+                sync_directory(directory.parent)
         return directory
 
     def check(self, guarantees: Iterable[str]) -> list[Check]:
@@ -138,11 +149,14 @@ class JobRunner:
                 wait_for_recovery(worker)
                 directory = self._new_directory(worker, next(self._numbers[worker]))
                 self._run(worker, run.number, directory, is_last=True)
+        self.retained.pop(worker, None)
         self.remove_leftovers(worker)
         return [guarantee for guarantee, run in self._latest[worker].items() if run.has_failed]
 
     def _run(self, worker: Worker, number: int, directory: Path, *, is_last: bool = False) -> None:
         job, output = self._job_of(worker, number), ""
+        if self._retains:
+            self.retained[worker] = job, directory
         try:
             with worker.operation(f"run {job.title}") as step:
                 status, output = execute(worker, job, directory, LAST_S if is_last else FINISH_S)
@@ -185,7 +199,8 @@ class JobRunner:
     def remove_leftovers(self, worker: Worker) -> None:
         """Remove the directories of earlier runs. A killed background process can still change
         them; the next call retries."""
-        for directory in [*self._leftovers[worker]]:
+        _, retained = self.retained.get(worker, (None, None))
+        for directory in [one for one in self._leftovers[worker] if one != retained]:
             races = errno.ENOENT, errno.ENOTEMPTY
             what = f"rm -r {directory.name}"
             with suppress(OSError), worker.operation(what, races, counted=False):
@@ -203,7 +218,8 @@ def can_cause_errors(fault: Fault, mount: Mount) -> bool:
 
 def _excuse(worker: Worker, step: Step, directory: Path, failure: ViolationError) -> None:
     """InterruptedByFaultError if a fault explains the failure of a run."""
-    faults = worker.log.since(step.began_s - AFTERMATH_S)
+    recent = [one for one in worker.log.since(step.began_s - AFTERMATH_S) if one.kind != COMMAND]
+    faults = recent + worker.log.since(step.began_s)
     if causes := [one for one in faults if can_cause_errors(one, worker.mount)]:
         worker.presume(causes, Harm.LOSS, failure)
         scope = step.scope(directory.relative_to(worker.directory))
