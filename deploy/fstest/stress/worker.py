@@ -160,7 +160,7 @@ class Worker:
         if restarted:
             if failed:
                 self.ledger.use(excused.KILLED, step.scope(file))
-            step.result = "the client was killed"
+            step.result = "the client was killed" if self.mount.mode else "hit by the fault"
             raise InterruptedByFaultError(step, restarted=True) from None
         self.succeeded += not failed
 

@@ -110,6 +110,7 @@ def ending(status: int) -> str:
 
 def with_output(sentences: str, output: str) -> str:
     """Append the last lines of a program's output to sentences about the program."""
-    lines = [line[:LINE_CHARACTERS_MAX] for line in output.strip().splitlines()[-LINES_SHOWN:]]
+    last = output.strip().expandtabs().splitlines()[-LINES_SHOWN:]
+    lines = [line[:LINE_CHARACTERS_MAX] for line in last]
     heading = "Its output ends with:" if lines else "It printed nothing."
     return "\n".join([f"{sentences} {heading}", *lines])
