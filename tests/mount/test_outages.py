@@ -51,8 +51,9 @@ AS_USER = [
 ]
 OUTPUT = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
 PACE_S = 0.2
-HEAD_START_MAX_S = 0.05
-"""How long random programs run before an outage, which then finds buffered changes."""
+HEAD_START_MAX = 40
+"""How many calls the lanes make between their meeting and an outage, which then finds buffered
+changes."""
 
 
 @pytest.fixture(scope="module")
@@ -190,6 +191,18 @@ class Lane(Comparer):
                 self._meeting.wait()
         return super()._call(site, view, run, line)
 
+    def calls_since_meeting(self):
+        return max(0, -self._calls_left)
+
+
+def wait_for_calls(lanes, batches, count):
+    wait_until(
+        lambda: (
+            sum(lane.calls_since_meeting() for lane in lanes) >= count
+            or all(batch.done() for batch in batches)
+        )
+    )
+
 
 @pytest.mark.parametrize("office", [1], indirect=True)
 def test_random_programs_continue(office, capsys):
@@ -202,7 +215,7 @@ def test_random_programs_continue(office, capsys):
             meeting = threading.Barrier(len(lanes) + 1)
             batches = [pool.submit(lane.run, meeting) for lane in lanes]
             meeting.wait()
-            threading.Event().wait(rng.uniform(0, HEAD_START_MAX_S))
+            wait_for_calls(lanes, batches, rng.randint(0, HEAD_START_MAX))
             with office.outage(next(outages), leases=1):
                 office.wait_until_silent()
                 silent_s = now_s()
