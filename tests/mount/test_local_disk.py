@@ -6,6 +6,7 @@ import pytest
 from tidefs.client.modes import MODES
 from tidefs.deploy.fstest.stress.workloads.reference.syntax import EVENTS
 from tidefs.tests.deploy.stress.reference_sites import (
+    DiffersError,
     all_sequences,
     open_sites,
     program,
@@ -213,3 +214,9 @@ def test_an_earlier_reader_sees_a_store_to_a_mapping(sites, mode):
     text = """p0 put a A*7; p0 open r a O_RDONLY; p1 open f a O_RDWR;
         p1 map f m MAP_SHARED PROT_READ|PROT_WRITE; p1 store m B*1 2; p0 read r 9"""
     sites.check(mode, repeated(text, 2))
+
+
+@pytest.mark.full
+@pytest.mark.xfail(strict=True, raises=DiffersError, reason="a write sends the same empty SETATTR")
+def test_only_the_owner_may_chown_a_set_user_id_file_to_the_same_ids(sites):
+    sites.check("nfs", [program("p0 put a A*1; p0 chmod a 0o4777; p3 chown a -1 -1")])
