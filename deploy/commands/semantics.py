@@ -218,7 +218,7 @@ def _check_paths(paths: Sequence[Path], excluded: dict[str, object]) -> None:
         raise Failure(
             Exit.USAGE,
             f"--path is given {count(len(paths), 'time')}; give it once for each of 2 to"
-            f" {len(NAMES)} mounts, or the same directory twice for a local disk",
+            f" {len(NAMES)} mounts, or repeat one directory of a local disk for each machine",
         )
 
 

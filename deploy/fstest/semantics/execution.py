@@ -69,11 +69,12 @@ class Execution:
     def _note(self, result: Result) -> None:
         self._done.append(result)
         if not self._is_quiet:
+            wrong = " UNEXPECTED" if result.test.is_own else " FORBIDDEN"
             remark = "" if result.is_exercised else f" ({NOT_EXERCISED})"
             echo(
                 f"{len(self._done)}/{self._wanted.total} {result.mode}, {result.test.name}:"
                 f" {result.skipped or observed(result)}"
-                f"{' FORBIDDEN' if result.forbidden else remark}"
+                f"{wrong if result.forbidden else remark}"
             )
 
     async def _publish(self, publish: Publish) -> None:

@@ -62,7 +62,7 @@ _GLOSSARY = {
     " reconnects.",
     "stale": "how long after a change another mount still showed the old state.",
     "outcome": "the result of one run. Each mode allows certain outcomes; any other violates its"
-    " guarantees.",
+    " guarantees. In your own experiment, only your expect lines allow or forbid an outcome.",
     "race": "concurrent steps of several mounts, drawn between dotted lines. Races are repeated,"
     " because the outcome depends on timing.",
     BLOCKED: "a call did not return in time.",
@@ -129,17 +129,20 @@ def _front(title: str, heading: Heading, results: Sequence[Result]) -> Iterator[
         "<p>Several computers use the same files. When does one of them see what another has"
         " changed? Each row is a small experiment on real mounts.</p>"
     )
-    yield _conclusion(Counter(verdict(one) for one in results if not one.skipped))
+    yield _conclusion(results)
     yield f"<p><small>{escaped(heading.source)}, {escaped(heading.when)}, {rounds}</small></p>"
     for sentence in "\n".join(heading.fit).replace("\n ", " ").splitlines():
         yield f'<p class="fit">{escaped(sentence)}</p>'
     yield "</header>"
 
 
-def _conclusion(verdicts: Counter[str]) -> str:
+def _conclusion(results: Sequence[Result]) -> str:
+    verdicts = Counter(verdict(one) for one in results if not one.skipped)
     done = f"{verdicts.total()} experiment{'' if verdicts.total() == 1 else 's'}"
     if wrong := verdicts[FORBIDDEN]:
-        kind, text = FORBIDDEN, f"In {wrong} of {done} a guarantee was violated."
+        is_own = all(one.test.is_own for one in results if one.forbidden)
+        what = "an expectation was not met" if is_own else "a guarantee was violated"
+        kind, text = FORBIDDEN, f"In {wrong} of {done} {what}."
     elif verdicts.keys() == {ALLOWED}:
         kind, text = ALLOWED, f"{done}, and every outcome is one that the mode allows."
     else:

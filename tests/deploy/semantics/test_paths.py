@@ -62,6 +62,12 @@ def test_a_printed_test_runs_and_its_expectation_can_fail(on_disk):
     assert "UNEXPECTED: mine0" in on_disk("--as-if=session", texts=texts, exit_code=Exit.FAILURE)
 
 
+def test_a_wrong_prediction_violates_no_guarantee(on_disk, tmp_path):
+    texts, report = ["A creates x\nB looks up x\nexpect session: absent"], tmp_path / "report.html"
+    on_disk("--as-if=session", "--report", report, texts=texts, exit_code=Exit.FAILURE)
+    assert "an expectation was not met" in report.read_text()
+
+
 def test_orders_are_grouped_by_outcome(on_disk):
     output = on_disk("--permute", texts=["A creates x\nA deletes x\nB looks up x"])
     assert "absent 2 of 3: AAB BAA there 1 of 3: ABA" in " ".join(output.split())
