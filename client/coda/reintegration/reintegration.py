@@ -38,10 +38,11 @@ from . import in_doubt
 from .channel import Channel, Ledger
 from .git_refs import GitReferences
 from .open_files import OpenFileReview
-from .pauses import RETRY_MIN_S, Pauses, Revalidation
+from .pauses import RETRY_MIN_S, Pauses
 from .prediction import Planned, Prediction
 from .queries import Queries
 from .resuming import Uploader
+from .revalidation import Revalidation
 from .sender import Sender
 from .survey import Survey
 from .upload import Uploads
