@@ -30,6 +30,7 @@ from .servers.leader_link import SessionOwner
 from .servers.metaserver import MetaClient
 from .takeover_record import OfflineRecord
 from .vfs.core import Core, Environment
+from .vfs.emulation import NoEmulation
 from .vfs.paged_files import PagedFiles
 from .vfs.vfs import Vfs
 
@@ -303,7 +304,7 @@ def assemble(
         directory_access_times=options.directory_access_times,
         fsync_publishes=options.fsync_publishes,
         write_back=options.write_back,
-        local=servers,
+        emulation=NoEmulation() if servers is None else persistent.OfflineEmulation(servers),
         overview=overview,
         feed=feed,
         salvage=(lambda change: None) if store is None else partial(store.add, tasks),
@@ -355,9 +356,9 @@ def mount_parts(
 ) -> persistent.MountParts:
     """Close the cycle between the servers of a mode that can work offline and their users."""
     core, files = vfs.core, vfs.contents
-    assert core.local is not None
+    assert isinstance(core.meta, persistent.DisconnectableServers)
     assert isinstance(files, persistent.WholeFiles)
-    hand_over = persistent.HandOver(core, core.local, files.containers)
+    hand_over = persistent.HandOver(core, core.meta, files.containers)
     return persistent.MountParts(
         locks=core.locks,
         hand_over=hand_over.hand_over,

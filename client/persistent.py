@@ -1,5 +1,6 @@
 """The components that a client needs only in a mode with a persistent cache: afs and coda."""
 
+from .coda.contents.emulation import OfflineEmulation
 from .coda.contents.hand_over import HandOver
 from .coda.contents.slow_uplink import watch_uplink
 from .coda.disconnected.local import Local, check_cluster
@@ -26,6 +27,7 @@ __all__ = [
     "Local",
     "LostHistory",
     "MountParts",
+    "OfflineEmulation",
     "Overview",
     "Reintegration",
     "WholeFiles",

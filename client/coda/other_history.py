@@ -14,8 +14,9 @@ from ...fs.codec import pack
 from ...fs.ports import Ports
 from ...fs.ports.replace_file import replace_file
 from ...metaserver.state import keys
-from ..wholefile.container_files import DIRECTORY, QUARANTINE, parts_of
-from .contents.ancestors import DIRECTORY as ANCESTORS
+from ..cache_format import QUARANTINE
+from ..wholefile.ancestors import DIRECTORY as ANCESTORS
+from ..wholefile.container_files import DIRECTORY, parts_of
 from .disconnected import records
 from .disconnected.conflicts import Conflict, Kind
 from .disconnected.local import JOURNAL, Local, open_local

@@ -22,13 +22,14 @@ from ...fs.ids import ROOT
 from ...fs.messages.meta import Publish
 from ...fs.ports import Ports
 from ...fs.ports.disk import Disk
+from ..cache_format import LOCAL_VERSIONS
 from ..takeover_record import StoreRecord
+from ..wholefile.ancestors import Ancestor, Ancestors
 from ..wholefile.container import Container, checksum_read
 from ..wholefile.container_files import DIRECTORY, is_local_only, was_synced
 from ..wholefile.idle import AllOrNone, Hoarded
 from ..wholefile.opening import cluster_of, open_containers, versions_in
 from ..wholefile.store import Containers
-from .contents.ancestors import Ancestor, Ancestors
 from .disconnected.conflicts import Conflict, Kind
 from .disconnected.doubts import forget_in_flight, left_in_flight
 from .disconnected.emulator import Emulator
@@ -41,7 +42,7 @@ from .disconnected.local import (
     quarantine_log,
     stored_files,
 )
-from .disconnected.records import FIRST_LOCAL_INODE, LOCAL_VERSIONS, Doubt
+from .disconnected.records import FIRST_LOCAL_INODE, Doubt
 
 log = logging.getLogger(__name__)
 

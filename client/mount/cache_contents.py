@@ -10,9 +10,10 @@ from typing import NamedTuple
 from ...fs.attributes import Kind
 from ...fs.errors import TideError
 from ...fs.messages.meta import Publish
-from ..coda.disconnected.backlog import QUARANTINE, Backlog
+from ..cache_format import LOCAL_VERSIONS, QUARANTINE
+from ..coda.disconnected.backlog import Backlog
 from ..coda.disconnected.local import JOURNAL
-from ..coda.disconnected.records import LOCAL_VERSIONS, request_of
+from ..coda.disconnected.records import request_of
 from ..coda.disconnected.salvage import JournalImage, backlog_of
 from ..salvage_format import Batch, read_index
 from ..wholefile.cache_dir import LOST_PREFIX, OFFLINE_SUFFIX

@@ -14,7 +14,8 @@ from urllib.parse import unquote
 
 from ...fs.imports import on_demand
 from ...fs.process.identity import LOCK
-from ..coda.disconnected.backlog import QUARANTINE, Backlog
+from ..cache_format import QUARANTINE
+from ..coda.disconnected.backlog import Backlog
 from ..fuse.mountinfo import mount_at
 from ..wholefile.cache_dir import (
     CONNECTIONS,

@@ -62,8 +62,8 @@ from ...fs.messages.mount import (
 from ...fs.messages.own_snapshots import CreateOwnSnapshot
 from ...fs.ports import Ports
 from ...fs.rpc.peer import Identity, Incoming, serve
+from ..cache_format import QUARANTINE
 from ..client import Client, Disconnection
-from ..coda.disconnected.backlog import QUARANTINE
 from ..coda.disconnected.conflicts import Action, Conflict
 from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.records import inodes_of, request_of

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import trio
 
@@ -38,13 +38,14 @@ from ..servers.interface import MetaServers
 from .attributes import InodeAttributes
 from .directories import Directories
 from .directory_pages import DirectoryPages
+from .emulation import Emulation
 from .free_space import FreeSpace
 from .kernel import Kernel
 from .leases import Leases
 from .local_changes import LocalChanges, WriteLeases
 from .lost_changes import LostChanges
 from .metadata import FileCache, Metadata
-from .mount_xattrs import MountXattrs, TreeSizeXattrs
+from .mount_xattrs import MountXattrs, OfflineReports, TreeSizeXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
 from .parked_data import ParkedData, store_named
@@ -56,11 +57,6 @@ from .revalidation import Revalidation
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
 from .xattrs import DirectoryModes, ExtendedAttributes
-
-if TYPE_CHECKING:
-    from ..coda.disconnected.overview import Overview
-    from ..coda.disconnected.servers import DisconnectableServers
-
 
 CHUNKS_TIMEOUT_MS = 4_000
 """A mount that can work offline waits this long for chunkservers."""
@@ -75,9 +71,8 @@ class Environment(NamedTuple):
     mode: Mode
     nursery: trio.Nursery
     """The nursery for background tasks. It must stay open until the vfs is closed."""
-    local: DisconnectableServers | None
-    """The emulation of the servers, in a mode that can work offline."""
-    overview: Overview | None
+    emulation: Emulation
+    overview: OfflineReports | None
     """The source of status reports for users, in a mode that can work offline."""
     feed: FeedLink | None
     """Where closed files are reported for change feeds; None: they are not."""
@@ -106,9 +101,9 @@ class Core:
         self.nursery = nursery
         self.host = environment.host
         self.fsync_publishes = environment.fsync_publishes
-        self.local = environment.local
+        self.emulation = environment.emulation
         processes = self.locking_processes = LockingProcesses(
-            self._is_open, self._discard, None if self.local is None else self.local.check_use
+            self._is_open, self._discard, self.emulation.check_use
         )
         changes = WriteBackLog(processes.bound)
         handles = HandleTables()
@@ -170,7 +165,7 @@ class Core:
             environment.timeout_ms,
             self.write_back,
             buffers=not (mode.write_through or mode.sessions),
-            offline_timeout_ms=None if environment.local is None else CHUNKS_TIMEOUT_MS,
+            offline_timeout_ms=CHUNKS_TIMEOUT_MS if mode.disconnects else None,
             bound=processes.bound,
             salvage=environment.salvage,
         )
@@ -184,7 +179,7 @@ class Core:
             meta, clock, nursery, self.metadata, self.leases, self.write_back
         )
         self.local_changes = LocalChanges(
-            self.metadata, self.write_leases, self.write_back, self.local
+            self.metadata, self.write_leases, self.write_back, self.emulation
         )
         self.locks = SessionLocks(
             self.backend,
@@ -237,7 +232,7 @@ class Core:
             self.files,
             self.writer,
             self.write_back,
-            self.local,
+            self.emulation,
             publishes_on_close=mode.sessions,
         )
         mount_xattrs.values.update(sizes.values)
@@ -247,7 +242,7 @@ class Core:
             self.local_changes,
             mount_xattrs,
             DirectoryModes(meta, self.metadata, self.attributes, self.local_changes, self.kernel),
-            SnapshotXattrs(meta, environment.local),
+            SnapshotXattrs(meta, environment.emulation),
             environment.feed,
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel, mode)
@@ -265,7 +260,7 @@ class Core:
             self.kernel,
             self.files.errors,
             self.write_back,
-            environment.local,
+            environment.emulation,
             self.pages,
             self.prefetch,
         )
@@ -286,9 +281,7 @@ class Core:
     # --- calls of earlier components to later ones
 
     def accepted(self, records: Iterable[Record]) -> None:
-        if self.local is not None:
-            for record in records:
-                self.local.learn(record.whole_file_request, record.reply)
+        self.emulation.accepted(records)
 
     def report_closes(self, inodes: list[int]) -> None:
         if inodes:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -20,14 +19,12 @@ from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .directory_pages import DirectoryPages, NewPage, PageAhead, fetch_ahead
+from .emulation import Emulation
 from .interface import Known, ListingState, OpenedDirectory
 from .kernel import Kernel
 from .metadata import Metadata
 from .open_files import OpenDirectory, OpenFiles
 from .prefetch.listings import Prefetch
-
-if TYPE_CHECKING:
-    from ..coda.disconnected.servers import DisconnectableServers
 
 
 class Directories:
@@ -44,7 +41,7 @@ class Directories:
         kernel: Kernel,
         errors: WritebackErrors,
         write_back: WriteBack,
-        local: DisconnectableServers | None,
+        emulation: Emulation,
         pages: DirectoryPages,
         prefetch: Prefetch,
     ) -> None:
@@ -62,7 +59,7 @@ class Directories:
         self._kernel = kernel
         self._errors = errors
         self._write_back = write_back
-        self._local = local
+        self._emulation = emulation
         self._pages = pages
         self._prefetch = prefetch
 
@@ -299,20 +296,4 @@ class Directories:
         )
 
     def _sync(self) -> MaybeAwaitable[None]:
-        """Send the write-back log. Other changes were durable when they returned, unless they were
-        made offline."""
-        if self._local is not None and self._local.emulates:
-            return self._local.sync()
-        if not self._write_back.is_any:
-            if self._local is not None:
-                self._local.catch_up()
-            return None
-        return self._write_back.flush() if self._local is None else self._flush_to(self._local)
-
-    async def _flush_to(self, local: DisconnectableServers) -> None:
-        """Send the write-back log, then sync the offline log if the mount went offline
-        meanwhile."""
-        await self._write_back.flush()
-        local.catch_up()
-        if local.emulates:
-            await local.sync()
+        return self._emulation.sync_directory(self._write_back)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import trio
 
@@ -22,17 +22,13 @@ from ...fs.messages.leases import ClaimFree, Nodes
 from ...fs.messages.meta import Change, Entry, Lookup, RemoveDirectory, Rename, Unlink
 from ...fs.ports.clock import Clock
 from ..cache.dentries import Absence
-from ..coda.disconnected.records import entries_of
 from ..modlog.write_back import WriteBack
 from ..servers.future import then
 from ..servers.interface import MetaServers
+from .emulation import Emulation
 from .leases import Leases
 from .metadata import Metadata
 from .prefetch.removal_leases import RemovalLeases
-
-if TYPE_CHECKING:
-    from ..coda.disconnected.servers import DisconnectableServers
-
 
 REACQUIRE_NS = WRITE_LEASE_BACKOFF_MS * 10**6
 WANTED_MAX = 1_024
@@ -202,9 +198,9 @@ class LocalChanges:
         metadata: Metadata,
         write_leases: WriteLeases,
         write_back: WriteBack,
-        local: DisconnectableServers | None,
+        emulation: Emulation,
     ) -> None:
-        self._local = local
+        self._emulation = emulation
         self._metadata = metadata
         self._write_leases = write_leases
         self._write_back = write_back
@@ -269,9 +265,12 @@ class LocalChanges:
     def change_locally(self, request: Change[R], payload: Sequence[bytes] = ()) -> R | None:
         """Apply a change locally first and return its reply; None if that is not possible."""
         # A restart must be able to ask the servers whether a file with kept writes was removed.
-        if self._local is not None and isinstance(request, Unlink | Rename):
-            removed = self._metadata.names.get(*entries_of(request)[-1])
-            if isinstance(removed, int) and self._local.doubts.is_kept(removed):
+        if isinstance(request, Unlink | Rename):
+            if isinstance(request, Rename):
+                removed = self._metadata.names.get(request.new_parent, request.new_name)
+            else:
+                removed = self._metadata.names.get(request.parent, request.name)
+            if isinstance(removed, int) and self._emulation.keeps_writes(removed):
                 return None
         reply = self._write_back.do(request, payload)
         if reply is None:

@@ -22,7 +22,7 @@ import json
 import os
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -41,13 +41,9 @@ from ..modes import Mode, ValidityBasis
 from ..modlog.write_back import WriteBack
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
+from .emulation import Emulation
 from .metadata import FileCache, Metadata
 from .open_files import OpenFiles
-
-if TYPE_CHECKING:
-    from ..coda.disconnected.overview import Overview
-    from ..coda.disconnected.servers import DisconnectableServers
-
 
 _FIELDS = {
     b"user.tidefs.rbytes": "occupied_bytes",
@@ -57,6 +53,16 @@ _FIELDS = {
 }
 _SUMMARY = b"user.tidefs.du"
 _OFFLINE = "the mount is offline, or is sending its offline changes: try again when it is connected"
+
+
+class OfflineReports(Protocol):
+    """What a mount that can work offline reports to its users."""
+
+    def status(self) -> msgspec.Struct:
+        """The status of the connection and the offline log."""
+
+    def missing(self, inode: int, version_held: int) -> str:
+        """What the cache lacks to use an inode offline; empty: nothing."""
 
 
 class TreeSizeXattrs:
@@ -69,7 +75,7 @@ class TreeSizeXattrs:
         files: FileTable,
         writer: Writer,
         write_back: WriteBack,
-        local: DisconnectableServers | None,
+        emulation: Emulation,
         *,
         publishes_on_close: bool,
     ) -> None:
@@ -78,7 +84,7 @@ class TreeSizeXattrs:
         self._files = files
         self._writer = writer
         self._write_back = write_back
-        self._local = local
+        self._emulation = emulation
         self.values: dict[bytes, Callable[[int], Awaitable[bytes]]] = {
             **{name: partial(self._number, field) for name, field in _FIELDS.items()},
             _SUMMARY: self._summary,
@@ -103,7 +109,7 @@ class TreeSizeXattrs:
         if is_in_snapshot(inode):
             where = "the trash has" if is_in_trash(inode) else "snapshots have"
             raise TideError(Code.NOT_SUPPORTED, f"{where} no recursive sizes: use du(1)")
-        if self._local is not None and self._local.emulates:
+        if self._emulation.is_active:
             raise TideError(Code.NOT_CACHED, _OFFLINE)
         is_all_sent = await self._send_changes()
         try:
@@ -150,7 +156,7 @@ class MountXattrs:
         metadata: Metadata,
         open_files: OpenFiles,
         held: LockTable,
-        overview: Overview | None,
+        overview: OfflineReports | None,
         file_cache: FileCache | None,
     ) -> None:
         self._meta = meta

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, get_args
+from typing import Any, get_args
 
 import trio
 from msgspec.structs import replace
@@ -41,10 +41,7 @@ from ...fs.messages.own_snapshots import (
 )
 from ...fs.messages.volumes import ListVolumes, Volumes
 from ..servers.interface import MetaServers
-
-if TYPE_CHECKING:
-    from ..coda.disconnected.servers import DisconnectableServers
-
+from .emulation import Emulation
 
 NAMES_SHOWN = 20
 
@@ -104,9 +101,9 @@ class _Submitted:
 class SnapshotXattrs:
     """The snapshot attributes of one vfs."""
 
-    def __init__(self, meta: MetaServers, local: DisconnectableServers | None) -> None:
+    def __init__(self, meta: MetaServers, emulation: Emulation) -> None:
         self._meta = meta
-        self._local = local
+        self._emulation = emulation
         self._submitted: dict[tuple[int, bytes], _Submitted] = {}
 
     @staticmethod
@@ -154,7 +151,7 @@ class SnapshotXattrs:
         return pack(Relayed(pack(reply)))
 
     async def _call(self, request: Request[Any]) -> Message:
-        if self._local is not None and self._local.emulates:
+        if self._emulation.is_active:
             raise TideError(Code.UNAVAILABLE, "the mount is disconnected: reconnect it first")
         with trio.move_on_after(TIMEOUT_S):
             reply: Message = await self._meta.call(request)

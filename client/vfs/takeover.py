@@ -78,7 +78,7 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
         ],
         tables.directories.next_handle,
         errors,
-        core.locks.manager.export(with_waits=core.local is None or not core.local.emulates),
+        core.locks.manager.export(with_waits=not core.emulation.is_active),
         core.write_back.log_id,
         core.locking_processes.export(),
     )

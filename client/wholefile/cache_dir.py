@@ -15,7 +15,7 @@ from urllib.parse import quote
 from ...fs.errors import Code, TideError
 from ...fs.process.identity import LOCK
 from ...fs.process.process import locked
-from ..coda.disconnected.backlog import QUARANTINE
+from ..cache_format import QUARANTINE
 
 log = logging.getLogger(__name__)
 

@@ -17,10 +17,10 @@ from typing import NamedTuple
 
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
-from ..coda.disconnected.records import LOCAL_VERSIONS
+from ..cache_format import LOCAL_VERSIONS, QUARANTINE
 from .container import Container, Space
 
-DIRECTORY, QUARANTINE = "c", "aside"
+DIRECTORY = "c"
 NEW, KEPT, OPEN = f"{DIRECTORY}/new", f"{DIRECTORY}/kept", f"{DIRECTORY}/open"
 QUARANTINE_PREFIX = "inode-"
 

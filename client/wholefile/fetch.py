@@ -59,7 +59,7 @@ class Fetcher:
         self._attributes = core.metadata.attributes
         self._leases = core.leases
         self._writer = core.writer
-        self._local = core.local
+        self._emulation = core.emulation
         self._in_progress: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
         """One lock for each inode that is being fetched."""
         self._interrupted: dict[int, _Download] = {}
@@ -99,17 +99,9 @@ class Fetcher:
         return file.version if cached is None else cached.attributes.data_version
 
     async def open(self, file: File) -> Container:
-        """Open the container of a file, fetching or verifying it if necessary. In mode ``coda``,
-        NOT_CACHED if no metaserver or chunkserver is reachable."""
-        if self._local is None:
+        """Open the container of a file, fetching or verifying it if necessary."""
+        with self._emulation.fetching(file.inode):
             return await self._open(file)
-        try:
-            with self._local.needs_servers(f"inode {file.inode}"):
-                return await self._open(file)
-        except TideError as error:
-            if error.code not in (Code.TIMED_OUT, Code.UNAVAILABLE):
-                raise
-            raise TideError(Code.NOT_CACHED, str(error)) from error
 
     async def _open(self, file: File) -> Container:
         async with self._in_progress.setdefault(file.inode, trio.Lock()):
@@ -141,8 +133,7 @@ class Fetcher:
         A client in another mode may change the file constantly. Its recalls are then delayed for a
         while. BUSY if even that is not enough.
         """
-        if self._local is not None:  # requests to chunkservers are retried for a long time
-            self._local.check_reachable(f"inode {file.inode}")
+        self._emulation.check_reachable(file.inode)  # chunk requests are retried for a long time
         await self._leases.hold(file)  # the data of a small file comes with the lease
         if self._current(file) is not None:
             return None
@@ -170,8 +161,7 @@ class Fetcher:
 
     def _download(self, file: File) -> _Download:
         """The interrupted download of the file's current version, or a new one."""
-        remote = file.inode if self._local is None else self._local.numbers.to_remote(file.inode)
-        identity = remote, file.version
+        identity = self._emulation.to_remote(file.inode), file.version
         earlier = self._interrupted.pop(file.inode, None)
         if earlier is not None:
             earlier.container.on_deleted = None

@@ -6,7 +6,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
-from ..coda.disconnected.records import LOCAL_VERSIONS
+from ..cache_format import LOCAL_VERSIONS
 from .cache_dir import IDENTITY
 from .container import Container
 from .container_files import DIRECTORY, KEPT, OPEN, Whole, free_quarantine_path, parts_of

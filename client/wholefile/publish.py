@@ -27,7 +27,8 @@ from ...fs.attributes import Attributes, was_only_invalidated
 from ...fs.errors import Code, TideError
 from ...fs.limits import BUFFERED_FILE_MAX_BYTES, INLINE_MAX_BYTES, MERGED_MAX_BYTES, WRITE_BACK_MS
 from ...fs.messages.meta import Node, Publish
-from ..coda.disconnected.records import LOCAL_VERSIONS, Doubt, Origin
+from ..cache_format import LOCAL_VERSIONS
+from ..coda.disconnected.records import Doubt, Origin
 from ..file_io.file import File
 from ..servers.future import Future
 from ..servers.session import fenced
@@ -145,7 +146,7 @@ class Publisher:
         self._write_back = core.write_back
         self._deferred_writes = core.deferred_writes
         self._appender = core.locks.appender
-        self._local = core.local
+        self._local = core.meta if core.mode.disconnects else None
         self._meta = core.meta
         self._leases = core.leases
         self._writer = core.writer

@@ -30,7 +30,7 @@ class Recovery:
         self, core: Core, containers: Containers, fetcher: Fetcher, publisher: Publisher
     ) -> None:
         self._containers = containers
-        self._local = core.local
+        self._local = core.meta if core.mode.disconnects else None
         self._fetcher = fetcher
         self._publisher = publisher
         self._meta = core.meta

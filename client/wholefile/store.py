@@ -16,9 +16,9 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import KIB, MIB
 from ...fs.ports.disk import Disk, File
-from ..coda.contents.ancestors import Ancestor, Ancestors
-from ..coda.disconnected.records import LOCAL_VERSIONS
+from ..cache_format import LOCAL_VERSIONS
 from ..takeover_record import StoreRecord
+from .ancestors import Ancestor, Ancestors
 from .container import Container, checksum_of, checksum_read, inherited_container
 from .container_files import (
     DIRECTORY,

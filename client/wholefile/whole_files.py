@@ -85,7 +85,7 @@ class WholeFiles:
         self._appender = core.locks.appender
         self._prefetch = core.content_prefetch
         self._write_back = core.write_back
-        self._local = core.local
+        self._local = core.meta if core.mode.disconnects else None
 
     # --- attributes
 

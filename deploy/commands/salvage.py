@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from ...client.coda.disconnected.backlog import QUARANTINE
+from ...client.cache_format import QUARANTINE
 from ...client.fuse import mountinfo
 from ...client.mount.caches import Cache, survey
 from ...client.wholefile.cache_dir import all_directories, directories_in, is_cache

@@ -13,10 +13,12 @@ import pytest
 import trio
 from msgspec.structs import replace
 from tidefs.client.client import mount_parts, new_vfs
+from tidefs.client.coda.contents.emulation import OfflineEmulation
 from tidefs.client.file_io import read
 from tidefs.client.modes import MODES
 from tidefs.client.servers.counters import Counters
 from tidefs.client.vfs.core import Environment
+from tidefs.client.vfs.emulation import NoEmulation
 from tidefs.client.wholefile.opening import open_containers
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
@@ -588,8 +590,9 @@ def show_parts(vfs):
 def vfs_on(meta, chunks, clock, mode, nursery, containers=None, *, local=None, **options):
     """A vfs without status reports or a change feed."""
     options.setdefault("salvage", lambda change: None)
+    emulation = NoEmulation() if local is None else OfflineEmulation(local)
     environment = Environment(
-        meta, chunks, clock, mode, nursery, local, overview=None, feed=None, **options
+        meta, chunks, clock, mode, nursery, emulation, overview=None, feed=None, **options
     )
     return new_vfs(environment, containers)
 

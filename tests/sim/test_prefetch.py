@@ -263,8 +263,8 @@ def test_prefetched_listings_are_available_offline():
         user = await stage.mount("c0", "coda")
         await find(user)
         with stage.kept_back("c0", stage.leader().host):
-            while not user.vfs.core.local.emulates:
-                await user.vfs.core.local.changed.wait()
+            while not user.vfs.core.meta.emulates:
+                await user.vfs.core.meta.changed.wait()
             assert await find(user) == FILES
             with pytest.raises(TideError) as raised:
                 await read(user, FILES[0])

@@ -2,9 +2,6 @@
 
 from typing import NamedTuple
 
-QUARANTINE = "aside"
-"""The quarantine directory, for files that the user should examine."""
-
 
 class Backlog(NamedTuple):
     """The pending work in a cache. ``refused``: the number of ``conflicts`` whose change is not on

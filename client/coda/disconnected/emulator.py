@@ -75,6 +75,7 @@ from ....metaserver.state.entries import Reap
 from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.operations.registry import decide
 from ....metaserver.state.read_requests import READS
+from ...cache_format import LOCAL_VERSIONS
 from ...modlog.log import Record, SentBatch
 from . import records
 from .local_locks import REQUESTS, LocalLocks
@@ -330,7 +331,7 @@ class Emulator:
         self.log.add(made, now_ns, made=number)
         for name, value in list(self._tables.xattrs.of(number)):
             self.log.add(SetXattr(number, name, value, 0), now_ns)
-        if inode.size or inode.data_version >= records.LOCAL_VERSIONS:
+        if inode.size or inode.data_version >= LOCAL_VERSIONS:
             self.log.add(Publish(number, 0, inode.size, inode.mtime_ns, 0), now_ns)
         self._record_entries(request, number)
 
@@ -456,8 +457,8 @@ class Emulator:
             self._record_base(number, base)
         inode.size, inode.chunks = size, 1
         self._tables.inodes.set_stored(inode, stored_bytes)
-        if inode.data_version < records.LOCAL_VERSIONS:
-            inode.data_version += records.LOCAL_VERSIONS
+        if inode.data_version < LOCAL_VERSIONS:
+            inode.data_version += LOCAL_VERSIONS
         ctime_ns = ctime_after_write(inode.ctime_ns, written_ns, now_ns)
         inode.data_changed(now_ns)
         inode.ctime_ns = ctime_ns
@@ -551,7 +552,7 @@ class Emulator:
         is_first = not self.log.stores(number)
         self.log.record_bases([number])
         base = self.log.base(number)
-        if base is None or origin is None or origin.data_version >= records.LOCAL_VERSIONS:
+        if base is None or origin is None or origin.data_version >= LOCAL_VERSIONS:
             return
         if is_first and base.attributes.data_version != origin.data_version:
             self.log.rebase(replace(base.attributes, **origin._asdict()))

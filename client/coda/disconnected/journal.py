@@ -32,8 +32,8 @@ from ....fs.messages.base import for_version_1
 from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file, temporary_path
 from ....metaserver.state.kv_memory import MemoryKeyValue
+from ...cache_format import QUARANTINE
 from . import records
-from .backlog import QUARANTINE
 from .conflicts import Conflict
 from .frames import FIRST_LINE, START, FrameFile, Mark, Writes, chain
 from .salvage import quarantine_path, written_from

@@ -18,9 +18,9 @@ from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file
 from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import decoded
+from ...cache_format import LOCAL_VERSIONS, QUARANTINE
 from ...servers.metaserver import MetaClient
 from . import records
-from .backlog import QUARANTINE
 from .conflicts import Conflict, Conflicts, Kind, RemoteEntry
 from .connectivity import Connectivity, Order, State
 from .emulator import Emulator
@@ -29,7 +29,7 @@ from .frames import Writes
 from .inode_numbers import InodeNumbers
 from .journal import Contents, Journal, Verifier, always
 from .offline_log import OfflineLog
-from .records import HISTORY, LOCAL_VERSIONS, ORDER, HoardEntry, entry_given_by
+from .records import HISTORY, ORDER, HoardEntry, entry_given_by
 from .salvage import described, unused_changes
 from .servers import DisconnectableServers, MountParts
 from .tree import Tree

@@ -92,9 +92,6 @@ ID has 56 bits for the number (`client/fuse/nodeids.py`)."""
 NOT_ON_SERVERS = 0
 """Stored as the remote number of an inode that has a reserved number but exists only locally."""
 
-LOCAL_VERSIONS = 1 << 48
-"""Data versions above this value denote local-only data."""
-
 
 class Origin(NamedTuple):
     """The version of a file from which new contents derive."""

@@ -18,8 +18,9 @@ from ....fs.errors import Code, TideError
 from ....fs.ports.disk import Disk
 from ....metaserver.state import keys
 from ....metaserver.state.kv_memory import MemoryKeyValue
+from ...cache_format import QUARANTINE
 from . import records
-from .backlog import QUARANTINE, Backlog
+from .backlog import Backlog
 from .conflicts import Conflict, Kind
 from .frames import FIRST_LINE, START, chain, valid_frames_from
 from .records import LoggedChange, request_of

@@ -30,6 +30,7 @@ from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.machine import State
 from ....metaserver.state.tables.dentries import FIRST_COOKIE, Dentry
 from ....metaserver.state.tables.inode import UNCOUNTED, Inode
+from ...cache_format import LOCAL_VERSIONS
 from . import records
 
 INODES_END = 1 << 56
@@ -309,7 +310,7 @@ class Tree:
         packed = self.kv.get(keys.numbered(records.SENT, number))
         sent = None if packed is None else unpack(packed)
         is_sent = isinstance(sent, list) and sent[1] == version
-        return is_sent or known.data_version > records.LOCAL_VERSIONS
+        return is_sent or known.data_version > LOCAL_VERSIONS
 
     def adopt(self, attributes: Attributes) -> None:
         """Adopt the remote attributes of an inode that has no unsent changes left."""
@@ -317,7 +318,7 @@ class Tree:
         self._seen.pop(attributes.inode, None)
         self.kv.delete(keys.numbered(records.REFUSED_ENTRY, attributes.inode))
         if known is not None:
-            if known.data_version > records.LOCAL_VERSIONS:
+            if known.data_version > LOCAL_VERSIONS:
                 versions = [known.data_version, attributes.data_version]
                 self.kv.put(keys.numbered(records.SENT, known.number), pack(versions))
             known.change = 0

@@ -13,7 +13,7 @@ from datetime import datetime
 from itertools import count
 from pathlib import Path
 
-from ....client.coda.disconnected.backlog import QUARANTINE
+from ....client.cache_format import QUARANTINE
 from ....client.coda.disconnected.conflicts import Conflict
 from ....client.coda.disconnected.inode_numbers import InodeNumbers
 from ....client.coda.disconnected.records import LoggedChange, request_of

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
-from ....client.coda.disconnected.backlog import QUARANTINE
+from ....client.cache_format import QUARANTINE
 from ....client.coda.disconnected.conflicts import Action
 from ....fs.attributes import Kind
 from ....fs.messages.base import Message, Request

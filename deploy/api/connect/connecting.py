@@ -20,8 +20,8 @@ from typing import NamedTuple, Self
 
 import trio
 
+from ....client.cache_format import QUARANTINE
 from ....client.client import Client, Identity, open_client
-from ....client.coda.disconnected.backlog import QUARANTINE
 from ....client.modes import MODE_NAMES, Mode, canonical_name
 from ....client.salvage_store import SalvageStore
 from ....client.wholefile.cache_dir import CONNECTIONS, IDENTITY, has_lost_changes, parent_directory

@@ -2,8 +2,8 @@
 
 import os
 
-from tidefs.client.coda.contents.ancestors import SIZE_MAX_BYTES
 from tidefs.client.vfs.interface import NewAttributes
+from tidefs.client.wholefile.ancestors import SIZE_MAX_BYTES
 
 BASE = b"one\ntwo\nthree\n"
 OURS, THEIRS = b"ONE\ntwo\nthree\n", b"one\ntwo\nTHREE\n"

@@ -173,7 +173,7 @@ async def test_the_write_back_log_states_whether_it_appends(autojump_clock, clus
         await mount.write(opened.handle, 1, b"2")
         await mount.flush(opened.handle)
         await mount.release(opened.handle)
-        servers = mount.vfs.core.local
+        servers = mount.vfs.core.meta
         servers.connectivity.order = Order.DISCONNECT
         servers.decide()
         assert [one.is_append for _, one in servers._emulator.log.all()] == [flags == APPEND]

@@ -19,7 +19,7 @@ def test_files_in_use_by_others_are_removed_unless_they_were_changed():
         for path in (KEPT, WRITTEN, REPLACED):
             await put(anna, path, b"old")
         await anna.entries(())
-        servers = anna.vfs.core.local
+        servers = anna.vfs.core.meta
         servers.connectivity.order = Order.DISCONNECT
         servers.decide()
         await anna.unlink(KEPT)

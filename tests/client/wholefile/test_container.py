@@ -4,7 +4,7 @@ import random
 
 import pytest
 import trio
-from tidefs.client.coda.disconnected.records import LOCAL_VERSIONS
+from tidefs.client.cache_format import LOCAL_VERSIONS
 from tidefs.client.servers.future import settled
 from tidefs.client.wholefile import store
 from tidefs.client.wholefile.container import Container, checksum_read

@@ -2,7 +2,7 @@
 
 import pytest
 import xxhash
-from tidefs.client.coda.disconnected.records import LOCAL_VERSIONS
+from tidefs.client.cache_format import LOCAL_VERSIONS
 from tidefs.client.wholefile.container import checksum_read
 from tidefs.client.wholefile.opening import open_containers, versions_in
 from tidefs.client.wholefile.tails import Tails

@@ -14,12 +14,12 @@ from collections.abc import Callable, Collection
 from contextlib import closing
 from typing import NamedTuple
 
-from ....fs.codec import Buffer
-from ....fs.errors import Code, TideError
-from ....fs.limits import MIB
-from ....fs.ports.disk import Disk
-from ...wholefile.container import checksum_of_all
-from ..disconnected.records import LOCAL_VERSIONS
+from ...fs.codec import Buffer
+from ...fs.errors import Code, TideError
+from ...fs.limits import MIB
+from ...fs.ports.disk import Disk
+from ..cache_format import LOCAL_VERSIONS
+from .container import checksum_of_all
 
 log = logging.getLogger(__name__)
 

@@ -1,0 +1,62 @@
+"""Presents the emulation of the servers to the vfs."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+from ....fs.errors import Code, TideError
+from ...locks.processes import CheckUse
+from ...modlog.log import Record
+from ...modlog.write_back import WriteBack
+from ...servers.maybe_awaitable import MaybeAwaitable
+from ..disconnected.servers import DisconnectableServers
+
+
+class OfflineEmulation:
+    """Implements ``Emulation``."""
+
+    def __init__(self, servers: DisconnectableServers) -> None:
+        self._servers = servers
+        self.check_use: CheckUse | None = servers.check_use
+
+    @property
+    def is_active(self) -> bool:
+        return self._servers.emulates
+
+    def accepted(self, records: Iterable[Record]) -> None:
+        for record in records:
+            self._servers.learn(record.whole_file_request, record.reply)
+
+    def keeps_writes(self, inode: int) -> bool:
+        return self._servers.doubts.is_kept(inode)
+
+    def sync_directory(self, write_back: WriteBack) -> MaybeAwaitable[None]:
+        if self._servers.emulates:
+            return self._servers.sync()
+        if write_back.is_any:
+            return self._flush(write_back)
+        self._servers.catch_up()
+        return None
+
+    async def _flush(self, write_back: WriteBack) -> None:
+        """Send the write-back log, then sync the offline log if the mount went offline
+        meanwhile."""
+        await write_back.flush()
+        self._servers.catch_up()
+        if self._servers.emulates:
+            await self._servers.sync()
+
+    @contextmanager
+    def fetching(self, inode: int) -> Iterator[None]:
+        try:
+            with self._servers.needs_servers(f"inode {inode}"):
+                yield
+        except TideError as error:
+            if error.code not in (Code.TIMED_OUT, Code.UNAVAILABLE):
+                raise
+            raise TideError(Code.NOT_CACHED, str(error)) from error
+
+    def check_reachable(self, inode: int) -> None:
+        self._servers.check_reachable(f"inode {inode}")
+
+    def to_remote(self, inode: int) -> int:
+        return self._servers.numbers.to_remote(inode)
