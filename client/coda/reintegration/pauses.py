@@ -51,7 +51,6 @@ class Pauses:
         self._retried: set[int] = set()
         self._examined = self._skipped = 0
         """All changes up to these numbers are classified, and are held or sent."""
-        self._all_held_until = 0
         self._is_resumed = False
 
     @property
@@ -61,10 +60,15 @@ class Pauses:
         return "; ".join(one.description for one in waiting)
 
     @property
+    def holds_all(self) -> bool:
+        """Whether the log has changes, and all are held. ``sendable`` classifies new changes."""
+        log = self._local.log
+        return bool(log) and all(one in self.held for one, _ in log.all(self._skipped))
+
+    @property
     def hold_all(self) -> bool:
         """Whether only paused changes remain, and no attempt is due."""
-        is_idle = self._all_held_until == self._local.log.end and not self._is_resumed
-        return is_idle and bool(self.description)
+        return self.holds_all and not self._is_resumed and bool(self.description)
 
     def pause(self, change: int, near: int, error: TideError, began_s: float) -> None:
         """Pause the volume of a change, whose attempt began at ``began_s``."""
@@ -117,7 +121,7 @@ class Pauses:
 
     def _reset(self) -> None:
         self.held.clear()
-        self._examined = self._skipped = self._all_held_until = 0
+        self._examined = self._skipped = 0
 
     async def sendable(self, count: int) -> list[int]:
         """The first ``count`` changes that need not wait."""
@@ -136,7 +140,6 @@ class Pauses:
             islice((one for one, _ in log.all(self._skipped) if one not in self.held), count)
         )
         self._skipped = min([self._examined, *(one - 1 for one in found[:1])])
-        self._all_held_until = 0 if found else log.end
         return found
 
     def _depends(self, state: LocalState, item: Item) -> bool:
