@@ -333,7 +333,11 @@ def assemble(
         hoard = persistent.open_hoard(local, servers, containers, vfs, starter)
         cached = persistent.CachedVersions(local.tree, containers, vfs.core.metadata)
         parts: persistent.MountParts = mount_parts(
-            vfs, sender, cached.show, hoard.changed_elsewhere, lost.is_pending
+            vfs,
+            sender,
+            lambda is_disconnected: cached.show(),
+            hoard.changed_elsewhere,
+            lost.is_pending,
         )
         if servers.emulates and inherited is None:  # a predecessor has made the switch already
             cached.show()
@@ -350,7 +354,7 @@ def assemble(
 def mount_parts(
     vfs: Vfs,
     sender: persistent.Reintegration,
-    cut_off: Callable[[], None],
+    cut_off: Callable[..., None],
     changed_elsewhere: Callable[[list[int]], None],
     must_stay_offline: Callable[[], bool],
 ) -> persistent.MountParts:
@@ -370,6 +374,9 @@ def mount_parts(
         log_writes=files.publisher.log_writes,
         must_review=lambda: bool(sender.review.pending()),
         must_stay_offline=must_stay_offline,
+        held_changes=lambda: sender.pauses.held,
+        written=lambda: {one.inode for one in core.files.all_open() if one.writers},
+        forget_names=core.metadata.forget_names,
     )
 
 

@@ -606,6 +606,7 @@ class LockManager:
                 answer = await self._meta.call(request, session=attempt.session)
             except TideError as error:
                 attempt.check_repeatable(error)
+                attempt.check()
                 return None
             if attempt.has_moved() or attempt.session in self._lapsed:
                 return None

@@ -599,7 +599,9 @@ def vfs_on(meta, chunks, clock, mode, nursery, containers=None, *, local=None, *
 
 def plain_parts(vfs, sender):
     """The ``MountParts`` of a mount without a hoard, whose cluster is never restored."""
-    return mount_parts(vfs, sender, lambda: None, lambda inodes: None, lambda: False)
+    return mount_parts(
+        vfs, sender, lambda is_disconnected: None, lambda inodes: None, lambda: False
+    )
 
 
 class Mount:

@@ -7,7 +7,7 @@ from contextlib import suppress
 import trio
 from tidefs.client.client import Disconnection
 from tidefs.client.coda.disconnected.conflicts import Conflict
-from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.phases import Phase, State
 from tidefs.client.vfs.interface import FileSystem
 from tidefs.fs.errors import Code, TideError
 
@@ -34,10 +34,11 @@ def note_states(cluster: Cluster, host: str, disconnection: Disconnection) -> No
     connectivity = disconnection.servers.connectivity
     enter = connectivity.enter
 
-    def noted(state: State, now_ns: int) -> None:
-        enter(state, now_ns)
-        cluster.states.append((trio.current_time(), host, state))
-        cluster.trace.note("state", f"{host} is {state.value}")
+    def noted(phase: Phase, now_ns: int) -> None:
+        if phase.state is not connectivity.state:
+            cluster.states.append((trio.current_time(), host, phase.state))
+        enter(phase, now_ns)
+        cluster.trace.note("state", f"{host} is {phase.state.value} ({phase.name})")
 
     cluster.states.append((trio.current_time(), host, connectivity.state))
     connectivity.enter = noted

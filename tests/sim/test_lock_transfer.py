@@ -46,7 +46,6 @@ async def keep_appending(user, pause_s, names):
 
 
 @pytest.mark.full
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="nothing slows the writer down")
 def test_a_busy_mount_reconnects():
     was_connected = False
 

@@ -1,15 +1,7 @@
-"""Decides whether a mount works online or offline. Pure.
+"""Judges the link of a mount from the replies to its probes, for `phases.py`. Pure.
 
-| state | reads | changes | ends |
-|---|---|---|---|
-| connected | remote | remote | after SILENT_MS without a reply, or when replies are slow |
-| weakly connected | local, then remote | local, sent after AGEING_MS | when replies are fast |
-| disconnected | local | local | when the servers reply steadily |
-| reintegrating | local, then remote | local, sent at once | when the log is empty |
-
-The user can force the second or third state (``Order``). A forced state lasts until the user
-cancels it, even across a remount. In every state but the first, the mount serves requests locally
-(`emulator.py`).
+The user can force the link to count as slow or down (``Order``), until the user cancels that, even
+across a remount.
 
 Two rules prevent flapping on a marginal link:
 
@@ -24,6 +16,12 @@ All times come from a clock that stops while the machine is suspended.
 
 from enum import Enum
 
+from .phases import Link, Phase, State, first_phase
+
+PROBE_MS = 1_000
+"""The pause between two probes, and their shortest timeout."""
+SILENT_ROUND_TRIPS = 6
+"""A link is not silent before this many round trips have passed."""
 SILENT_MS = 4_000
 """After this time without a reply, the mount is disconnected."""
 SILENT_WEAK_MS = 10_000
@@ -37,25 +35,11 @@ AGEING_MS = 30_000
 """The delay of a change on a weak connection: most files are soon changed again or deleted."""
 SLOW_MS = 400
 """A smoothed round-trip time above this makes the connection weak."""
-FAST_MS = 150
+FAST_MS = 250
 """A smoothed round-trip time below this makes the connection strong again."""
 GAIN = 1 / 8
 """The weight of a new sample in the smoothed round-trip time."""
 NS_PER_MS = 1_000_000
-
-
-class State(Enum):
-    """The state of a mount. The values appear in text and JSON output."""
-
-    CONNECTED = "connected"
-    WEAK = "weakly connected"
-    DISCONNECTED = "disconnected"
-    REINTEGRATING = "reintegrating"
-
-    @property
-    def emulates(self) -> bool:
-        """Whether the mount serves requests locally."""
-        return self is not State.CONNECTED
 
 
 class Order(Enum):
@@ -74,7 +58,7 @@ class Connectivity:
 
     def start(self, now_ns: int, state: State) -> None:
         """Begin in a state, without an order or measurements."""
-        self.state = state
+        self.phase, self.state = first_phase(state), state
         self.since_ns = now_ns
         self.order = Order.NONE
         self.is_flushing = False
@@ -82,6 +66,7 @@ class Connectivity:
         self.round_trip_ms = 0.0
         """Smoothed; 0: none was measured."""
         self._last_reply_ns = now_ns
+        self._last_round_trip_ms = 0.0
         self.is_missing = state is State.DISCONNECTED
         """Whether the last probe got no reply."""
         self._missed_ns = now_ns - STEADY_MAX_MS * NS_PER_MS
@@ -97,8 +82,15 @@ class Connectivity:
         self._last_reply_ns, self.is_missing = now_ns, False
         if self._steady_since_ns is None:
             self._steady_since_ns = now_ns
+        self._last_round_trip_ms = round_trip_ms
+        if self.state is State.DISCONNECTED:  # the previous probe may have waited for the link
+            self.round_trip_ms = min(self.round_trip_ms, round_trip_ms)
         before = self.round_trip_ms or round_trip_ms
         self.round_trip_ms = before + GAIN * (round_trip_ms - before)
+
+    def answered_late(self, now_ns: int, round_trip_ms: float) -> None:
+        """Record the reply to a probe that has counted as missed. The next one waits longer."""
+        self._last_reply_ns, self._last_round_trip_ms = now_ns, round_trip_ms
 
     def missed(self, now_ns: int, waited_ms: float) -> None:
         """Record that no reply arrived within ``waited_ms``."""
@@ -121,23 +113,24 @@ class Connectivity:
         """Record that a user waits for the connection. The next attempt is not damped."""
         self._steady_ms = STEADY_MS
 
-    # --- transitions
+    # --- judgements
 
-    def next_state(self, now_ns: int, *, unsent: bool) -> State:
-        """Compute the next state. ``unsent``: there are unsent changes. The caller performs the
-        transition, then calls ``enter``."""
+    @property
+    def probe_timeout_ms(self) -> int:
+        """When the next probe counts as missed."""
+        return round(max(PROBE_MS, 2 * self._last_round_trip_ms))
+
+    def link(self, now_ns: int) -> Link:
+        """The quality of the link."""
         if self.order is Order.DISCONNECT or self._is_silent(now_ns):
-            return State.DISCONNECTED
+            return Link.DOWN
         if self.state is State.DISCONNECTED and not self._is_steady(now_ns):
-            return State.DISCONNECTED
-        if self.order is Order.WEAK or self._is_slow(now_ns):
-            return State.WEAK
-        if self.state is State.CONNECTED or not unsent:
-            return State.CONNECTED
-        return State.REINTEGRATING
+            return Link.DOWN
+        return Link.SLOW if self.order is Order.WEAK or self._is_slow(now_ns) else Link.GOOD
 
-    def enter(self, state: State, now_ns: int) -> None:
-        """Switch to a state."""
+    def enter(self, phase: Phase, now_ns: int) -> None:
+        """Switch to a phase."""
+        self.phase, state = phase, phase.state
         if state is self.state:
             return
         if state is State.DISCONNECTED and self._is_silent(now_ns):
@@ -150,7 +143,8 @@ class Connectivity:
         self.state, self.since_ns = state, now_ns
 
     def _is_silent(self, now_ns: int) -> bool:
-        limit_ms = SILENT_WEAK_MS if self.state is State.WEAK else SILENT_MS
+        fixed_ms = SILENT_WEAK_MS if self.state is State.WEAK else SILENT_MS
+        limit_ms = max(fixed_ms, SILENT_ROUND_TRIPS * self._last_round_trip_ms)
         return self.is_missing and now_ns - self._last_reply_ns >= limit_ms * NS_PER_MS
 
     def _is_steady(self, now_ns: int) -> bool:

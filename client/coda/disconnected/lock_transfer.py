@@ -1,20 +1,66 @@
-"""Moves the locks of a mount to the emulator when it goes offline, and back to the servers."""
+"""The locks that a mount has on the servers while the emulator serves its programs.
+
+The emulator arbitrates among the local processes. The servers retain a lock that a program has
+released until the changes made under it have arrived, for its next holder. Unless the phase makes
+locks local, a new lock is acquired on the servers first.
+"""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import trio
+from msgspec.structs import replace
 
 from ....fs.errors import Code, TideError
-from ....fs.messages.locks import GetSessionLocks, LockAnswer, LockKind, SetLock, Unlock, Withdraw
+from ....fs.messages.base import Request
+from ....fs.messages.locks import (
+    GetSessionLocks,
+    LockAnswer,
+    LockKind,
+    SessionLocks,
+    SetLock,
+    TestLock,
+    Unlock,
+    Withdraw,
+)
+from ...locks.table import Holder, LockTable, Piece
 from ...servers.interface import HeldLocks, MetaServers
+from .connection import Connection
+from .emulator import Emulator
 from .inode_numbers import InodeNumbers
-from .local_locks import LocalLocks
-from .offline_log import OfflineLog
+from .local_locks import FIRST_TICKET
+from .offline_log import Barrier
 from .orphans import Orphans
+from .records import inodes_of, request_of
+from .revalidation import Revalidation
+from .volumes import volume_root
 
 log = logging.getLogger(__name__)
+
+
+@dataclass(eq=False)
+class _Remote:
+    """A lock that the servers may count as held or awaited."""
+
+    request: SetLock
+    """With the remote inode number of that time: a conflict moves an open file to another inode."""
+    session: int = 0
+    """The session in which the request was answered; 0: none."""
+    is_granted: bool = False
+    ticket: int = 0
+    since: int = 0
+    """The revision of the log at the request."""
+    released: Barrier | None = None
+    """The end of the log when its program was seen to have released it."""
+
+    @property
+    def may_wait(self) -> bool:
+        return self.request.wait and not self.is_granted
 
 
 class _Agreed(NamedTuple):
@@ -33,140 +79,370 @@ class LockTransfer:
     def __init__(
         self,
         remote: MetaServers,
-        local: LocalLocks,
+        emulator: Emulator,
+        connection: Connection,
+        revalidation: Revalidation,
         numbers: InodeNumbers,
         orphans: Orphans,
         locks: Callable[[], HeldLocks],
         *,
-        is_local: bool,
+        emulates: bool,
     ) -> None:
-        """``is_local``: the mount starts offline."""
         self._locks = locks
         self._remote = remote
-        self._local = local
+        self._emulator, self._local, self._log = emulator, emulator.locks, emulator.log
+        self._connection = connection
+        self._revalidation = revalidation
         self._numbers = numbers
         self._orphans = orphans
-        self._is_local = is_local
-        self._remote_locks: list[SetLock] = []
-        """Locks that an earlier connection may have left on the servers, with the inode numbers of
-        that time: a conflict moves an open file to another inode."""
-        self._unused_since: dict[tuple[int, LockKind, int], int] = {}
-        """Their holders that hold no lock now, each with the end of the log when that was seen."""
+        self._emulates = emulates
+        self._remote_locks: dict[SetLock, _Remote] = {}
         self._agreed: _Agreed | None = None
-        """The servers' replies for the locally held locks."""
+        self._arriving: list[SetLock] = []
+        """The requests of programs that wait for earlier releases."""
+        self._changing = trio.Lock()
+        """Held during each change of the servers' locks. The mount cannot connect meanwhile."""
+
+    # --- the start and the end of emulation
 
     def take(self, session: int) -> None:
         """Move the locks to the emulator."""
-        held = self._locks().held()
-        self._agreed, self._is_local, self._unused_since = None, True, {}
+        held, to_servers = self._locks().held(), self._numbers.to_servers
+        self._agreed, self._emulates = None, True
         self._local.begin(session, held)
-        self._remote_locks = self._numbers.to_servers(held + self._locks().wanted())
+        self._remote_locks = {
+            one: _Remote(one) for one in to_servers(held + self._locks().wanted())
+        }
         self._locks().moved(session, [])
+
+    def give(self, session: int) -> None:
+        """Move the locks back to the servers."""
+        agreed, self._agreed, self._remote_locks = self._agreed, None, {}
+        self._emulates = False
+        self._keep_local(session)
+        answers = [] if agreed is None else zip(agreed.held, agreed.answers, strict=True)
+        self._locks().moved(session, list(answers))
 
     def export(self) -> list[SetLock]:
         """The locks that the servers may count as held, although the emulator has them."""
-        return self._remote_locks + ([] if self._agreed is None else self._agreed.remote_requests)
+        return list(self._remote_locks)
 
-    def inherit(self, session: int, remote_locks: list[SetLock], *, is_local: bool) -> None:
+    def inherit(self, session: int, remote_locks: list[SetLock], *, emulates: bool) -> None:
         """Continue after a predecessor, whose locks the vfs has inherited."""
-        self._is_local, self._remote_locks = is_local, remote_locks
+        self._emulates, self._remote_locks = emulates, {one: _Remote(one) for one in remote_locks}
         self._keep_local(session)
 
     def _keep_local(self, session: int) -> None:
         held = self._locks().held()
         self._local.begin(
-            session, (one for one in held if self._is_local or self._orphans.concern(one))
+            session, (one for one in held if self._emulates or self._orphans.concern(one))
         )
 
     def is_agreed(self) -> bool:
         """Whether exactly the locally held locks have been requested from the servers."""
-        if not self._is_local:
+        if not self._emulates:
             return True
         held, agreed = self._locks().held(), self._agreed
+        if self._changing.locked():
+            return False
         if agreed is None:
             return not held and not self._remote_locks
-        remote_requests = self._numbers.to_servers(held)
-        return (agreed.session, agreed.held, agreed.remote_requests) == (
-            self._remote.session,
-            held,
-            remote_requests,
-        )
+        return agreed[:3] == (self._remote.session, held, self._numbers.to_servers(held))
 
     async def agree(self) -> None:
-        """Request the locally held locks from the servers, and release those left by an earlier
-        connection. The caller must decide on the next state immediately afterwards."""
-        while not self.is_agreed():
+        """If the log is empty, make the servers' locks those that programs hold. The caller must
+        decide on the next phase immediately afterwards."""
+        if self.is_agreed():
+            return
+        async with self._changing:
+            if self._log or not self._emulates:
+                return
             session, held = self._remote.session, self._locks().held()
-            remote_requests = self._numbers.to_servers(held)
+            requests = self._numbers.to_servers(held)
+            in_use = _table(requests)
+            unused = [
+                one
+                for one in self._remote_locks.values()
+                if one.may_wait or not _covers(in_use, one.request)
+            ]
             try:
-                await self._release_old(session, remote_requests)
-                answers = [
-                    await self._lock_remotely(session, request) for request in remote_requests
-                ]
+                await self._release(session, unused, in_use)
+                answers = [await self._confirm(session, request) for request in requests]
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
                     raise
             else:
-                self._agreed = _Agreed(session, held, remote_requests, answers)
+                self._agreed = _Agreed(session, held, requests, answers)
 
-    async def release_unused(self, changes: OfflineLog) -> None:
-        """Release on the servers what the mount has released during emulation. An application's
-        lock remains until the earlier changes have left the log, for its next holder. Only the task
-        that calls ``agree`` may call this, or the mount could reconnect and lock meanwhile."""
-        if self._agreed is not None or not self._remote_locks:
-            return
-        in_use = self._numbers.to_servers(self._locks().held() + self._locks().wanted())
-        unused = {*map(_holder, self._remote_locks)} - {*map(_holder, in_use)}
-        self._unused_since = {one: self._unused_since.get(one, changes.end) for one in unused}
-        first = next((number for number, _ in changes.all()), changes.end)
-        free = {
-            (inode, kind, owner)
-            for (inode, kind, owner), since in self._unused_since.items()
-            if since <= first or kind is LockKind.APPEND
-        }
-        retained = [one for one in self._remote_locks if _holder(one) not in free]
-        if free:
-            await self._remote.settled()
-            await self._release_old(self._remote.session, retained)
-            self._remote_locks = retained
-
-    async def _release_old(self, session: int, held: list[SetLock]) -> None:
-        old = [request for request in self._remote_locks if request not in held]
-        if self._agreed is not None:
-            old += [request for request in self._agreed.remote_requests if request not in held]
-        if not old:
-            return
-        remote_requests = await self._remote.call(GetSessionLocks(session), session=session)
-        for request in old:
-            inode, kind, owner = request.inode, request.kind, request.owner
-            try:
-                for ticket in remote_requests.waiting:
-                    await self._remote.call(Withdraw(inode, ticket), session=session)
-            except TideError as error:
-                if error.code is not Code.STALE_HANDLE:
-                    raise
-            unlock = Unlock(inode, kind, owner, request.start, request.end)
-            await self._remote.call(unlock, session=session)
-
-    async def _lock_remotely(self, session: int, request: SetLock) -> LockAnswer | None:
+    async def _confirm(self, session: int, request: SetLock) -> LockAnswer | None:
+        """Request a lock that a program holds."""
         try:
-            return await self._remote.call(request, session=session)
+            return await self._request(session, _Remote(request))
         except TideError as error:
             if error.code not in (Code.WOULD_BLOCK, Code.STALE_HANDLE):
                 raise
             if self._orphans.adopt(own := self._numbers.from_servers(request), error):
                 return self._local.held(own.inode)
-            log.warning("a local lock is lost: %s", error)
+            log.warning("the servers refuse a lock that a local process holds: %s", error)
             return None
 
-    def give(self, session: int) -> None:
-        """Move the locks back to the servers."""
-        agreed, self._agreed, self._remote_locks = self._agreed, None, []
-        self._is_local = False
-        self._keep_local(session)
-        answers = [] if agreed is None else zip(agreed.held, agreed.answers, strict=True)
-        self._locks().moved(session, list(answers))
+    async def _request(self, session: int, lock: _Remote) -> LockAnswer:
+        self._agreed, self._remote_locks[lock.request] = None, lock
+        try:
+            answer = await self._remote.call(lock.request, session=session)
+        except TideError as error:
+            if error.code in (Code.WOULD_BLOCK, Code.STALE_HANDLE, Code.DEADLOCK):
+                lock.session = session
+            raise
+        lock.session, lock.is_granted = session, bool(answer.token)
+        lock.ticket = 0 if answer.token else answer.ticket
+        return answer
+
+    # --- releases
+
+    @property
+    def awaited_until(self) -> int:
+        """The changes below this number delay the release of a lock."""
+        return max(
+            (one.released.end for one in self._remote_locks.values() if one.released), default=0
+        )
+
+    async def release_unused(self) -> None:
+        """Release on the servers what programs have released, once their changes have arrived."""
+        if not self._free():
+            return
+        async with self._changing:
+            await self._remote.settled()
+            await self._release(self._remote.session, self._free(), self._in_use())
+
+    def _in_use(self) -> LockTable:
+        waiting = [one for one in self._locks().wanted() if one not in self._arriving]
+        return _table(self._numbers.to_servers(self._locks().held() + waiting))
+
+    def _unused(self) -> list[_Remote]:
+        in_use = self._in_use()
+        for lock in self._remote_locks.values():
+            is_used = _covers(in_use, lock.request)
+            lock.released = None if is_used else lock.released or self._log.barrier()
+        return [one for one in self._remote_locks.values() if one.released]
+
+    def _free(self) -> list[_Remote]:
+        """The unused locks that protect neither a change, nor their next holder on this machine."""
+        if not self._remote_locks:
+            return []
+        held = self._numbers.to_servers(self._locks().held())
+        return [
+            lock
+            for lock in self._unused()
+            if (lock.session and not lock.is_granted)
+            or not (self._has_unsent(lock) or any(_conflict(lock.request, one) for one in held))
+        ]
+
+    def _has_unsent(self, lock: _Remote) -> bool:
+        """Of the held changes, only those count that were made under the lock, and in its volume:
+        the others would block its waiters for as long as an unrelated volume is full."""
+        if lock.released is None or lock.request.kind is LockKind.APPEND:
+            return False
+        if not self._connection.has_sent(lock.released):
+            return True
+        changes, tree = self._log, self._log.tree
+        volume = volume_root(tree, self._numbers.to_local(lock.request.inode))
+        under = (one for one in changes.written_since(lock.since) if one < lock.released.end)
+        return any(
+            volume_root(tree, inode) == volume
+            for change in map(changes.change, under)
+            for inode in inodes_of(change, request_of(change))
+        )
+
+    async def _release(self, session: int, locks: list[_Remote], in_use: LockTable) -> None:
+        for lock in locks:
+            self._agreed, request = None, lock.request
+            if lock.may_wait:
+                await self._withdraw(session, lock)
+            was_granted, lock.is_granted = lock.is_granted, False
+            for start, end, exclusive in in_use.pieces(
+                _holder(request), request.start, request.end
+            ):
+                rest = replace(request, start=start, end=end, wait=False)
+                if exclusive is None:
+                    await self._remote.call(Unlock(*_holder(request), start, end), session=session)
+                elif request.exclusive and not exclusive:
+                    await self._confirm(session, replace(rest, exclusive=False))
+                else:
+                    self._remote_locks[rest] = _Remote(
+                        rest, lock.session, was_granted, 0, lock.since
+                    )
+            if self._remote_locks.get(request) is lock:
+                del self._remote_locks[request]
+
+    async def _withdraw(self, session: int, lock: _Remote) -> None:
+        """Leave the servers' queue. The tickets from before the emulation are not known."""
+        others = {one.ticket for one in self._remote_locks.values() if one is not lock}
+        found = await self._remote.call(GetSessionLocks(session), session=session)
+        try:
+            for ticket in sorted({*found.waiting} - others):
+                await self._remote.call(Withdraw(lock.request.inode, ticket), session=session)
+        except TideError as error:
+            if error.code is not Code.STALE_HANDLE:
+                raise
+
+    # --- locks that exclude other machines too
+
+    async def share_held(self) -> None:
+        """Request the locks that programs hold only locally. Only ``agree`` can lose one."""
+        session = self._remote.session
+        asked = _table(one.request for one in self._remote_locks.values() if one.session == session)
+        for request in self._locks().held():
+            remote = self._numbers.to_servers(request)
+            if not _covers(asked, remote) and self._is_shared(request):
+                async with self._changing:
+                    if self._emulates:
+                        await self._confirm(session, remote)
+
+    def _is_shared(self, request: SetLock | TestLock) -> bool:
+        """While the servers retain a released lock of a file, it stands in for the next ones."""
+        if request.kind is LockKind.APPEND or self._numbers.is_local_only(request.inode):
+            return False
+        return not (self._orphans.concern(request) or self._retained(request.inode))
+
+    def _retained(self, inode: int) -> list[Barrier]:
+        remote = self._numbers.to_remote(inode)
+        found = (one.released for one in self._unused() if one.request.inode == remote)
+        return list(filter(None, found))
+
+    async def answer(self, request: Request[Any], *, is_local: bool) -> Any:
+        """Serve a request about locks. SESSION_EXPIRED makes the lock manager repeat it."""
+        is_remote_wait = isinstance(request, Withdraw) and request.ticket < FIRST_TICKET
+        if is_local and is_remote_wait:
+            raise _repeat()
+        try:
+            match None if is_local else request:
+                case SetLock() as wanted:
+                    return await self._set(wanted)
+                case Withdraw() as wait if is_remote_wait:
+                    return await self._end_wait(wait)
+                case GetSessionLocks() as poll:
+                    return await self._waits(poll)
+                case TestLock() as test:
+                    return await self._test(test)
+        except TideError as error:
+            if error.code is Code.NOT_CACHED and not self._remote.is_linked:
+                raise _repeat() from error
+            raise
+        finally:
+            if self._remote_locks:
+                self._connection.wake_sender()
+        return self._emulator.answer(request)
+
+    def _locally(self, request: Request[Any]) -> Any:
+        if not self._emulates:
+            raise _repeat()
+        return self._emulator.answer(request)
+
+    async def _set(self, request: SetLock) -> Any:
+        self._arriving.append(request)
+        try:
+            await self._finish_releases(request.inode)
+            is_shared = self._is_shared(request)
+        finally:
+            self._arriving.remove(request)
+        remote = self._numbers.to_servers(request)
+        async with self._changing:
+            session = self._remote.session
+            granted = (
+                one
+                for one in self._remote_locks.values()
+                if one.is_granted and one.session == session
+            )
+            has_it = _covers(_table(one.request for one in granted), remote)
+            if is_shared and self._emulates and not has_it:
+                answer = await self._acquire(session, request, remote)
+                if answer is not None and not answer.token:
+                    return self._numbers.from_servers(answer)
+        await self._revalidation.refresh([request.inode])  # the answer carries the attributes
+        return self._locally(request)
+
+    async def _finish_releases(self, inode: int) -> None:
+        for barrier in self._retained(inode):
+            await self._connection.wait_sent(barrier)
+        await self.release_unused()
+
+    async def _acquire(self, session: int, request: SetLock, remote: SetLock) -> LockAnswer | None:
+        """None: the servers do not have the file."""
+        if request.kind is LockKind.WHOLE:  # flock(2) converts by releasing first
+            self._locally(Unlock(*_holder(request), request.start, request.end))
+        lock = _Remote(remote, since=self._log.revision)
+        try:
+            return await self._request(session, lock)
+        except TideError as error:
+            if error.code is Code.STALE_HANDLE:
+                return None
+            if lock.session:  # it was refused
+                del self._remote_locks[remote]
+            raise
+
+    async def _end_wait(self, request: Withdraw) -> Any:
+        async with self._changing:
+            lock = next(
+                (one for one in self._remote_locks.values() if one.ticket == request.ticket), None
+            )
+            if lock is None:
+                raise _repeat()
+            withdraw = Withdraw(lock.request.inode, lock.ticket)
+            answer = await self._remote.call(withdraw, session=lock.session)
+            lock.ticket, lock.is_granted, lock.since = 0, bool(answer.token), self._log.revision
+        if answer.token:
+            await self._revalidation.refresh([request.inode])
+            with suppress(TideError):  # a local lock is in the way
+                return self._locally(replace(lock.request, inode=request.inode, wait=False))
+        raise _repeat()
+
+    async def _waits(self, request: GetSessionLocks) -> SessionLocks:
+        """The manager repeats a wait whose ticket is missing, as it must behind a retained lock."""
+        session, to_local = self._remote.session, self._numbers.to_local
+        found = await self._remote.call(GetSessionLocks(session), session=session)
+        tickets = [
+            one.ticket
+            for one in self._remote_locks.values()
+            if one.ticket in found.waiting and not self._retained(to_local(one.request.inode))
+        ]
+        return SessionLocks([*tickets, *self._locally(request).waiting], [])
+
+    async def _test(self, request: TestLock) -> Any:
+        await self._finish_releases(request.inode)
+        found, session = self._locally(request), self._remote.session
+        if found.locks or not self._is_shared(request):
+            return found
+        remote = replace(self._numbers.to_servers(request), session=session)
+        try:
+            return self._numbers.from_servers(await self._remote.call(remote, session=session))
+        except TideError as error:
+            if error.code is not Code.STALE_HANDLE:
+                raise
+            return found
 
 
-def _holder(request: SetLock) -> tuple[int, LockKind, int]:
-    return request.inode, request.kind, request.owner
+def _repeat() -> TideError:
+    return TideError(Code.SESSION_EXPIRED, "the locks have moved")
+
+
+def _holder(request: SetLock) -> Holder:
+    return Holder(request.inode, request.kind, request.owner)
+
+
+def _table(requests: Iterable[SetLock]) -> LockTable:
+    """Each range in the strongest mode that is requested for it."""
+    table = LockTable()
+    for one in sorted(requests, key=lambda one: one.exclusive):
+        table.granted(_holder(one), Piece(one.start, one.end, one.exclusive), 0, 0)
+    return table
+
+
+def _covers(table: LockTable, request: SetLock) -> bool:
+    return table.covers(_holder(request), Piece(request.start, request.end, request.exclusive))
+
+
+def _conflict(one: SetLock, other: SetLock) -> bool:
+    is_rival = (one.inode, one.kind) == (other.inode, other.kind) and one.owner != other.owner
+    overlaps = one.start < other.end and other.start < one.end
+    return is_rival and overlaps and (one.exclusive or other.exclusive)

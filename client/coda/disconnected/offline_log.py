@@ -8,8 +8,10 @@ All writes of one change are in one journal commit.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator
-from itertools import islice
+from contextlib import contextmanager
+from itertools import islice, takewhile
 from typing import Any, NamedTuple
+from weakref import WeakSet
 
 from msgspec.structs import replace
 
@@ -107,6 +109,14 @@ class Fill(NamedTuple):
         )
 
 
+class Barrier:
+    """The state of an instant is on the servers, or superseded there, once no change below ``end``
+    remains. ``end`` advances when a later change takes the place of one of these."""
+
+    def __init__(self, end: int) -> None:
+        self.end = end
+
+
 class OfflineLog:
     """All logged changes, in order, and the ``tree`` to which they were applied."""
 
@@ -121,6 +131,15 @@ class OfflineLog:
         self._settings = Settings() if packed is None else decoded(Settings, packed)
         self._count = 0
         self._bytes = 0
+        self.done_count = 0
+        """How many changes this process has sent."""
+        self.revision = 0
+        """Counts the writes of changes, including merges."""
+        self._written_in: dict[int, int] = {}
+        """The revision of each change, in that order."""
+        self._barriers: WeakSet[Barrier] = WeakSet()
+        self._first_changed = 0
+        """The first change that the current optimisation has replaced or removed."""
         self.in_doubt: set[int] = set()
         """The changes with ``is_in_doubt``."""
         self._deleted: set[int] = set()
@@ -145,6 +164,25 @@ class OfflineLog:
     def fill(self) -> Fill:
         """How full the log is."""
         return Fill(self._count, self._bytes)
+
+    @property
+    def has_doubts(self) -> bool:
+        """Whether the servers may have applied changes that are still in the log."""
+        return bool(self.in_doubt or self.channel.effects) or self.sending is not None
+
+    def first(self, skipping: Container[int] = ()) -> int:
+        """The number of the first change; ``end`` if there is none."""
+        numbers = (keys.last_number(key) for key, _ in self._kv.scan(records.LOGGED))
+        return next((one for one in numbers if one not in skipping), self.end)
+
+    def barrier(self) -> Barrier:
+        """A barrier behind all present changes."""
+        self._barriers.add(barrier := Barrier(self.end))
+        return barrier
+
+    def written_since(self, revision: int) -> Iterator[int]:
+        """The changes that were added or merged after a revision."""
+        return takewhile(lambda one: self._written_in[one] > revision, reversed(self._written_in))
 
     def touches(self, inode: int) -> bool:
         """Whether the log has a change of the inode."""
@@ -276,7 +314,8 @@ class OfflineLog:
             self.append(change)
             self.freeze([self.end - 1])
         elif self._optimises and not is_in_doubt:
-            optimise.add(self, change, request)
+            with self._superseding():
+                optimise.add(self, change, request)
         else:
             self.append(change)
         for inode in inodes_of(change, request):
@@ -293,7 +332,18 @@ class OfflineLog:
             base, known = self.base(inode), self.tree.inode(inode)
             is_file = known is not None and known.kind is Kind.FILE
             if is_file and (base is None or not base.attributes.size):
-                optimise.skip_superseded(self, inode)
+                with self._superseding():
+                    optimise.skip_superseded(self, inode)
+
+    @contextmanager
+    def _superseding(self) -> Iterator[None]:
+        """Enclose an optimisation, which may move the effect of a change to a later one."""
+        self._first_changed, revision = self.end, self.revision
+        yield
+        for barrier in self._barriers:
+            if self._first_changed < barrier.end:
+                last = max(self.written_since(revision), default=0)
+                barrier.end = max(barrier.end, last + 1)
 
     # --- the Log protocol of `optimise.py`
 
@@ -333,6 +383,7 @@ class OfflineLog:
 
     def remove(self, number: int) -> None:
         """Remove a change."""
+        self._first_changed = min(self._first_changed, number)
         self._removed(number, self.change(number))
 
     def inode(self, number: int) -> Inode | None:
@@ -347,6 +398,8 @@ class OfflineLog:
         self.trails.added(number, change, request)
         if change.is_in_doubt:
             self.in_doubt.add(number)
+        self.revision += 1
+        self._written_in[number] = self.revision
         self._count += 1
         self._bytes += _size(change)
 
@@ -355,6 +408,7 @@ class OfflineLog:
         self._kv.delete(keys.numbered(records.LOGGED, number))
         self._frozen.discard(number)
         self.in_doubt.discard(number)
+        del self._written_in[number]
         self._count -= 1
         self._bytes -= _size(change)
         return self.trails.removed(number, change, request_of(change))
@@ -407,6 +461,7 @@ class OfflineLog:
         """Remove a change that was applied or recorded as a conflict. Return the bases of the
         inodes that have no further changes."""
         settled = {}
+        self.done_count += 1
         for inode in self._removed(number, change):
             if inode not in self.trails:
                 settled[inode] = self.base(inode)

@@ -23,7 +23,7 @@ ctime may differ. Three rules limit merging:
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
 from msgspec.structs import astuple, replace
@@ -87,6 +87,9 @@ class Trails:
 
     def __contains__(self, inode: int) -> bool:
         return inode in self._of
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._of)
 
     def of(self, inode: int) -> Trail:
         """The changes of an inode."""

@@ -8,7 +8,7 @@ it revalidates everything.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
@@ -18,30 +18,20 @@ from msgspec.structs import replace
 from ....fs.attributes import Attributes
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
-from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.base import Message, Request
 from ....fs.messages.locks import (
     LocksGranted,
     SetLock,
 )
 from ....fs.messages.meta import (
-    Commit,
     Create,
     CreateUnnamed,
-    DirectoryEntry,
-    Entry,
-    GetAttributes,
-    GetContent,
     Layout,
     Link,
-    Listing,
-    Lookup,
     MakeDirectory,
     MakeSymlink,
     Node,
     Open,
-    Publish,
-    ReadDirectory,
     Removed,
     RemoveDirectory,
     RemoveXattr,
@@ -56,41 +46,44 @@ from ....fs.messages.quotas import ReserveBudgets
 from ....fs.ports.clock import Clock
 from ...modlog.log import Record, SentBatch
 from ...servers.counters import Counters
-from ...servers.future import resolved, then
+from ...servers.future import resolved, settled, then
 from ...servers.inflight import UnansweredError
 from ...servers.interface import HeldLocks, SessionEvents, UnsentChanges
 from ...servers.metaserver import MetaClient
 from ...servers.session import opened_inode, opens
 from ...takeover_record import OfflineRecord
-from .connectivity import NS_PER_MS, Connectivity, State
+from .connection import Connection
+from .connectivity import Connectivity
 from .doubts import Doubts
 from .emulator import Emulator, Storage
 from .forked_sets import ForkedSets
 from .inode_numbers import InodeNumbers
+from .local_locks import REQUESTS
 from .lock_transfer import LockTransfer
 from .orphans import Orphans
+from .phases import Detour, Phase, State
 from .records import Attempt, Doubt, Origin
+from .remote_reads import RemoteReads
 from .replies import Replies
+from .revalidation import Revalidation, Users
 
 log = logging.getLogger(__name__)
 
 R = TypeVar("R", bound=Message)
 
-PROBE_MS = 1_000
-"""The interval between probes of the servers."""
 LEARN_MS = 500
 """The maximum delay before a reply is applied to the local tree."""
 LEARNED_AT_ONCE = 200
-LEARN_ATTEMPTS = 20
 FAR_NS = 3_600 * 10**9
 """The lease duration during emulation: local replies stay valid until emulation ends."""
 
 
-NEW_BYTES = (Publish, Commit)
 METADATA_CHANGES = (
     *(Create, MakeDirectory, MakeSymlink, Link, Unlink, RemoveDirectory, Rename),
     *(SetXattr, RemoveXattr),
 )
+DELAYED = (*METADATA_CHANGES, SetAttributes, SetLock)
+"""The requests that would keep a draining mount from connecting."""
 
 
 class LogWrites(Protocol):
@@ -100,14 +93,19 @@ class LogWrites(Protocol):
         """``appends``: log the file even if it was only appended to."""
 
 
+class CutOff(Protocol):
+    """Called just before emulation starts, and before an emulating mount becomes disconnected."""
+
+    def __call__(self, *, is_disconnected: bool) -> None: ...
+
+
 class MountParts(NamedTuple):
     """What ``DisconnectableServers`` calls in the components that are built on it."""
 
     locks: HeldLocks
     hand_over: Callable[[], None]
     """Passes the write-back log to ``take_over``, because emulation is about to start."""
-    cut_off: Callable[[], None]
-    """Called after that, just before emulation starts."""
+    cut_off: CutOff
     resume: Callable[[Iterable[int]], None]
     """Resumes write-back after reconnecting. In the given directories, the remote entries may
     differ from those that the emulator reported, even at the same version."""
@@ -122,6 +120,12 @@ class MountParts(NamedTuple):
     """Whether open files must be compared with the servers before the mount is connected."""
     must_stay_offline: Callable[[], bool]
     """Whether the cache may have files that the servers have lost (`lost_history.py`)."""
+    held_changes: Callable[[], Collection[int]]
+    """The logged changes that wait for space, or for a large upload."""
+    written: Callable[[], Collection[int]]
+    """The files that are open for writing."""
+    forget_names: Callable[[int], None]
+    """Drops the vfs's entries of a directory."""
 
 
 class _Unsent:
@@ -143,7 +147,8 @@ class _Unsent:
 
 
 class DisconnectableServers:
-    """Implements ``MetaServers`` for the vfs, and ``SessionEvents`` for the real servers."""
+    """Implements ``MetaServers`` for the vfs, ``SessionEvents`` for the real servers, and
+    ``Owner`` for the connection."""
 
     def __init__(
         self,
@@ -174,13 +179,21 @@ class DisconnectableServers:
         self._opened: dict[int, int] = {}
         """The open count of each inode."""
         self._orphans = Orphans(emulator.tree, self._opened)
+        self.connection = Connection(connectivity, remote, emulator.log, clock, self)
+        users = Users(lambda: mount().written(), self._refreshed)
+        self.revalidation = Revalidation(remote, emulator.log, numbers, connectivity, users)
+        self._reads = RemoteReads(
+            remote, emulator, numbers, connectivity, self.revalidation, self._learner, self.call
+        )
         self._lock_transfer = LockTransfer(
             remote,
-            emulator.locks,
+            emulator,
+            self.connection,
+            self.revalidation,
             numbers,
             self._orphans,
             lambda: mount().locks,
-            is_local=self.emulates,
+            emulates=self.emulates,
         )
         self._working: set[trio.CancelScope] = set()
         """Work that needs servers."""
@@ -216,59 +229,51 @@ class DisconnectableServers:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._learn_forever)
-            while True:
-                began = trio.current_time()
-                await self._probe()
-                self.decide()
-                if not self.connectivity.is_missing or not self._remote.is_linked:
-                    began = trio.current_time()  # otherwise the probe's wait counts as the pause
-                await trio.sleep_until(began + PROBE_MS / 1000)
-
-    async def _probe(self) -> None:
-        began_ns = self.clock.monotonic_ns()
-        if not self._remote.is_linked:
-            self.connectivity.lost()
-            return
-        try:
-            await self._remote.probe(PROBE_MS)
-        except TideError as error:
-            log.debug("no answer from the metaservers: %s", error)
-            now_ns = self.clock.monotonic_ns()
-            self.connectivity.missed(now_ns, (now_ns - began_ns) / NS_PER_MS)
-        else:
-            now_ns = self.clock.monotonic_ns()
-            self.connectivity.answered(now_ns, (now_ns - began_ns) / NS_PER_MS)
+            nursery.start_soon(self.revalidation.run)
+            await self.connection.run()
 
     def decide(self) -> None:
-        """Enter the state that the recorded events call for."""
-        now_ns = self.clock.monotonic_ns()
-        before = self.state
-        unsent = (
-            bool(self._emulator.log)
-            or not self._lock_transfer.is_agreed()
-            or self.mount().must_review()
-        )
-        after = self.connectivity.next_state(now_ns, unsent=unsent)
-        if self.mount().must_stay_offline():
-            after = State.DISCONNECTED
-        if after is not before:
-            self._enter(after)
+        """See ``Connection.decide``."""
+        self.connection.decide()
 
-    def _enter(self, after: State) -> None:
-        now_ns, before = self.clock.monotonic_ns(), self.state
-        log.info("%s, was %s", after.value, before.value)
-        if after.emulates is not before.emulates:
-            self._switch_emulation(after, now_ns)
+    def held_changes(self) -> Collection[int]:
+        return self.mount().held_changes()
+
+    def is_ready(self) -> bool:
+        return self._lock_transfer.is_agreed() and not self.mount().must_review()
+
+    def must_stay_offline(self) -> bool:
+        return self.mount().must_stay_offline()
+
+    def switch(self, after: Phase, enter: Callable[[], None]) -> None:
+        before = self.connectivity.phase
+        if after in (Phase.CONNECTED, Phase.DISCONNECTED):
+            self.revalidation.reset()
+        if after.state.emulates is not before.state.emulates:
+            self._switch_emulation(after.state, enter)
+        elif after is Phase.DISCONNECTED:
+            self.catch_up()
+            self.mount().cut_off(is_disconnected=True)
+            enter()
         else:
-            self.connectivity.enter(after, now_ns)
-        self._remote.set_offline(after is State.DISCONNECTED)
-        if after is State.DISCONNECTED:
+            enter()
+            if before.may_be_stale and not after.may_be_stale:
+                self._invalidate_all()
+        if after.state is before.state:
+            return
+        self._remote.set_offline(after is Phase.DISCONNECTED)
+        if after is Phase.DISCONNECTED:
             for scope in self._working:
                 scope.cancel()
         self.changed.set()
         self.changed = trio.Event()
 
-    def _switch_emulation(self, after: State, now_ns: int) -> None:
+    def _invalidate_all(self) -> None:
+        """End the leases that the emulator has granted."""
+        self._events.leases_to_reclaim()
+        self._events.linked()
+
+    def _switch_emulation(self, after: State, enter: Callable[[], None]) -> None:
         self.mount().interrupted()
         if after.emulates:
             self._cancel_publications()
@@ -277,12 +282,12 @@ class DisconnectableServers:
                 self._emulator.log.set_sender(self.remote_session)
             self.catch_up()
             self.mount().hand_over()
-            self.mount().cut_off()
+            self.mount().cut_off(is_disconnected=after is State.DISCONNECTED)
             for inode, count in self._opened.items():
                 for _ in range(count):
                     self._remote.released(self.numbers.to_remote(inode))
         self._events.leases_to_reclaim()
-        self.connectivity.enter(after, now_ns)
+        enter()
         if after.emulates:
             self._lock_transfer.take(self._session)
             self._events.linked()
@@ -324,13 +329,21 @@ class DisconnectableServers:
         """See ``LockTransfer.agree``."""
         await self._lock_transfer.agree()
 
-    async def release_unused_locks(self) -> None:
-        """See ``LockTransfer.release_unused``. After an error, the next call tries again."""
-        if self.state in (State.WEAK, State.REINTEGRATING):
-            try:
-                await self._lock_transfer.release_unused(self._emulator.log)
-            except TideError as error:
-                log.info("unused locks cannot be released yet: %s", error)
+    async def update_locks(self) -> None:
+        """Have the servers' locks follow the programs'. After an error, the next call tries
+        again."""
+        try:
+            if self.state in (State.WEAK, State.REINTEGRATING):
+                await self._lock_transfer.release_unused()
+            if self.emulates and not self.connectivity.phase.locks_are_local:
+                await self._lock_transfer.share_held()
+        except TideError as error:
+            log.info("the locks on the servers cannot be updated yet: %s", error)
+
+    @property
+    def awaited_until(self) -> int:
+        """See ``LockTransfer.awaited_until``."""
+        return self._lock_transfer.awaited_until
 
     # --- takeover
 
@@ -361,7 +374,7 @@ class DisconnectableServers:
 
     def inherit_locks(self, record: OfflineRecord) -> None:
         """Complete ``inherit``, once the vfs has its locks."""
-        self._lock_transfer.inherit(self._session, record.remote_locks, is_local=self.emulates)
+        self._lock_transfer.inherit(self._session, record.remote_locks, emulates=self.emulates)
 
     # --- updating the local tree
 
@@ -405,6 +418,9 @@ class DisconnectableServers:
         replies, self._replies = self._replies[:count], self._replies[count:]
         for request, reply in replies:
             self._tree_updater.learn(request, reply)
+        self._commit()
+
+    def _commit(self) -> None:
         try:
             self._storage.commit()
         except TideError as error:  # the next commit includes the updates
@@ -414,70 +430,24 @@ class DisconnectableServers:
 
     def _emulated(self, request: Request[R], doubt: Doubt | None = None) -> R | Awaitable[R]:
         """Serve a request from the emulator, and forward cache misses to the servers if they are
-        reachable. ``doubt``: the request is in doubt. File data is never forwarded, because
-        earlier changes may be in the log: the caller must use ``store``."""
-        if isinstance(request, Link) and not self.emulates:  # an orphan's creation must be logged
-            self._enter(State.REINTEGRATING)
+        reachable. ``doubt``: the request is in doubt."""
+        if isinstance(request, Link):  # an orphan's creation must be logged
+            self.connection.detour(Detour.FILE)
         try:
             reply: Any = self._emulator.answer(request, doubt)
         except TideError as error:
-            is_lookup = isinstance(request, Lookup) and request.name not in (b".", b"..")
-            may_ask = error.code is Code.NOT_CACHED or (is_lookup and error.code is Code.NO_ENTRY)
-            if self.state is State.DISCONNECTED or isinstance(request, NEW_BYTES) or not may_ask:
+            if (forwarded := self._reads.forward(request, error)) is None:
                 raise
-            if is_lookup:  # another client may have created it since the last listing
-                coming = self._remote.start(self.numbers.to_servers(request))
-                return then(coming, self._learner_of_name(request), _instead_of_none(error))
-            if isinstance(request, ReadDirectory) and self._emulator.log.touches(request.inode):
-                return self._merged_listing(request)
-            return then(
-                self._remote.start(self.numbers.to_servers(request)), self._learner(request)
-            )
+            return forwarded
         if isinstance(request, Create):
             self._sync_set_with_log((request.parent, request.name))
         elif isinstance(request, Link):
             self._orphans.inodes.discard(request.inode)
-        if not self.emulates and hasattr(reply, "leased"):
+        if isinstance(request, DELAYED):
+            self.connection.wake_sender()
+        if hasattr(reply, "leased") and (not self.emulates or self._reads.doubtful(request)):
             reply = replace(reply, leased=False)
         return reply  # type: ignore[no-any-return]
-
-    async def _merged_listing(self, request: Any) -> Any:
-        """List an incompletely cached directory that has local changes, by merging the remote
-        entries with the local ones."""
-        directory, cookie, found = request.inode, 0, list[DirectoryEntry]()
-        log, tree = self._emulator.log, self._emulator.tree
-
-        def remains(entry: DirectoryEntry) -> bool:
-            return not log.may_have_taken(entry.attributes.inode, directory, entry.name)
-
-        while True:
-            page = ReadDirectory(self.numbers.to_remote(directory), cookie, READDIR_ENTRIES_MAX)
-            reply: Listing = self.numbers.from_servers(await self._remote.call(page))
-            found += filter(remains, reply.entries)  # a removal can be sent before the last page
-            if reply.end:
-                break
-            cookie = reply.entries[-1].cookie
-        if not self.emulates:
-            return await self.call(request)
-        for entry in filter(remains, found):
-            tree.add_remote_entry(directory, entry.name, entry.attributes)
-        tree.begin_names(directory)
-        return self._emulator.answer(request)
-
-    def _learner_of_name(self, request: Any) -> Callable[[Any], Any]:
-        """Handle the remote lookup of an uncached name, which a logged change may have removed."""
-
-        def learn(reply: Any) -> Any:
-            found: Entry = self.numbers.from_servers(reply)
-            dentry, emulator = (request.parent, request.name), self._emulator
-            if emulator.log.may_have_taken(found.attributes.inode, *dentry):
-                raise TideError(Code.NO_ENTRY, f"{request.name!r} was removed on this machine")
-            learned = self._learner(request)(reply)
-            if emulator.log.touches(request.parent):
-                emulator.tree.add_remote_entry(*dentry, found.attributes)
-            return learned
-
-        return learn
 
     def _learner(self, request: Request[R]) -> Callable[[R], R]:
         def learn(reply: R) -> R:
@@ -517,21 +487,6 @@ class DisconnectableServers:
         self._remote.opened(remote)
         self._remote.released(remote)
 
-    def _is_elsewhere(self, request: Request[Any]) -> bool:
-        """Whether a request needs file data that is not cached and can be fetched."""
-        if self.state is State.DISCONNECTED or not isinstance(request, Open | GetContent):
-            return False
-        known = self._emulator.tree.inode(request.inode)
-        if known is None or self._emulator.log.stores(request.inode):
-            return known is None
-        return known.size > 0 and known.data_version != request.known_data_version
-
-    async def _fetched(self, request: Any) -> tuple[Any, memoryview]:
-        remote = GetContent(self.numbers.to_remote(request.inode), request.known_data_version)
-        reply, content = await self._remote.exchange(remote)
-        reply = self.numbers.from_servers(reply)
-        return replace(reply, attributes=self._emulator.fetched(reply.attributes)), content
-
     def _instead(self, request: Request[R]) -> Callable[[TideError], Any]:
         """An error handler that falls back to the emulator if the mount has gone offline."""
 
@@ -554,8 +509,7 @@ class DisconnectableServers:
         change.
         """
         if error.code is Code.SESSION_EXPIRED and session is None and _is_metadata_change(request):
-            if not self.emulates:
-                self._enter(State.REINTEGRATING)
+            self.connection.detour(Detour.SESSION)
             return True
         if error.code is Code.STALE_HANDLE:
             self.catch_up()
@@ -563,6 +517,8 @@ class DisconnectableServers:
         return error.code is Code.NOT_CACHED and self.emulates
 
     def start(self, request: Request[R], payload: Sequence[Buffer] = ()) -> Awaitable[R]:
+        if self.emulates and self._must_wait(request):
+            return self.call(request, payload)
         if self.emulates or self._orphans.concern(request):
             return resolved(lambda: self._emulated(request))
         coming = self._remote.start(self.numbers.to_servers(request), payload)
@@ -570,8 +526,10 @@ class DisconnectableServers:
 
     def start_exchange(self, request: Request[R]) -> Awaitable[tuple[R, memoryview]]:
         empty = memoryview(b"")
-        if self.emulates and self._is_elsewhere(request):
-            return self._fetched(request)
+        if self.emulates and self._must_wait(request):
+            return self.exchange(request)
+        if self.emulates and self._reads.is_elsewhere(request):
+            return self._reads.fetch(request)
         if self.emulates:
             return then(resolved(lambda: self._emulated(request)), lambda reply: (reply, empty))
         learn, instead = self._learner(request), self._instead(request)
@@ -592,6 +550,10 @@ class DisconnectableServers:
     async def exchange(
         self, request: Request[R], payload: Sequence[Buffer] = (), *, session: int | None = None
     ) -> tuple[R, memoryview]:
+        if self.emulates:
+            await self._wait(request)
+            if not self.emulates and session not in (None, self.session):
+                raise TideError(Code.SESSION_EXPIRED, "the mount has connected")
         was_sent, doubt = not (self.emulates or self._orphans.concern(request)), None
         is_write_back = isinstance(request, BeginLog | Reintegrate | ReserveBudgets)
         if is_write_back and not was_sent:  # the write-back sender has not yet noticed the takeover
@@ -608,14 +570,28 @@ class DisconnectableServers:
                 doubt = _doubt_of(request, error)
             else:
                 return self._learner(request)(reply), content
-        await trio.lowlevel.checkpoint()
         # the caller must learn that locks are now local
         if was_sent and isinstance(request, SetLock) and not self._orphans.concern(request):
             raise TideError(Code.SESSION_EXPIRED, "no server can be reached")
-        if self._is_elsewhere(request):
-            return await self._fetched(request)
-        answer = self._emulated(request, doubt)
-        return (await answer if hasattr(answer, "__await__") else answer), memoryview(b"")
+        if self._reads.is_elsewhere(request):
+            return await self._reads.fetch(request)
+        if self.emulates and isinstance(request, REQUESTS):
+            is_local = self.connectivity.phase.locks_are_local
+            return await self._lock_transfer.answer(request, is_local=is_local), memoryview(b"")
+        return await settled(self._emulated(request, doubt)), memoryview(b"")
+
+    def _must_wait(self, request: Request[Any]) -> bool:
+        if isinstance(request, DELAYED):
+            return self.connectivity.phase.delays_writers
+        return bool(self._reads.doubtful(request))
+
+    async def _wait(self, request: Request[Any]) -> None:
+        """The only wait between the arrival of a request and the choice of who serves it."""
+        await trio.lowlevel.checkpoint()
+        if isinstance(request, DELAYED):
+            await self.connection.admit()
+        elif self._must_wait(request):
+            await self._reads.validate(request)
 
     # --- file data
 
@@ -644,8 +620,7 @@ class DisconnectableServers:
 
     def send_in_background(self) -> None:
         """Move the uploads in progress to the offline log, because the link is too slow."""
-        if not self.emulates:
-            self._enter(State.REINTEGRATING)
+        self.connection.detour(Detour.FILE)
 
     def _cancel_publications(self) -> None:
         """Move the uploads in progress to the offline log. They need the servers' write leases and
@@ -670,10 +645,9 @@ class DisconnectableServers:
         derives. Return None if the mount is connected and the caller must publish. ``always``:
         publishing has failed, so emulate until the data is reintegrated. ``doubt``: see
         ``Emulator.store``."""
-        if not self.emulates:
-            if not always:
-                return None
-            self._enter(State.REINTEGRATING)
+        if not (always or self.emulates):
+            return None
+        self.connection.detour(Detour.FILE)
         if dentry := self._emulator.tree.entry(inode):
             self._sync_set_with_log(dentry)
         number = self._emulator.log.end
@@ -689,7 +663,27 @@ class DisconnectableServers:
         )
         if doubt is not None:
             self.doubts.logged(number, doubt)
+        if always:
+            self.connection.expect_long_work()
+        self.connection.wake_sender()
         return reply
+
+    @property
+    def delays_writers(self) -> bool:
+        """Whether a publication may have to wait in ``admit`` or ``delivered``."""
+        phase = self.connectivity.phase
+        return phase.delays_writers or phase is Phase.BACKGROUND
+
+    async def admit(self) -> None:
+        """See ``Connection.admit``."""
+        await self.connection.admit()
+
+    async def delivered(self, inode: int, *, sync: bool) -> None:
+        """Wait for the logged data of a file, if other clients expect it at its close or fsync.
+        Nobody expects a file whose name has not arrived."""
+        changes = self._emulator.log
+        if changes.touches(inode) and (sync or not self.numbers.is_local_only(inode)):
+            await self.connection.wait_sent(changes.barrier())
 
     def _sync_set_with_log(self, dentry: tuple[int, bytes]) -> None:
         """A logged change of one file of a set is useless without the other files."""
@@ -770,8 +764,7 @@ class DisconnectableServers:
             self._forked_sets.check(locked, inode, name)
 
     def corrected(self, inodes: list[int]) -> None:
-        """Invalidate the mount's and the kernel's caches of inodes that reintegration has
-        changed."""
+        """Invalidate the mount's and the kernel's caches of inodes that changed in the tree."""
         if self._nursery is not None:
             self._nursery.start_soon(self._recall, inodes)
 
@@ -801,15 +794,22 @@ class DisconnectableServers:
     def linked(self) -> None:
         if self.mount().must_stay_offline():
             self.decide()
+        self._end_leases()
         if not self.emulates:
             self._events.linked()
+
+    def _end_leases(self) -> None:
+        self.revalidation.reset()
+        if self.emulates and not self.connectivity.phase.may_be_stale:
+            self._invalidate_all()
 
     def expired(self, session: int) -> None:
         self.mount().interrupted()
         self._cancel_publications()
         has_locks = self.mount().locks.held()
-        if not self.emulates and has_locks and not self._remote.was_evicted(session):
-            self._enter(State.REINTEGRATING)  # which requests the locks again
+        self._end_leases()
+        if has_locks and not self._remote.was_evicted(session):
+            self.connection.detour(Detour.SESSION)  # which requests the locks again
         if not self.emulates:
             self._events.expired(session)
 
@@ -828,36 +828,28 @@ class DisconnectableServers:
         return [self.numbers.to_remote(inode) for inode in self._events.downgraded()]
 
     def granted(self, notice: LocksGranted) -> None:
-        if not self.emulates:
-            self._events.granted(notice)
+        if not self.connectivity.phase.locks_are_local:
+            self._events.granted(replace(notice, session=self.session) if self.emulates else notice)
 
     def recalled(self, inodes: list[int], generation: int = 0) -> Awaitable[None] | None:
         local = [self.numbers.to_local(inode) for inode in inodes]
         if not self.emulates:
             self.mount().changed_elsewhere(local)
             return self._events.recalled(local, generation)
-        others = [inode for inode in local if not self._emulator.log.touches(inode)]
-        if others and self._nursery is not None and self.state is not State.DISCONNECTED:
-            self._nursery.start_soon(self._learn_again, others)
+        self.revalidation.recalled(local)
+        if not self.connectivity.phase.may_be_stale:
+            self.corrected(local)
         return None
 
-    async def _learn_again(self, inodes: Sequence[int]) -> None:
-        """Refresh inodes that other clients change while the mount emulates but can reach the
-        servers."""
+    def _refreshed(self, inodes: list[int]) -> None:
+        """Pass on what ``Revalidation`` has changed in the tree."""
+        if not inodes:
+            return
         for inode in inodes:
-            request = GetAttributes(inode)
-            try:
-                for _ in range(LEARN_ATTEMPTS):
-                    reply = await self._remote.call(self.numbers.to_servers(request))
-                    if reply.leased or not self.emulates:
-                        break
-                    await trio.sleep(LEARN_MS / 1000)  # the change is still under way
-            except TideError as error:
-                log.debug("cannot refresh inode %d after a remote change: %s", inode, error)
-                continue
-            self._learner(request)(reply)
-        self._learn(len(self._replies))
-        await self._recall(list(inodes))
+            self.mount().forget_names(inode)
+        self._commit()
+        self.corrected(inodes)
+        self.mount().changed_elsewhere(inodes)
 
     def granted_locally(self, notice: LocksGranted) -> None:
         self._events.granted(replace(notice, session=self.session))
@@ -868,16 +860,6 @@ def _doubt_of(request: Request[Any], error: TideError) -> Doubt | None:
     if not isinstance(error, UnansweredError):
         return None
     return Doubt([Attempt(error.mutation, request.METHOD)])
-
-
-def _instead_of_none(known: TideError) -> Callable[[TideError], None]:
-    """An error handler that raises the local error if the servers have become unreachable."""
-
-    def failed(error: TideError) -> None:
-        if error.code is Code.NOT_CACHED:
-            raise known
-
-    return failed
 
 
 def _is_metadata_change(request: Request[Any]) -> bool:

@@ -26,6 +26,13 @@ def put_volume_roots(tree: Tree, roots: Iterable[int]) -> None:
         tree.kv.put(records.VOLUME_ROOTS, packed)
 
 
+def volume_root(tree: Tree, inode: int) -> int:
+    """The nearest volume root at or above an inode; 0: there is none but the root directory."""
+    packed = tree.kv.get(records.VOLUME_ROOTS)
+    roots = () if packed is None else unpack(packed)
+    return next((one for one in tree.upwards(inode) if one in roots), 0)
+
+
 class VolumeBoundaries:
     """Refuses what the servers would refuse because of volumes."""
 

@@ -30,6 +30,7 @@ from ...vfs.core import Core
 from ...wholefile.store import Containers
 from ..disconnected.connectivity import AGEING_MS, NS_PER_MS, State
 from ..disconnected.local import Local
+from ..disconnected.offline_log import Barrier
 from ..disconnected.records import LoggedChange, request_of
 from ..disconnected.servers import DisconnectableServers
 from ..planner.plan import Setting
@@ -42,7 +43,6 @@ from .pauses import RETRY_MIN_S, Pauses
 from .prediction import Planned, Prediction
 from .queries import Queries
 from .resuming import Uploader
-from .revalidation import Revalidation
 from .sender import Sender
 from .survey import Survey
 from .upload import Uploads
@@ -84,6 +84,7 @@ class Reintegration:
         self.pauses = Pauses(local)
         self._prediction: Prediction | None = None
         self._has_warned = False
+        self._ageing: tuple[Barrier, float] | None = None
         self.is_suspended = False
         """Whether sending stops after the current change, for a takeover."""
         self.review = OpenFileReview(local, servers, containers)
@@ -117,7 +118,7 @@ class Reintegration:
         while True:
             self._warn()
             if not self.is_suspended:
-                await self._servers.release_unused_locks()
+                await self._servers.update_locks()
             if not self._local.log:
                 self._servers.connectivity.is_flushing, self.failure = False, ""
             if not self._may_send():
@@ -146,7 +147,6 @@ class Reintegration:
         sender = Sender(
             core, local, setting, Uploads(core, self._uploader), channel, git, self.pauses
         )
-        revalidation = Revalidation(queries, local, self._servers)
         # The servers could still apply the last request of a process that died while sending.
         if (earlier := local.log.sender) not in (
             0,
@@ -162,11 +162,12 @@ class Reintegration:
             await self._record_sender(core.meta.session)
             await channel.recover()
             ledger.settle(await in_doubt.settle(core.meta, local, self._servers.numbers))
-            await self._servers.release_unused_locks()
+            await self._servers.update_locks()
             await self.pauses.retry_due(queries)
             is_busy = False
             if core.meta.cluster_version >= TRANSACTIONS_VERSION or not local.log:
-                is_busy = await sender.send(self._is_due)
+                async with self._servers.revalidation.listing:
+                    is_busy = await sender.send(self._is_due)
                 self._sent, self.failure = ledger.done, ""
             elif self.failure != NO_TRANSACTIONS:
                 self.failure = NO_TRANSACTIONS
@@ -174,14 +175,16 @@ class Reintegration:
             await self._uploader.partial.discard_obsolete(core.meta)
             if not local.log:
                 await self.review.run(queries, sender)
+            if is_busy:
+                self._servers.revalidation.unpin()
             if not (is_busy and local.log and self._may_send()):
                 await self._finish(core)
+            self._servers.decide()
             if local.log and not is_busy:
-                await revalidation.step()
-                await trio.sleep(RETRY_MIN_S)
+                await self._servers.connection.wait_for_work(RETRY_MIN_S)
 
     async def _finish(self, core: Core) -> None:
-        """Complete a run of transactions, and reconnect if nothing is left."""
+        """Complete a run of transactions, and prepare to connect if nothing is left."""
         local = self._local
         await complete_records(core.meta, local, self._servers.numbers)
         await local.journal.tidy()
@@ -189,7 +192,6 @@ class Reintegration:
             self._containers.ancestors.tidy(local.conflicts.bases())
         if self._servers.state is State.REINTEGRATING and not local.log:
             await self._servers.agree_on_locks()
-        self._servers.decide()
 
     async def _record_sender(self, session: int) -> None:
         """Durably record the session before anything is sent in it."""
@@ -225,8 +227,21 @@ class Reintegration:
         """Whether a change is old enough to send. It also is if the clock was set back."""
         if self._servers.state is not State.WEAK or self._servers.connectivity.is_flushing:
             return True
+        if self._first_sendable() < max(self._servers.awaited_until, self._overdue_until()):
+            return True
         age_ns = self._servers.clock.wall_ns() - (change.since_ns or change.time_ns)
         return not 0 <= age_ns < AGEING_MS * NS_PER_MS
+
+    def _first_sendable(self) -> int:
+        return self._local.log.first(skipping=self.pauses.held)
+
+    def _overdue_until(self) -> int:
+        """The changes below this number stand for a state that has aged. A file that is replaced
+        again and again has only young changes."""
+        if self._ageing is None or self._first_sendable() >= self._ageing[0].end:
+            self._ageing = self._local.log.barrier(), trio.current_time() + AGEING_MS / 1000
+        barrier, due_s = self._ageing
+        return barrier.end if trio.current_time() >= due_s else 0
 
     def _report_closes(self) -> None:
         """Have the logged files reported to change feeds once they are sent, including those that

@@ -14,27 +14,40 @@ from tidefs.client.coda.disconnected.connectivity import (
     Order,
     State,
 )
+from tidefs.client.coda.disconnected.phases import Left, next_phase
 
 CONNECTED, WEAK, DISCONNECTED = State.CONNECTED, State.WEAK, State.DISCONNECTED
 PROBE_MS = 1_000
 
 
+def following(connectivity, now_ns, *, unsent):
+    left = Left.OLD if unsent else Left.NOTHING
+    return next_phase(connectivity.phase, connectivity.link(now_ns), left)
+
+
 def drive(link, seconds, connectivity=None, *, order_at=None, unsent=False):
-    """Probe as ``DisconnectableServers`` does, and return each state with its start time."""
+    """Probe as ``Connection`` does, and return each state with its start time."""
     connectivity = connectivity or Connectivity(0)
     now_ms, states = 0, [(0, connectivity.state)]
+    late = []
     while now_ms < seconds * 1000:
-        answer = link(now_ms / 1000)
-        now_ms += PROBE_MS if answer is None else answer
+        answer, timeout_ms = link(now_ms / 1000), connectivity.probe_timeout_ms
+        if answer is not None and answer > timeout_ms:
+            late.append((now_ms + answer, answer))
+            answer = None
+        now_ms += timeout_ms if answer is None else answer
         now_ns = now_ms * NS_PER_MS
+        while late and late[0][0] <= now_ms:
+            at_ms, waited_ms = late.pop(0)
+            connectivity.answered_late(at_ms * NS_PER_MS, waited_ms)
         if answer is None:
-            connectivity.missed(now_ns, PROBE_MS)
+            connectivity.missed(now_ns, timeout_ms)
         else:
             connectivity.answered(now_ns, answer)
         if order_at is not None and now_ms >= order_at[0] * 1000:
             connectivity.order = order_at[1]
-        state = connectivity.next_state(now_ns, unsent=unsent)
-        connectivity.enter(state, now_ns)
+        connectivity.enter(following(connectivity, now_ns, unsent=unsent), now_ns)
+        state = connectivity.state
         if state is not states[-1][1]:
             states.append((now_ms / 1000, state))
         now_ms += 0 if answer is None else PROBE_MS
@@ -66,7 +79,7 @@ def test_a_link_that_becomes_slow_makes_a_weak_connection():
     assert states[1][0] - 50 < 20
 
 
-@pytest.mark.parametrize("round_trip_ms", range(50, 1_000, 50))
+@pytest.mark.parametrize("round_trip_ms", [*range(50, 1_000, 50), 1_500])
 def test_no_round_trip_time_causes_flapping(round_trip_ms):
     noise = random.Random(round_trip_ms)
     states = drive(lambda at: int(round_trip_ms * noise.uniform(0.7, 1.3)), 1_000)
@@ -104,7 +117,7 @@ def test_a_waiting_command_ends_the_damping(is_awaited, state):
         connectivity.expedite()
     for second in 120, 121, 122:
         connectivity.answered(second * 1000 * NS_PER_MS, 20)
-    assert connectivity.next_state(122_000 * NS_PER_MS, unsent=False) is state
+    assert following(connectivity, 122_000 * NS_PER_MS, unsent=False).state is state
 
 
 def test_a_forced_state_lasts_until_it_is_cancelled():
@@ -116,16 +129,23 @@ def test_a_forced_state_lasts_until_it_is_cancelled():
     connectivity.order = Order.DISCONNECT
     drive(lambda at: 2, 50, connectivity)
     connectivity.order = Order.NONE
-    assert connectivity.next_state(51_000 * NS_PER_MS, unsent=False) is CONNECTED
-    assert connectivity.next_state(51_000 * NS_PER_MS, unsent=True) is State.REINTEGRATING
+    assert following(connectivity, 51_000 * NS_PER_MS, unsent=False).state is CONNECTED
+    assert following(connectivity, 51_000 * NS_PER_MS, unsent=True).state is State.REINTEGRATING
 
 
 def test_a_stalled_process_probes_before_it_disconnects():
     connectivity = Connectivity(0)
     connectivity.answered(1_000 * NS_PER_MS, 2)
-    assert connectivity.next_state(60_000 * NS_PER_MS, unsent=False) is CONNECTED
+    assert following(connectivity, 60_000 * NS_PER_MS, unsent=False).state is CONNECTED
 
 
 def test_changes_are_reintegrated_before_the_state_is_connected():
     states = drive(lambda at: 2, 20, Connectivity(0, DISCONNECTED), unsent=True)
     assert kinds(states) == [DISCONNECTED, State.REINTEGRATING]
+
+
+@pytest.mark.parametrize(("round_trip_ms", "state"), [(155, CONNECTED), (600, WEAK), (2_000, WEAK)])
+@pytest.mark.parametrize("start", [CONNECTED, WEAK, DISCONNECTED])
+def test_a_steady_link_leads_to_one_state_from_any_other(round_trip_ms, state, start):
+    at, last = drive(lambda at: round_trip_ms, 300, Connectivity(0, start))[-1]
+    assert (last, at < 30) == (state, True)

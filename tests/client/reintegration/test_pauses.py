@@ -3,8 +3,8 @@
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.revalidation import INTERVAL_S
 from tidefs.client.coda.disconnected.volumes import put_volume_roots
-from tidefs.client.coda.reintegration.pauses import INTERVAL_S
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import CreateUnnamed

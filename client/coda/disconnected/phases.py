@@ -1,0 +1,142 @@
+"""The connection states of a mount, and all their transitions. Pure.
+
+A ``Phase`` is a state as the mount sees it. Users see four of the phases as ``reintegrating``.
+
+| phase        | changes | locks   | may be stale | writers |
+|--------------|---------|---------|--------------|---------|
+| CONNECTED    | servers | servers | no           |         |
+| DISCONNECTED | log     | local   | yes          |         |
+| WEAK         | log     | local   | for a while  |         |
+| SENDING      | log     | local   | for a while  |         |
+| DRAINING     | log     | local   | for a while  | delayed |
+| BACKGROUND   | log     | servers | no           |         |
+| FINISHING    | log     | servers | no           | delayed |
+
+A link that is down leads to DISCONNECTED, and a slow one to WEAK. On a good link, what is left to
+send decides (``Left``):
+
+| phase                 | NOTHING   | OLD        | HELD       | RECENT    |
+|-----------------------|-----------|------------|------------|-----------|
+| DISCONNECTED, WEAK    | CONNECTED | SENDING    | SENDING    | SENDING   |
+| SENDING, DRAINING     | CONNECTED | SENDING    | BACKGROUND | DRAINING  |
+| BACKGROUND, FINISHING | CONNECTED | BACKGROUND | BACKGROUND | FINISHING |
+
+On a good link, only a ``Detour`` ends CONNECTED.
+"""
+
+from enum import Enum, auto
+
+
+class State(Enum):
+    """The state of a mount for its users. The values appear in text and JSON output."""
+
+    CONNECTED = "connected"
+    WEAK = "weakly connected"
+    DISCONNECTED = "disconnected"
+    REINTEGRATING = "reintegrating"
+
+    @property
+    def emulates(self) -> bool:
+        """Whether the mount serves requests locally, and logs its changes."""
+        return self is not State.CONNECTED
+
+
+class Phase(Enum):
+    """A row of the first table."""
+
+    CONNECTED = auto()
+    DISCONNECTED = auto()
+    WEAK = auto()
+    SENDING = auto()
+    DRAINING = auto()
+    BACKGROUND = auto()
+    FINISHING = auto()
+
+    @property
+    def state(self) -> State:
+        return _SHOWN.get(self, State.REINTEGRATING)
+
+    @property
+    def locks_are_local(self) -> bool:
+        """Whether a new lock excludes only the processes of this machine."""
+        return self not in _COHERENT
+
+    @property
+    def may_be_stale(self) -> bool:
+        """Whether the mount uses cached inodes that it has no lease for."""
+        return self not in _COHERENT
+
+    @property
+    def delays_writers(self) -> bool:
+        """Whether new changes and locks wait, so that the log becomes empty."""
+        return self in (Phase.DRAINING, Phase.FINISHING)
+
+
+class Link(Enum):
+    """The quality of the link, as measured or as ordered by the user."""
+
+    DOWN = auto()
+    SLOW = auto()
+    GOOD = auto()
+
+
+class Left(Enum):
+    """What keeps a mount from connecting. The first that applies counts."""
+
+    NOTHING = auto()
+    OLD = auto()
+    """Changes that need not wait have accumulated, or their sender makes no progress."""
+    HELD = auto()
+    """Changes wait for space, or for a large upload."""
+    RECENT = auto()
+    """What programs have changed, locked or opened while the old changes were sent."""
+
+
+class Detour(Enum):
+    """Why a connected mount needs its log. The value is the next phase."""
+
+    SESSION = Phase.SENDING
+    """The session has ended with locks, or with a change in doubt."""
+    FILE = Phase.BACKGROUND
+    """The servers cannot take one file now, as for lack of space or bandwidth."""
+
+
+_SHOWN = {
+    Phase.CONNECTED: State.CONNECTED,
+    Phase.DISCONNECTED: State.DISCONNECTED,
+    Phase.WEAK: State.WEAK,
+}
+_COHERENT = (Phase.CONNECTED, Phase.BACKGROUND, Phase.FINISHING)
+
+_RETURNING = {Left.OLD: Phase.SENDING, Left.HELD: Phase.SENDING, Left.RECENT: Phase.SENDING}
+_CATCHING_UP = {Left.OLD: Phase.SENDING, Left.HELD: Phase.BACKGROUND, Left.RECENT: Phase.DRAINING}
+_CAUGHT_UP = {Left.OLD: Phase.BACKGROUND, Left.HELD: Phase.BACKGROUND, Left.RECENT: Phase.FINISHING}
+_ON_A_GOOD_LINK = {
+    Phase.DISCONNECTED: _RETURNING,
+    Phase.WEAK: _RETURNING,
+    Phase.SENDING: _CATCHING_UP,
+    Phase.DRAINING: _CATCHING_UP,
+    Phase.BACKGROUND: _CAUGHT_UP,
+    Phase.FINISHING: _CAUGHT_UP,
+}
+
+
+def first_phase(state: State) -> Phase:
+    """The phase of a mount that starts in a state."""
+    return next((phase for phase, shown in _SHOWN.items() if shown is state), Phase.SENDING)
+
+
+def next_phase(phase: Phase, link: Link, left: Left) -> Phase:
+    """The second table."""
+    if link is Link.DOWN:
+        return Phase.DISCONNECTED
+    if link is Link.SLOW:
+        return Phase.WEAK
+    if phase is Phase.CONNECTED or left is Left.NOTHING:
+        return Phase.CONNECTED
+    return _ON_A_GOOD_LINK[phase][left]
+
+
+def after_detour(phase: Phase, detour: Detour) -> Phase:
+    """The phase in which a change that the servers cannot take is logged."""
+    return detour.value if phase is Phase.CONNECTED else phase

@@ -1,0 +1,178 @@
+"""The reads that an emulating mount takes to reachable servers."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+import trio
+from msgspec.structs import astuple, replace
+
+from ....fs.attributes import Attributes
+from ....fs.errors import Code, TideError
+from ....fs.limits import READDIR_ENTRIES_MAX
+from ....fs.messages.base import Message, Request
+from ....fs.messages.leases import Confirm
+from ....fs.messages.meta import (
+    Commit,
+    DirectoryEntry,
+    Entry,
+    GetContent,
+    Listing,
+    Lookup,
+    Open,
+    Publish,
+    ReadDirectory,
+)
+from ...servers.future import then
+from ...servers.interface import MetaServers
+from .connectivity import Connectivity
+from .emulator import READ, Emulator
+from .inode_numbers import InodeNumbers
+from .phases import State
+from .revalidation import Revalidation
+
+VALIDATIONS_MAX = 3
+"""A directory, the inode of its entry, and one that has replaced that."""
+VALIDATION_TIMEOUT_S = 30
+"""Longer than the wait for the write lease of a dead client."""
+
+
+class RemoteReads:
+    """``learner``: the handler of the reply to a request. ``again``: repeats a request after the
+    mount has connected."""
+
+    def __init__(
+        self,
+        remote: MetaServers,
+        emulator: Emulator,
+        numbers: InodeNumbers,
+        connectivity: Connectivity,
+        revalidation: Revalidation,
+        learner: Callable[[Request[Any]], Callable[[Any], Any]],
+        again: Callable[[Request[Any]], Awaitable[Any]],
+    ) -> None:
+        self._remote = remote
+        self._emulator, self._log, self._tree = emulator, emulator.log, emulator.tree
+        self._numbers = numbers
+        self._connectivity = connectivity
+        self._revalidation = revalidation
+        self._learner = learner
+        self._again = again
+
+    # --- cached inodes without a lease
+
+    def doubtful(self, request: Request[Any]) -> set[int]:
+        """The inodes that must be compared with the servers before a request is answered."""
+        phase = self._connectivity.phase
+        if phase.may_be_stale or not phase.state.emulates:
+            return set()
+        if not isinstance(request, (*READ, Confirm)):
+            return set()
+        inodes = {getattr(request, "parent", 0), getattr(request, "inode", 0)} - {0}
+        with suppress(TideError):
+            inodes.update(_inodes_in(self._emulator.answer(request)))
+        return {one for one in inodes if not self._revalidation.is_current(one)}
+
+    async def validate(self, request: Request[Any]) -> None:
+        """Compare the ``doubtful`` inodes. Without an answer, the cache is better than an error."""
+        compared: set[int] = set()
+        with trio.move_on_after(VALIDATION_TIMEOUT_S), suppress(TideError):
+            for _ in range(VALIDATIONS_MAX):
+                if inodes := self.doubtful(request) - compared:
+                    await self._revalidation.refresh(inodes)
+                    compared |= inodes
+
+    # --- cache misses
+
+    def forward(self, request: Request[Any], error: TideError) -> Awaitable[Any] | None:
+        """Send a request that the emulator has refused; None if the error is final. File data is
+        never forwarded, because earlier changes may be in the log."""
+        if self._connectivity.state is State.DISCONNECTED or isinstance(request, Publish | Commit):
+            return None
+        if isinstance(request, Lookup) and request.name not in (b".", b".."):
+            if error.code not in (Code.NOT_CACHED, Code.NO_ENTRY):
+                return None
+            # Another client may have created the name since the last listing.
+            coming = self._remote.start(self._numbers.to_servers(request))
+            return then(coming, self._learner_of_name(request), _instead_of_none(error))
+        if error.code is not Code.NOT_CACHED:
+            return None
+        if isinstance(request, ReadDirectory) and self._log.touches(request.inode):
+            return self._merged_listing(request)
+        return then(self._remote.start(self._numbers.to_servers(request)), self._learner(request))
+
+    async def _merged_listing(self, request: Any) -> Any:
+        """List an incompletely cached directory that has local changes, by merging the remote
+        entries with the local ones."""
+        directory, cookie, found = request.inode, 0, list[DirectoryEntry]()
+        log, tree = self._log, self._tree
+
+        def remains(entry: DirectoryEntry) -> bool:
+            return not log.may_have_taken(entry.attributes.inode, directory, entry.name)
+
+        while True:
+            page = ReadDirectory(self._numbers.to_remote(directory), cookie, READDIR_ENTRIES_MAX)
+            reply: Listing = self._numbers.from_servers(await self._remote.call(page))
+            found += filter(remains, reply.entries)  # a removal can be sent before the last page
+            if reply.end:
+                break
+            cookie = reply.entries[-1].cookie
+        if not self._connectivity.state.emulates:
+            return await self._again(request)
+        for entry in filter(remains, found):
+            tree.add_remote_entry(directory, entry.name, entry.attributes)
+        tree.begin_names(directory)
+        return self._emulator.answer(request)
+
+    def _learner_of_name(self, request: Any) -> Callable[[Any], Any]:
+        """Handle the remote lookup of an uncached name, which a logged change may have removed."""
+
+        def learn(reply: Any) -> Any:
+            found: Entry = self._numbers.from_servers(reply)
+            dentry, emulator = (request.parent, request.name), self._emulator
+            if emulator.log.may_have_taken(found.attributes.inode, *dentry):
+                raise TideError(Code.NO_ENTRY, f"{request.name!r} was removed on this machine")
+            learned = self._learner(request)(reply)
+            if emulator.log.touches(request.parent):
+                emulator.tree.add_remote_entry(*dentry, found.attributes)
+            return learned
+
+        return learn
+
+    def is_elsewhere(self, request: Request[Any]) -> bool:
+        """Whether a request needs file data that is not cached and can be fetched."""
+        if self._connectivity.state is State.DISCONNECTED or not isinstance(
+            request, Open | GetContent
+        ):
+            return False
+        known = self._tree.inode(request.inode)
+        if known is None or self._log.stores(request.inode):
+            return known is None
+        return known.size > 0 and known.data_version != request.known_data_version
+
+    async def fetch(self, request: Any) -> tuple[Any, memoryview]:
+        remote = GetContent(self._numbers.to_remote(request.inode), request.known_data_version)
+        reply, content = await self._remote.exchange(remote)
+        reply = self._numbers.from_servers(reply)
+        return replace(reply, attributes=self._emulator.fetched(reply.attributes)), content
+
+
+def _instead_of_none(known: TideError) -> Callable[[TideError], None]:
+    """An error handler that raises the local error if the servers have become unreachable."""
+
+    def failed(error: TideError) -> None:
+        if error.code is Code.NOT_CACHED:
+            raise known
+
+    return failed
+
+
+def _inodes_in(value: object) -> Iterator[int]:
+    """The inodes whose attributes a reply carries."""
+    if isinstance(value, Attributes):
+        yield value.inode
+    elif isinstance(value, Message | list):
+        for one in value if isinstance(value, list) else astuple(value):
+            yield from _inodes_in(one)

@@ -1,0 +1,341 @@
+"""Brings the changes of other clients into the local tree while the emulator serves the mount.
+
+An inode is *current* from its comparison with the servers until they recall its lease, so an
+unchanged cache costs one pass per connection. What unsent changes rely on is left as it is, for the
+planner (``_Pins``).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import cached_property, partial
+from itertools import islice
+from typing import Any, NamedTuple
+
+import trio
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.limits import READDIR_ENTRIES_MAX
+from ....fs.messages.base import Request
+from ....fs.messages.leases import Confirm
+from ....fs.messages.meta import GetAttributes, GetXattr, ListXattrs, Lookup, ReadDirectory
+from ....fs.snapshot_inodes import is_in_snapshot
+from ....metaserver.state import keys
+from ....metaserver.state.tables.dentries import Dentry
+from ...servers.interface import MetaServers
+from ...wholefile.workers import each
+from .connectivity import Connectivity
+from .inode_numbers import InodeNumbers
+from .offline_log import OfflineLog
+from .phases import State
+from .records import FIRST_LOCAL_INODE, EntryKey
+from .tree import Named
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S = 10
+"""The pause between two passes over the inodes that are not current."""
+RECALLED_S = 0.5
+"""The pause between two refreshes of recalled inodes."""
+BATCH = 256
+"""Their attributes occupy a link of 1 Mbit/s for about 200 ms."""
+AT_ONCE = 16
+_HIDDEN = frozenset(
+    {
+        *(Code.STALE_HANDLE, Code.NO_ENTRY, Code.NO_ATTRIBUTE),
+        *(Code.NOT_A_DIRECTORY, Code.ACCESS_DENIED, Code.NOT_PERMITTED),
+    }
+)
+
+
+class Users(NamedTuple):
+    """The components that use the tree."""
+
+    written: Callable[[], Collection[int]]
+    """The files that are open for writing."""
+    changed: Callable[[list[int]], None]
+    """Called with inodes that have changed in the tree."""
+
+
+class _Pins:
+    """What must not change in the tree. Valid until the log changes."""
+
+    def __init__(self, changes: OfflineLog, written: Collection[int], *, forks: bool) -> None:
+        """``forks``: open file sets are not protected by the servers' locks."""
+        self._log, self._tree = changes, changes.tree
+        self._written = written
+        self._unprotected = written if forks else ()
+
+    @cached_property
+    def places(self) -> set[int]:
+        """The inodes that must keep their names: those that are written, and their ancestors."""
+        found: set[int] = set()
+        todo = [*self._log.trails, *self._written]
+        for inode in todo:
+            if inode not in found:
+                found.add(inode)
+                todo.extend(directory for directory, _ in self._tree.names_of(inode))
+        return found
+
+    def has_entry(self, entry: EntryKey) -> bool:
+        """Whether the log uses a name, or a member of its file set."""
+        changes, files = self._log, self._log.sets.of(entry)
+        if changes.trails.at(entry) or (changes and changes.remote_name(*entry) != entry[1]):
+            return True
+        members = ((one, self._tree.find(*one) or 0) for one in (files.entries if files else ()))
+        return any(
+            changes.trails.at(one) or changes.touches(inode) or inode in self._unprotected
+            for one, inode in members
+        )
+
+
+class Revalidation:
+    """Compares the tree of one mount with the servers, in the mount's own session."""
+
+    def __init__(
+        self,
+        remote: MetaServers,
+        changes: OfflineLog,
+        numbers: InodeNumbers,
+        connectivity: Connectivity,
+        users: Users,
+    ) -> None:
+        self.listing = trio.Lock()
+        """The sender holds it too: a listing must not show a transaction that is not recorded."""
+        self._remote = remote
+        self._log, self._tree = changes, changes.tree
+        self._numbers = numbers
+        self._connectivity = connectivity
+        self._users = users
+        self._current: set[int] = set()
+        self._pinned: set[int] = set()
+        """Current inodes whose remote changes are not shown. They are compared in each pass."""
+        self._compared: dict[object, set[int]] = {}
+        """For each comparison in progress, its inodes that were not recalled meanwhile."""
+        self._recalled: set[int] = set()
+        self._merged: dict[int, int] = {}
+        """The remote data version at which the cached entries of a directory were all right."""
+        self._after = 0
+        """Where the pass continues, also after an outage."""
+
+    # --- leases
+
+    def is_current(self, inode: int) -> bool:
+        """Whether a comparison with the servers would change nothing."""
+        if inode in self._current or is_in_snapshot(inode) or self._numbers.is_local_only(inode):
+            return True
+        known = self._tree.inode(inode)
+        if known is None or not known.links or self._numbers.to_remote(inode) >= FIRST_LOCAL_INODE:
+            return True
+        return known.kind is not Kind.DIRECTORY and self._log.touches(inode)
+
+    def recalled(self, inodes: Collection[int]) -> None:
+        """Record the end of leases. Those of logged inodes are mostly recalled by the sender."""
+        for leased in (self._current, *self._compared.values()):
+            leased.difference_update(inodes)
+        self._recalled.update(one for one in inodes if not self._log.touches(one))
+
+    def reset(self) -> None:
+        """Record the end of all leases."""
+        for known in (self._current, self._pinned, self._recalled, *self._compared.values()):
+            known.clear()
+        self._merged.clear()
+
+    def unpin(self) -> None:
+        """Record that changes have left the log."""
+        self._current -= self._pinned
+        self._pinned.clear()
+
+    # --- in the background
+
+    @property
+    def _is_active(self) -> bool:
+        return self._connectivity.state in (State.WEAK, State.REINTEGRATING)
+
+    async def run(self) -> None:
+        """Refresh forever. Most reintegrations end before the first pass."""
+        due_s = trio.current_time() + INTERVAL_S
+        while True:
+            await trio.sleep(RECALLED_S)
+            if not self._is_active:
+                due_s = trio.current_time() + INTERVAL_S - RECALLED_S
+                continue
+            try:
+                recalled, self._recalled = self._recalled, set()
+                await self.refresh(recalled)
+                if trio.current_time() >= due_s:
+                    await self._pass()
+                    due_s = trio.current_time() + INTERVAL_S
+            except TideError as error:
+                log.debug("the cache cannot be compared with the servers yet: %s", error)
+
+    async def _pass(self) -> None:
+        self.unpin()
+        while self._is_active:
+            records = self._tree.kv.scan(keys.INODE, keys.numbered(keys.INODE, self._after))
+            inodes = [keys.last_number(key) for key, _ in islice(records, BATCH)]
+            self._after = inodes[-1] if inodes else 0
+            if not inodes:
+                return
+            await self.refresh(inodes)
+
+    # --- one comparison
+
+    async def refresh(self, inodes: Iterable[int]) -> None:
+        """Compare inodes with the servers, unless they are current."""
+        await trio.lowlevel.checkpoint()
+        wanted = sorted(one for one in inodes if not self.is_current(one))
+        for start in range(0, len(wanted), BATCH):
+            await self._compare(wanted[start : start + BATCH])
+
+    async def _compare(self, wanted: list[int]) -> None:
+        key = object()
+        leased = self._compared[key] = set(wanted)
+        changed: list[int] = []
+        try:
+            found = await self._attributes(wanted)
+            if not self._is_active:
+                return
+            changed += self._learn(found)
+            await each(self._xattrs, list(filter(self._lacks_xattrs, found)), AT_ONCE)
+            if directories := list(filter(self._lacks_names, found)):
+                async with self.listing:
+                    await each(partial(self._names, leased, changed), directories, AT_ONCE)
+            self._current |= leased
+        finally:
+            del self._compared[key]
+            self._users.changed(changed)
+
+    async def _ask(self, request: Request[Any]) -> Any:
+        """The reply; None if its subject is gone, or hidden from this machine."""
+        try:
+            reply = await self._remote.call(self._numbers.to_servers(request))
+        except TideError as error:
+            if error.code not in _HIDDEN:
+                raise
+            return None
+        return self._numbers.from_servers(reply)
+
+    async def _attributes(self, inodes: list[int]) -> list[Attributes]:
+        """Those of the inodes that have a name. The listing of its directory removes any other."""
+        reply = await self._ask(Confirm(inodes))
+        found = {one.inode: one for one in reply.attributes} if reply else {}
+        if reply and not reply.leased:
+            self.recalled(found)
+
+        async def query(inode: int) -> None:
+            if node := await self._ask(GetAttributes(inode)):
+                found[inode] = node.attributes
+                if not node.leased:
+                    self.recalled([inode])
+
+        await each(query, [one for one in inodes if one not in found], AT_ONCE)
+        return [one for one in found.values() if one.links]
+
+    def _pins(self) -> _Pins:
+        forks = self._connectivity.phase.locks_are_local
+        return _Pins(self._log, self._users.written(), forks=forks)
+
+    def _learn(self, found: list[Attributes]) -> Iterator[int]:
+        pins = self._pins()
+        for now in found:
+            known = self._tree.inode(now.inode)
+            if known is None or known.change >= now.change or self._log.touches(now.inode):
+                continue
+            if now.kind is Kind.DIRECTORY:
+                is_pinned = not now.size and now.inode in pins.places  # it would lose its entries
+            else:
+                is_pinned = any(map(pins.has_entry, self._tree.names_of(now.inode)))
+            if is_pinned:
+                self._pinned.add(now.inode)
+            else:
+                self._tree.node(now)
+                yield now.inode
+
+    def _lacks_xattrs(self, now: Attributes) -> bool:
+        known = self._tree.inode(now.inode)
+        is_wanted = now.has_xattrs and not self._log.touches(now.inode)
+        return is_wanted and known is not None and self._tree.lacks(known)
+
+    async def _xattrs(self, now: Attributes) -> None:
+        if (listed := await self._ask(ListXattrs(now.inode))) is not None:
+            replies = {name: await self._ask(GetXattr(now.inode, name)) for name in listed.names}
+            values = {name: reply.value for name, reply in replies.items() if reply}
+            self._tree.all_xattrs(now.inode, now.change, values)
+
+    # --- directories
+
+    def _lacks_names(self, now: Attributes) -> bool:
+        if now.kind is not Kind.DIRECTORY or self._merged.get(now.inode) == now.data_version:
+            return False
+        return not self._tree.was_listed(now.inode, now.data_version)
+
+    async def _names(self, leased: set[int], changed: list[int], now: Attributes) -> None:
+        tree, directory = self._tree, now.inode
+        if self._log.has_doubts:
+            leased.discard(directory)
+            return
+        remote: dict[bytes, Attributes | None] = {name: None for name, _ in tree.names(directory)}
+
+        async def look_up(name: bytes) -> None:
+            entry = await self._ask(Lookup(directory, name))
+            remote[name] = entry and entry.attributes
+
+        listing: dict[bytes, Dentry] | None = None
+        if not tree.is_complete(directory):
+            await each(look_up, list(remote), AT_ONCE)
+        elif (listing := await self._list(directory, remote)) is None:
+            return
+        if self._is_active and self._merge(now, remote, listing):
+            changed.append(directory)
+
+    async def _list(
+        self, directory: int, remote: dict[bytes, Attributes | None]
+    ) -> dict[bytes, Dentry] | None:
+        listing, cookie = {}, 0
+        while page := await self._ask(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX)):
+            for one in page.entries:
+                remote[one.name], cookie = one.attributes, one.cookie
+                listing[one.name] = Dentry(one.attributes.inode, one.attributes.kind, cookie)
+            if page.end:
+                return listing
+        return None
+
+    def _merge(
+        self,
+        now: Attributes,
+        remote: dict[bytes, Attributes | None],
+        listing: dict[bytes, Dentry] | None,
+    ) -> bool:
+        """Adopt the remote entries that are not pinned. Return whether there were any."""
+        tree, directory, pins = self._tree, now.inode, self._pins()
+        new, is_exact = {}, True
+        for name, theirs in remote.items():
+            both = {tree.find(directory, name) or 0, theirs.inode if theirs else 0}
+            is_own = theirs is None or self._log.touches(theirs.inode)
+            if len(both) == 1 or (is_own and self._log.trails.at((directory, name))):
+                continue
+            is_ancestor = not both.isdisjoint(tree.upwards(directory))
+            if is_ancestor or pins.has_entry((directory, name)) or both & pins.places:
+                is_exact = False
+            else:
+                new[name] = theirs
+        for theirs in filter(None, new.values()):
+            tree.node(theirs)
+        if self._log.touches(directory):
+            for name, theirs in new.items():
+                tree.set_name(directory, name, 0)
+                if theirs is not None:
+                    tree.add_remote_entry(directory, name, theirs)
+        elif is_exact and listing is not None:
+            tree.all_names(now, listing)
+        else:
+            named = {name: Named(one.inode, one.kind) if one else None for name, one in new.items()}
+            tree.update_entries((now, named))
+        if is_exact:
+            self._merged[directory] = now.data_version
+        else:
+            self._pinned.add(directory)
+        return bool(new)
