@@ -89,7 +89,7 @@ class Author(Sharer):
         self._actions += [self._save_with_backup] * options.backup_saves
         self._actions += [self._transact] * 2 * options.file_sets
         self._actions += [self._cross_volumes] * options.several_volumes
-        self._actions += [self._write_large_file] * (self._host in cluster.network.slow_links)
+        self._actions += [self._write_large_file] * (options.slow_link and not number)
         machine = cluster.clients[number]
         machine.when_it_dies.append(
             lambda: versions.crash(self._host, trio.current_time(), power=machine.lost_power)

@@ -1,5 +1,5 @@
 """Attaches the file, the host and the period of a failed call to its error, so that
-``conditions.py`` can look for a fault that explains the error."""
+``conditions.py`` can look for a fault that explains the error. Also lists the pending calls."""
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -35,6 +35,16 @@ def call_of(error: TideError) -> Call:
     return error.call
 
 
+_PENDING = trio.lowlevel.RunVar[list[Call]]("pending calls")
+
+
+def pending_calls() -> list[Call]:
+    """The calls of this run that have not returned, except those that wait for a lock."""
+    if _PENDING.get(None) is None:
+        _PENDING.set([])
+    return _PENDING.get()
+
+
 @contextmanager
 def calling(
     file: str,
@@ -43,15 +53,21 @@ def calling(
     inode: int = 0,
     *,
     overwrites: bool = False,
+    waits: bool = False,
 ) -> Iterator[None]:
-    """The context of one call."""
+    """The context of one call. ``waits``: for as long as another application holds a lock."""
     now_s = trio.current_time()
+    times = (now_s if one is None else one for one in (unreported_s, opened_s))
+    call = Call(file, HOST.get(), now_s, *times, inode, overwrites)
+    pending = [] if waits else pending_calls()
+    pending.append(call)
     try:
         yield
     except TideError as error:
-        times = (now_s if one is None else one for one in (unreported_s, opened_s))
-        error.call = Call(file, HOST.get(), now_s, *times, inode, overwrites)
+        error.call = call
         raise
+    finally:
+        pending.remove(call)
 
 
 _REPORTED_S: WeakKeyDictionary[FileSystem, dict[int, float]] = WeakKeyDictionary()
@@ -73,9 +89,13 @@ class Reports:
             inode, self.opened_s if first_s is None else first_s
         )
 
-    def calling(self, *, overwrites: bool = False) -> AbstractContextManager[None]:
+    def calling(
+        self, *, overwrites: bool = False, waits: bool = False
+    ) -> AbstractContextManager[None]:
         """The context of a call on the descriptor."""
-        return calling(self.file, self.since_s, self.opened_s, self._inode, overwrites=overwrites)
+        return calling(
+            self.file, self.since_s, self.opened_s, self._inode, overwrites=overwrites, waits=waits
+        )
 
     @contextmanager
     def syncing(self) -> Iterator[None]:

@@ -87,6 +87,8 @@ class ClientHost(Process):
         self.when_it_dies: list[Callable[[], None]] = []
         """Callbacks for applications that have finished on this client."""
         self.applications: list[Application] = []
+        self.programs: list[Callable[[FileSystem], Awaitable[None]]] = []
+        """These start with each mount, and the unmount waits for them."""
         self.mounted = False
         self.finished = trio.Event()
         self._mount = mount
@@ -166,11 +168,13 @@ class ClientHost(Process):
 
     async def _serve(self, vfs: FileSystem) -> None:
         self.mounted = True
-        if self._is_behind:
-            await trio.sleep_until(self.died_s + RESTART_AFTER_S)
-            await catch_up(self.cluster, self.host, vfs)
-            self._is_behind = False
         async with trio.open_nursery() as nursery:
+            for program in self.programs:
+                nursery.start_soon(program, vfs)
+            if self._is_behind:
+                await trio.sleep_until(self.died_s + RESTART_AFTER_S)
+                await catch_up(self.cluster, self.host, vfs)
+                self._is_behind = False
             seen: list[Application] = []
             while not (self._released.is_set() and not self.applications):
                 self._arrivals = trio.Event()

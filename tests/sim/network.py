@@ -145,6 +145,11 @@ class SimulatedNetwork:
             latency += self.random.uniform(0, weather.slow_max_s)
         return latency + length / weather.bytes_per_s
 
+    def propagation_s(self, one: str, other: str) -> float:
+        """The one-way delay that a slow link adds between two hosts."""
+        link = self.slow_links.get(one) or self.slow_links.get(other)
+        return 0.0 if link is None else link.round_trip_s / 2
+
     def next_connection(self) -> int:
         self._connections += 1
         return self._connections
@@ -180,7 +185,7 @@ class HostNetwork:
     async def connect(self, address: str) -> Stream:
         network = self._network
         target = _host_of(address, self.host)
-        await trio.sleep(network.latency_s())
+        await trio.sleep(network.latency_s() + network.propagation_s(self.host, target))
         if not network.reachable(self.host, target) or not network.reachable(target, self.host):
             await trio.sleep(SILENCE_S)
             raise TideError(Code.DISCONNECTED, f"{address} does not answer")
@@ -199,7 +204,7 @@ class HostNetwork:
         listener.port.adopt(far)
         listener.offer(far)
         try:
-            await trio.sleep(network.latency_s())
+            await trio.sleep(network.latency_s() + network.propagation_s(self.host, target))
         except trio.Cancelled:
             near.close()
             raise
@@ -458,6 +463,7 @@ class SimulatedStream:
 
     def _next_arrival_s(self, length: int) -> float:
         arrival_s = trio.current_time() + self._network.latency_s(length)
+        arrival_s += self._network.propagation_s(self.host, self.peer.host)
         self._last_arrival_s = max(self._last_arrival_s, arrival_s)
         return self._last_arrival_s
 

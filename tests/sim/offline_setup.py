@@ -1,4 +1,4 @@
-"""The volumes, quotas, links and access limits of a run in mode ``coda``."""
+"""The volumes, quotas and access limits of a run in mode ``coda``."""
 
 import random
 from collections.abc import Mapping
@@ -15,10 +15,8 @@ from .housekeeper import Housekeeper
 from .limited_access import limit
 from .model import Path
 from .options import Options
-from .slow_link import SlowLink
 from .user import CALLER
 
-UPLINKS_BYTES_PER_S = (16_000, 16_000, 50_000, 125_000)
 QUOTAS_UNTIL_S = 70.0
 """The last quota is set at about the end of the faults, so that reintegration encounters it."""
 REPUBLISH_S = 10.0
@@ -65,12 +63,6 @@ class OfflineSetup:
         """Limit the access of the chosen hosts. The base directories must exist."""
         for host, limits in self._limits.items():
             await limit(self._cluster, metaservers, host, self._bases[host], limits)
-
-
-def slow_down(cluster: Cluster, host: str) -> None:
-    """Give a host a slow link."""
-    rate = random.Random(f"{cluster.seed} link").choice(UPLINKS_BYTES_PER_S)
-    cluster.network.slow_links[host] = SlowLink(cluster.network, host, rate)
 
 
 class QuotaKeeper(Housekeeper):

@@ -35,6 +35,9 @@ MAPPINGS_IN = 0.1
 OUTAGES_IN = 0.1
 """The share of the remaining runs in which outages of clients follow each other."""
 
+RANDOM_LINKS_IN = 0.5
+"""The share of runs with random links. Only the others lose and duplicate packets of mounts."""
+
 ELECTION_PATIENCES_MS = (0, 0, 500, RAFT_PATIENCE_MS, RAFT_PATIENCE_MS)
 """Without patience, short faults cause elections too."""
 
@@ -156,6 +159,10 @@ class Options:
     """The first author has an uplink of at most 1 Mbit/s."""
     client_power_loss: bool = True
     """False removes the faults in which a client loses power."""
+    random_links: bool = False
+    """Each client's link has a random round trip and bandwidth (``links.py``)."""
+    progress: bool = False
+    """The mounts must make progress within bounds after the last fault (``progress.py``)."""
 
     @property
     def active_faults(self) -> tuple[str, ...]:

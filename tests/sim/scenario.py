@@ -2,9 +2,9 @@
 
 Safety phase: applications and callers work while the nemesis injects faults. Liveness phase: a
 majority is healed, and a new client must be served within a bounded virtual time; then everything
-is healed, and all requests must be answered. Then the history of the callers must be linearizable,
-each tree is compared with its model through a fresh client, and the servers' own state is checked,
-before and after a power loss of all members.
+is healed, the mounts must make progress on their links, and all requests must be answered. Then the
+history of the callers must be linearizable, each tree is compared with its model through a fresh
+client, and the servers' own state is checked, before and after a power loss of all members.
 """
 
 import random
@@ -35,15 +35,17 @@ from .group_watch import GroupWatch
 from .history import History
 from .housekeeper import Housekeeper, new_volume
 from .inside import check_state, orphans, what_is_left
+from .links import Links
 from .linux_programs import share_directory
 from .lock_callers import LockCaller
 from .movers import make_movers
 from .nemesis import Nemesis
 from .nemesis_outages import OUTAGE
 from .objects import tree
-from .offline_setup import OfflineSetup, slow_down
+from .offline_setup import OfflineSetup
 from .options import Options
 from .passersby import Passerby
+from .progress import Progress
 from .rivals import Rival
 from .sharers import Sharer
 from .sharing import make_sharers
@@ -124,14 +126,16 @@ class Scenario:
         for server in cluster.servers():
             server.start()
         clients = self._make_clients(cluster)
-        if self._options.slow_link:
-            slow_down(cluster, clients[0].host)
+        links = Links(cluster, self._options)
+        progress = Progress(cluster, links) if self._options.progress and clients else None
         self._make_applications(cluster.conditions, clients)
         self._make_sharers(cluster, clients)
         self._make_witnesses(cluster, clients)
         cluster.on_power_loss.append(self._lose_power)
         with trio.move_on_after(LIVENESS_MAX_S) as timeout:
             await self._prepare(cluster)
+            if progress is not None:
+                await self._visit(cluster, "second", progress.prepare)
         if timeout.cancelled_caught:
             raise ViolationError("a healthy cluster does not come up")
         cluster.admin.start()
@@ -140,8 +144,13 @@ class Scenario:
         for caller in cluster.callers:
             caller.start()
         async with self._passersby(cluster):
-            nemesis = await self._work_under_faults(cluster)
+            nemesis = await self._work_under_faults(cluster, links)
+            if progress is not None:
+                progress.start_loggers()
             await self._majority_goes_on(cluster, nemesis)
+            if progress is not None:
+                await self._check_progress(cluster, progress)
+            links.make_fast()
             await self._finish(cluster)
         cluster.conditions.check_losses()
         self._check_history()
@@ -310,13 +319,14 @@ class Scenario:
         if self._options.callers or self._options.lock_callers:
             await self._speak(cluster, "zeroth", make_places)
 
-    async def _work_under_faults(self, cluster: Cluster) -> Nemesis:
+    async def _work_under_faults(self, cluster: Cluster, links: Links) -> Nemesis:
         options = self._options
         faults_seed = f"{self._seed} nemesis"
         nemesis = Nemesis(cluster, faults_seed, options.active_faults, options.pause_max_s)
         with trio.move_on_after(SAFETY_MAX_S):
             async with trio.open_nursery() as faults:
                 faults.start_soon(nemesis.run_forever)
+                links.vary(faults)
                 await self._all_done(cluster)
                 faults.cancel_scope.cancel()
         return nemesis
@@ -353,6 +363,16 @@ class Scenario:
         if absent is not None and not absent.up and not absent.retired:
             self._trace.note("fault", f"start {absent.host}")
             absent.start()
+
+    async def _check_progress(self, cluster: Cluster, progress: Progress) -> None:
+        """A full volume is a fault too, so the bounds begin after the last quota."""
+        with trio.move_on_after(LIVENESS_MAX_S):  # _finish reports a keeper that is stuck
+            for caller in cluster.callers:
+                if isinstance(caller, Housekeeper):
+                    await caller.done.wait()
+        cluster.nursery.start_soon(progress.watch_calls)
+        options = replace(self._options, mode="uncached", mappers=0)
+        await ClientHost(cluster, "colleague", mount(cluster, options, Lies())).once(progress.check)
 
     async def _finish(self, cluster: Cluster) -> None:
         """Wait until all workloads finish. The wait is extended as long as they make progress."""

@@ -19,7 +19,15 @@ from .group_watch import GroupWatch
 from .inside import observed
 from .mutation import Mutation
 from .mutations import MUTATIONS
-from .options import ELECTION_PATIENCES_MS, MAIL_IN, MAPPINGS_IN, OUTAGES_IN, VOLUMES_IN, Options
+from .options import (
+    ELECTION_PATIENCES_MS,
+    MAIL_IN,
+    MAPPINGS_IN,
+    OUTAGES_IN,
+    RANDOM_LINKS_IN,
+    VOLUMES_IN,
+    Options,
+)
 from .scenario import Scenario
 from .trace import Trace
 
@@ -144,7 +152,10 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
             options = options.with_outages(of_outages)
     if not how.mutation:
         patience_ms = random.Random(f"{seed} patience").choice(ELECTION_PATIENCES_MS)
-        options = replace(options, election_patience_ms=patience_ms)
+        has_links = random.Random(f"{seed} links").random() < RANDOM_LINKS_IN
+        options = replace(
+            options, election_patience_ms=patience_ms, random_links=has_links, progress=True
+        )
     options = replace(options, **broken.options)
     if how.faults:
         options = options.with_faults(how.faults)

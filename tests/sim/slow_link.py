@@ -1,4 +1,4 @@
-"""A client's link with little bandwidth, which all its connections share as TCP connections do.
+"""A client's link with a round trip and a bandwidth, which its connections share as in TCP.
 
 A stream on such a link accepts only what fits into its send buffer, and delivers segments, so both
 ends see progress within a large frame. Segments are never lost or duplicated: a blocked link delays
@@ -53,9 +53,12 @@ class Direction:
 
 
 class SlowLink:
-    """Both directions of the link of one host."""
+    """Both directions of the link of one host. The round trip and the rates may be changed."""
 
-    def __init__(self, network: SimulatedNetwork, host: str, up_bytes_per_s: int) -> None:
+    def __init__(
+        self, network: SimulatedNetwork, host: str, up_bytes_per_s: int, round_trip_s: float = 0.0
+    ) -> None:
+        self.round_trip_s = round_trip_s
         self._network = network
         self._host = host
         self.up = Direction(network, up_bytes_per_s)
@@ -81,7 +84,6 @@ class SlowStream(SimulatedStream):
         super().__init__(network, port, name, remote)
         self._direction = direction
         self._buffer = bytearray()
-        self._buffer_max_bytes = round(direction.bytes_per_s * SEND_BUFFER_S)
         self._is_queued = False
         self._frames = bytearray()
         """Transmitted bytes of a frame that is not complete yet, for the trace."""
@@ -91,10 +93,14 @@ class SlowStream(SimulatedStream):
     def unsent_bytes(self) -> int:
         return len(self._buffer)
 
+    @property
+    def _free_bytes(self) -> int:
+        return max(0, round(self._direction.bytes_per_s * SEND_BUFFER_S) - len(self._buffer))
+
     def send_nowait(self, buffers: Sequence[Buffer]) -> int:
         if self._broken is not None:
             self._raise_broken()
-        accepted = b"".join(buffers)[: self._buffer_max_bytes - len(self._buffer)]
+        accepted = b"".join(buffers)[: self._free_bytes]
         self._buffer += accepted
         if accepted and not self._is_queued:
             self._is_queued = True
@@ -103,7 +109,7 @@ class SlowStream(SimulatedStream):
 
     async def wait_writable(self) -> None:
         await trio.lowlevel.checkpoint()
-        while len(self._buffer) >= self._buffer_max_bytes:
+        while not self._free_bytes:
             if self._broken is not None:
                 self._raise_broken()
             await self._lot.park()
@@ -116,6 +122,9 @@ class SlowStream(SimulatedStream):
     def transmitted(self, length: int) -> None:
         """The link has spent the time for a segment of this stream."""
         network = self._network
+        if self.host in network.on_sent and network.reachable(self.host, self.peer.host):
+            sent = self._frames + self._buffer[:length]
+            network.on_sent[self.host](network.split(bytes(sent[: whole_frames_bytes(sent)])))
         if self._buffer and not network.reachable(self.host, self.peer.host):
             if self._broken is None:
                 network.postman.after(RETRANSMIT_S, partial(self._direction.enqueue, self))

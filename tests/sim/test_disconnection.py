@@ -112,5 +112,5 @@ def test_the_seeds_of_the_quick_tier_have_every_feature():
 @pytest.mark.parametrize("seed", AUTHOR_SEEDS)
 def test_authors_lose_no_version(seed):
     arguments = ("--first", str(seed), "--seeds", "1", "--jobs", "1", "--twice-every", "0")
-    done = run("--mode", "coda", *arguments)
+    done = run("--mode", "coda", "--set", "random_links=0,progress=0", *arguments)
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]

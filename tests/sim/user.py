@@ -155,11 +155,11 @@ class OpenFile:
         self._process = process
         return self._number if flock else process
 
-    @on_descriptor
     async def lock(self, process: int, lock: LockRange, *, wait: bool, flock: bool) -> None:
         """F_SETLK, F_SETLKW, LOCK_SH, LOCK_EX."""
         owner = self.owner(process, flock=flock)
-        await settled(self._vfs.setlk(self.handle, owner, lock, wait=wait, flock=flock))
+        with self.reports.calling(waits=wait):
+            await settled(self._vfs.setlk(self.handle, owner, lock, wait=wait, flock=flock))
 
     @on_descriptor
     async def unlock(self, process: int, start: int, end: int, *, flock: bool) -> None:
