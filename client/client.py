@@ -362,6 +362,7 @@ def mount_parts(
     core, files = vfs.core, vfs.contents
     assert isinstance(core.meta, persistent.DisconnectableServers)
     assert isinstance(files, persistent.WholeFiles)
+    assert isinstance(files.publisher, persistent.SwitchingPublisher)
     hand_over = persistent.HandOver(core, core.meta, files.containers)
     return persistent.MountParts(
         locks=core.locks,
@@ -464,9 +465,17 @@ def _saving_vfs(environment: Environment, foundation: Foundation) -> Vfs:
 def new_vfs(environment: Environment, containers: persistent.Containers | None) -> Vfs:
     """Create a vfs that caches whole files in ``containers``, or else blocks in memory."""
     core = Core(environment, containers)
-    return Vfs(
-        core, PagedFiles(core) if containers is None else persistent.WholeFiles(core, containers)
-    )
+    pages = PagedFiles(core)
+    if containers is None:
+        return Vfs(core, pages)
+    copies = persistent.Copies(core, containers)
+    publisher: persistent.Publisher
+    if isinstance(core.meta, persistent.DisconnectableServers):
+        publisher = persistent.SwitchingPublisher(core, core.meta, pages, copies)
+    else:
+        uploader = persistent.Uploader(core, copies, persistent.UnrecordedAttempts(core))
+        publisher = persistent.ConnectedPublisher(core, pages, containers, uploader)
+    return Vfs(core, persistent.WholeFiles(core, pages, copies, publisher))
 
 
 async def hold_tasks(task_status: trio.TaskStatus[trio.Nursery]) -> None:

@@ -3,6 +3,7 @@
 from .coda.contents.emulation import OfflineEmulation
 from .coda.contents.hand_over import HandOver
 from .coda.contents.slow_uplink import watch_uplink
+from .coda.contents.switch import SwitchingPublisher
 from .coda.disconnected.local import Local, check_cluster
 from .coda.disconnected.overview import Overview
 from .coda.disconnected.servers import DisconnectableServers, MountParts
@@ -13,13 +14,19 @@ from .coda.reintegration.lost_history import LostHistory
 from .coda.reintegration.reintegration import Reintegration
 from .coda.resolution.guarded import Guarded
 from .coda.restart import open_cache, verify
+from .wholefile.connected import ConnectedPublisher
+from .wholefile.copies import Copies
 from .wholefile.opening import cluster_of, open_containers
+from .wholefile.publish import Publisher
 from .wholefile.store import Containers
+from .wholefile.upload import UnrecordedAttempts, Uploader
 from .wholefile.whole_files import WholeFiles
 
 __all__ = [
     "CachedVersions",
+    "ConnectedPublisher",
     "Containers",
+    "Copies",
     "DisconnectableServers",
     "Guarded",
     "HandOver",
@@ -29,7 +36,11 @@ __all__ = [
     "MountParts",
     "OfflineEmulation",
     "Overview",
+    "Publisher",
     "Reintegration",
+    "SwitchingPublisher",
+    "UnrecordedAttempts",
+    "Uploader",
     "WholeFiles",
     "check_cluster",
     "cluster_of",

@@ -1,7 +1,4 @@
-"""Publishes synced containers that a crash, or lack of space on the servers, left unpublished.
-
-In mode ``coda`` this module also syncs files that stay open, so that they can be recovered.
-"""
+"""Publishes synced containers that a crash, or full servers, left unpublished."""
 
 from __future__ import annotations
 
@@ -11,7 +8,6 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import GetAttributes, Node
-from ..coda.disconnected.journal import SYNC_MS
 from ..vfs.core import Core
 from .container import Container, aligned, exactly, pieces
 from .fetch import Fetcher
@@ -30,7 +26,6 @@ class Recovery:
         self, core: Core, containers: Containers, fetcher: Fetcher, publisher: Publisher
     ) -> None:
         self._containers = containers
-        self._local = core.meta if core.mode.disconnects else None
         self._fetcher = fetcher
         self._publisher = publisher
         self._meta = core.meta
@@ -44,18 +39,8 @@ class Recovery:
 
     def start(self, nursery: trio.Nursery) -> None:
         """Publish all leftover containers in the background."""
-        if self._local is not None:
-            nursery.start_soon(self._keep_open)
         for inode in self._in_progress:
             nursery.start_soon(self._publish_all, inode)
-
-    async def _keep_open(self) -> None:
-        while True:
-            await trio.sleep(SYNC_MS / 1000)
-            try:
-                await self._containers.keep_open()
-            except TideError as error:
-                log.warning("files that are being written are not synced yet: %s", error)
 
     def take(self, container: Container) -> None:
         """Publish a synced container when the servers have space. It counts as open until then."""
@@ -149,7 +134,9 @@ class Recovery:
                     reply: Node = await self._meta.call(GetAttributes(inode))
                     self._metadata.absorb(reply.attributes)
                     file = self._files.get(reply.attributes)
-                    await self._publisher.publish(file, container, base=container.version)
+                    await self._publisher.publish(
+                        file, container, base=container.version, is_paced=False
+                    )
                 except TideError as error:
                     if error.code is not Code.NOT_CACHED:
                         raise

@@ -43,7 +43,7 @@ def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRec
     }
     return (
         contents.containers.export(one.container for one in sessions.values()),
-        WholeFilesRecord(uses, contents.containers.tails.export(), publisher.bases.export()),
+        WholeFilesRecord(uses, contents.containers.tails.export(), publisher.export()),
     )
 
 
@@ -53,9 +53,9 @@ def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
     containers = contents.containers.by_path()
     for path in record.tails.keys() & containers.keys():
         contents.containers.tails.inherit(containers[path], *record.tails[path])
-        contents.appended.set()
+        contents.appends.appended.set()
     for path in record.bases.keys() & containers.keys():
-        contents.publisher.bases.inherit(containers[path], record.bases[path])
+        contents.publisher.inherit(containers[path], record.bases[path])
 
     def reopen(file: File, opened: OpenFileRecord) -> OpenFile:
         use = record.uses.get(opened.handle)

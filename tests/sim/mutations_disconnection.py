@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
+from tidefs.client.coda.contents.base_versions import BaseVersions
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.file_sets import FileSets
 from tidefs.client.coda.disconnected.journal import Journal
@@ -14,7 +15,6 @@ from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.coda.reintegration.upload import Uploads
 from tidefs.client.coda.restart import Leftovers
 from tidefs.client.modlog.log import Record, SentBatch
-from tidefs.client.wholefile.publish import BaseVersions
 
 from . import nemesis_disconnection, travellers
 from .fault_scripts import power_loss_soon_offline, scripted

@@ -4,9 +4,9 @@ from typing import Any
 
 from tidefs.client.file_io.file import File
 from tidefs.client.vfs.open_files import OpenFile
+from tidefs.client.wholefile.connected import ConnectedPublisher
 from tidefs.client.wholefile.container import Container
 from tidefs.client.wholefile.fetch import Fetcher
-from tidefs.client.wholefile.publish import Publisher
 from tidefs.client.wholefile.session import Session
 from tidefs.client.wholefile.transfer import Transfers
 from tidefs.client.wholefile.whole_files import WholeFiles
@@ -30,7 +30,7 @@ def _publishes_in_two_steps(publish: Any) -> Any:
 
 
 def _forgets_to_publish(_publish: Any) -> Any:
-    async def settle(self: Publisher, _file: File, container: Container, **_: Any) -> None:
+    async def settle(self: ConnectedPublisher, _file: File, container: Container, **_: Any) -> None:
         self._containers.settle(container, container.version, None)
 
     return settle
@@ -63,7 +63,7 @@ BROKEN_SESSIONS: dict[str, Mutation] = {
         patched=patching(Transfers, "publish", _publishes_in_two_steps), options=SESSIONS
     ),
     "forgets-to-publish": Mutation(
-        patched=patching(Publisher, "publish", _forgets_to_publish), options=SESSIONS
+        patched=patching(ConnectedPublisher, "publish", _forgets_to_publish), options=SESSIONS
     ),
     "reads-the-newest": Mutation(
         patched=patching(WholeFiles, "read", _reads_the_newest), options=SESSIONS

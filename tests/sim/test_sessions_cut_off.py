@@ -3,7 +3,7 @@
 import pytest
 import trio
 from tidefs.client.vfs.interface import NewAttributes
-from tidefs.client.wholefile.publish import Publisher
+from tidefs.client.wholefile.connected import ConnectedPublisher
 from tidefs.client.wholefile.transfer import Transfers
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import SESSION_LEASE_MS
@@ -92,7 +92,7 @@ def test_a_version_of_the_same_size_and_time_is_not_taken_for_a_lost_one(length,
             await file.close()
 
         monkeypatch.setattr(Transfers, "_replace", lose_the_first)
-        monkeypatch.setattr(Publisher, "_replace_locally", lambda *_: False)
+        monkeypatch.setattr(ConnectedPublisher, "_replace_locally", lambda *_: False)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(put_with_time, user, b"m" * length)
             await is_cut.wait()

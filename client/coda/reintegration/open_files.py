@@ -2,7 +2,7 @@
 
 Writes reach the offline log at close or fsync. If others have changed or removed the file, the
 writes are logged at once, so that the conflict is known when the mount is connected. Later writes
-are checked when they are published (`client/wholefile/publish.py`).
+are checked when they are published (`client/coda/contents/base_versions.py`).
 """
 
 from __future__ import annotations

@@ -176,7 +176,9 @@ class Guarded:
         file = self._core.files.get(now)
         self._core.files.opened(file)
         try:
-            await self._publisher.publish(file, container, base=now.data_version, sync=True)
+            await self._publisher.publish(
+                file, container, base=now.data_version, sync=True, is_paced=False
+            )
         finally:
             self._core.files.released(file)
         if self._servers.emulates:

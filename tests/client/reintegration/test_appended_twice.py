@@ -5,7 +5,7 @@ import os
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.wholefile import publish
+from tidefs.client.wholefile import upload
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import WRITE_BEHIND_AGE_MS
 from tidefs.metaserver.state.tables import sessions
@@ -61,7 +61,7 @@ def test_the_link_breaks_during_an_append(arrives, theirs, later):
 
 @pytest.mark.parametrize("theirs", [b"", b"2"])
 def test_the_rest_of_a_partly_committed_append_follows(monkeypatch, theirs):
-    monkeypatch.setattr(publish, "MERGED_MAX_BYTES", 2)
+    monkeypatch.setattr(upload, "MERGED_MAX_BYTES", 2)
 
     async def wait_space(size):
         await trio.sleep(3 * WRITE_BEHIND_AGE_MS / 1000)

@@ -171,7 +171,7 @@ async def test_a_close_without_space_leaves_the_file_unchanged(autojump_clock, c
     async with on("afs") as mount:
         inode, handle = await put(mount, b"old"), await open_file(mount, flags=os.O_RDWR)
         await mount.write(handle, 0, b"new")
-        transfers = mount.vfs.contents.publisher._transfers
+        transfers = mount.vfs.contents._copies.transfers
         with patch.object(transfers, "publish", side_effect=FULL), pytest.raises(TideError):
             await mount.flush(handle)
         await mount.release(handle)

@@ -121,10 +121,10 @@ async def test_a_cached_file_is_named_when_the_servers_have_it(autojump_clock, c
     async with on("afs", write_back=True, disk=disk) as mount:
         await has_alone(mount)
         inode = make(mount, SMALL)
-        await mount.vfs.contents.publisher.name_containers()
+        await mount.vfs.contents.name_containers()
         assert not [name for name in disk.names("c") if name.startswith(f"{inode:x}.")]
         await trio.sleep(2 * WRITE_BACK_MS / 1000)
-        await mount.vfs.contents.publisher.name_containers()
+        await mount.vfs.contents.name_containers()
         assert [name for name in disk.names("c") if name.startswith(f"{inode:x}.")]
         assert read(mount, inode) == SMALL
 

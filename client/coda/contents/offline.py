@@ -1,0 +1,88 @@
+"""Publishes containers to the offline log."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+import trio
+
+from ....fs.errors import TideError
+from ...file_io.file import File
+from ...vfs.core import Core
+from ...wholefile.container import Container, checksum_of_all
+from ...wholefile.store import SMALL_BYTES, Containers
+from ..disconnected.journal import SYNC_MS
+from ..disconnected.records import Origin
+from ..disconnected.servers import DisconnectableServers
+from .attempts import RecordedAttempts
+
+log = logging.getLogger(__name__)
+
+
+class OfflinePublisher:
+    """Logs a container as the contents of its file. The caller excludes other publications."""
+
+    def __init__(
+        self,
+        core: Core,
+        servers: DisconnectableServers,
+        containers: Containers,
+        attempts: RecordedAttempts,
+    ) -> None:
+        self._servers = servers
+        self._containers = containers
+        self._tails = containers.tails
+        self._attempts = attempts
+        self._metadata = core.metadata
+
+    def publish_at_once(self, file: File, container: Container) -> bool:
+        """Log a small container synchronously: a task would cost more than the operation."""
+        is_small = container.size <= SMALL_BYTES and self._tails.of(container) is None
+        content = container.content() if is_small else None
+        if content is None:
+            return False
+        container.fill()
+        with suppress(TideError):  # the asynchronous path gets the error, and reports it
+            return self._store(file, container, checksum_of_all(content))
+        return False
+
+    async def publish(self, file: File, container: Container, *, always: bool) -> bool:
+        """Return whether the container was logged. ``always``: see
+        ``DisconnectableServers.store``."""
+        container.fill()
+        checksum = await self._tails.checksum(container)
+        return self._store(file, container, checksum, always=always)
+
+    def _store(
+        self, file: File, container: Container, checksum: int, *, always: bool = False
+    ) -> bool:
+        self._containers.files.protect(container)
+        reply = self._servers.store(
+            file.inode,
+            container.size,
+            container.data.bytes,
+            container.mtime_ns,
+            Origin(container.version, container.version_size),
+            always=always,
+            doubt=self._attempts.doubt(container),
+            is_append=container.is_append,
+            written_ns=container.written_ns,
+        )
+        if reply is None:
+            return False
+        self._metadata.absorb(reply.attributes, own=True, leased=True)
+        self._containers.settle(container, reply.attributes.data_version, checksum)
+        self._attempts.end(container)
+        self._tails.forget(container)
+        self._containers.prefer(container)
+        return True
+
+    async def keep_open_files(self) -> None:
+        """Sync the files that stay open, forever, so that a restart can log them."""
+        while True:
+            await trio.sleep(SYNC_MS / 1000)
+            try:
+                await self._containers.keep_open()
+            except TideError as error:
+                log.warning("files that are being written are not synced yet: %s", error)

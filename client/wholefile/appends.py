@@ -1,0 +1,59 @@
+"""Decides when the tails of open files are published."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import trio
+
+from ...fs.errors import TideError
+from ...fs.limits import (
+    APPEND_LOCK_HOLD_MS,
+)
+from ..file_io.file import File
+from ..vfs.core import Core
+from .copies import Copies
+from .publish import Publisher
+
+
+class Appends:
+    """Publishes tails before their files are closed."""
+
+    def __init__(self, core: Core, copies: Copies, publisher: Publisher) -> None:
+        self.appended = trio.Event()
+        """Set when there may be a new tail."""
+        self._containers = copies.containers
+        self._tails = copies.containers.tails
+        self._fetcher = copies.fetcher
+        self._publisher = publisher
+        self._files = core.files
+        self._metadata = core.metadata
+        self._appender = core.locks.appender
+
+    async def send(self, file: File) -> None:
+        """Send the unsent appends to a file. The appender's close reports any error."""
+        for container in self._containers.changed(file.inode):
+            if self._tails.of(container) is not None:
+                with suppress(TideError):
+                    await self._publisher.publish(file, container, is_paced=False)
+
+    async def collect(self, file: File) -> None:
+        """Have all machines send their appends, before a truncation publishes an open copy."""
+        await self.send(file)
+        shared = self._fetcher.shared(file)
+        if shared is not None and not shared.changed and not self._publisher.is_private(file):
+            async with self._appender.stopped(file):
+                pass
+
+    async def send_forever(self) -> None:
+        """Send appended data promptly, as in other modes, even if the file stays open."""
+        while True:
+            await self.appended.wait()
+            self.appended = trio.Event()
+            await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
+            for container in self._tails.all():
+                file = self._files.peek(container.inode)
+                if self._tails.of(container) is None or file is None:
+                    self._tails.forget(container)
+                elif self._publisher.sends_tails and not self._metadata.is_unlinked(file.inode):
+                    await self.send(file)
