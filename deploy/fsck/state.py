@@ -25,6 +25,8 @@ TIMEOUT_S = 3_600.0
 """For this long, the check restarts after a change of leader."""
 REPLY_TIMEOUT_MS = 20_000
 REPAIR_TIMEOUT_MS = 600_000
+RECONNECTIONS_MAX = 2
+"""A member closes the connections of its clients when it stops leading."""
 ROUNDS_MAX = 12
 """Some errors can be detected and repaired only after others have been repaired."""
 RUN_END = 1 << 63
@@ -60,13 +62,16 @@ class StateCheck:
             "checking names and counters", lambda rows: count(rows, "record"), self._echo
         )
         findings: list[StateFinding] = []
-        began = trio.current_time()
+        began, reconnections = trio.current_time(), 0
         while True:
             try:
                 reply = await self._observer.client.call(
                     member.addresses, CheckState(run, len(findings)), timeout_ms=REPLY_TIMEOUT_MS
                 )
             except TideError as error:
+                if error.code is Code.DISCONNECTED and reconnections < RECONNECTIONS_MAX:
+                    reconnections += 1
+                    continue
                 if error.code is not Code.BUSY or trio.current_time() - began > BUSY_S:
                     raise
                 await trio.sleep(1)

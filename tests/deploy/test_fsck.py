@@ -282,11 +282,15 @@ class Workload:
 def test_concurrent_changes_cause_no_findings(make_cluster):
     cluster = make_cluster(chunkservers=3, replicas=3)
     with Workload(cluster.mount()) as workload:
-        for number in range(6):
+        overlaps = 0
+        for _ in range(20):
             before = workload.rounds
-            code, report = fsck(cluster, *["--read"] * (number % 2))
+            code, report = fsck(cluster, *["--read"] * (overlaps % 2))
             assert (code, report["findings"], report["skipped"]) == (Exit.OK, [], [])
-            assert workload.rounds > before
+            overlaps += workload.rounds > before
+            if overlaps == 6:
+                break
+        assert overlaps == 6
     cluster.umount(workload.point)
 
 
