@@ -65,6 +65,9 @@ WAITING_CALLS_MAX = 4_096
 requests fail with BUSY."""
 BUSY_DELAY_MS = 20
 """The retry delay that an overloaded connection specifies in a BUSY error."""
+ROUND_TRIP_MAX_MS = 1_800
+"""The longest supported round trip between a client and the servers. A client adds the measured
+round trip to its timeouts, once for each exchange that a step needs."""
 HELLO_TIMEOUT_MS = 5_000
 """The timeout of the TLS handshake, and of the RPC handshake, on a new connection."""
 CALL_TIMEOUT_MS = 10_000
@@ -354,8 +357,8 @@ off."""
 SEARCH_MAX_MS = 1_000
 """The maximum interval between queries to one metaserver during a search for the leader."""
 MEMBER_CONNECT_TIMEOUT_MS = 1_000
-"""The timeout for connecting to one address during a search for the leader. All metaservers are
-tried in parallel."""
+"""How long a search for the leader waits for a connection to one address. The attempt then
+continues beside the next one. All metaservers are tried in parallel."""
 MEMBER_ANSWER_TIMEOUT_MS = 1_000
 """The timeout of a query that asks a metaserver for the current leader."""
 LEADER_TICK_MS = 250

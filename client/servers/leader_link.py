@@ -27,6 +27,7 @@ from ...fs.messages.locks import RECLAIM_VERSION
 from ...fs.messages.meta import Alive, CloseSession, KeepAlive, OpenSession, StoredReply
 from ...fs.messages.monitoring import GetTransfers, Transfers
 from ...fs.ports import Ports
+from ...fs.round_trip import RoundTrip
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.connection import Mutation
 from ...fs.rpc.peer import Identity, Incoming, Peer
@@ -309,6 +310,13 @@ class LinkKeeper:
     def current(self) -> Link | None:
         """The latest link, which may have ended."""
         return self._link
+
+    @property
+    def round_trip(self) -> RoundTrip:
+        """The round trip to the leader, or during a search to any member."""
+        if (link := self.now) is not None:
+            return link.peer.round_trip
+        return RoundTrip() if self._search is None else self._search.round_trip
 
     def close(self) -> None:
         """Fail all callers that wait for a link."""

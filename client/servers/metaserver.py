@@ -31,6 +31,7 @@ from ...fs.messages.locks import LocksGranted
 from ...fs.messages.meta import CloseSession, CreateUnnamed, Lookup, Open, Release, StoredReply
 from ...fs.messages.monitoring import Transfers
 from ...fs.ports import Ports
+from ...fs.round_trip import HANDSHAKE_ROUND_TRIPS, RoundTrip
 from ...fs.rpc.backoff import Backoff
 from ..leases import Generations
 from ..takeover_record import LinkRecord
@@ -57,6 +58,9 @@ R = TypeVar("R", bound=Message)
 
 CLOSE_TIMEOUT_MS = 3_000
 """An unmount waits this long to close its session, which otherwise expires."""
+
+LINK_ROUND_TRIPS = 2 * (HANDSHAKE_ROUND_TRIPS + 1) + 3
+"""To query a follower and then the leader, check the history, and open and resume a session."""
 
 
 class MetaClient:
@@ -133,11 +137,14 @@ class MetaClient:
         """Wait until a leader has accepted the session.
 
         Raises TideError if that is impossible (wrong cluster, bad address), or DISCONNECTED after
-        ``timeout_ms``, with the failure of each address.
+        ``timeout_ms`` plus the necessary round trips, with the failure of each address.
         """
-        with trio.move_on_after(timeout_ms / 1000):
-            await self._links.wait()
-            return
+        began_s, waited_ms = trio.current_time(), -1
+        while (limit_ms := self.round_trip().timeout_ms(timeout_ms, LINK_ROUND_TRIPS)) > waited_ms:
+            with trio.move_on_at(began_s + limit_ms / 1000):
+                await self._links.wait()
+                return
+            waited_ms = limit_ms
         raise TideError(Code.DISCONNECTED, self._links.describe_failure())
 
     async def close(self) -> None:
@@ -146,7 +153,7 @@ class MetaClient:
         self._closed = True
         link = self._links.current
         if link is not None:
-            with trio.move_on_after(CLOSE_TIMEOUT_MS / 1000):
+            with trio.move_on_after(self.round_trip().timeout_ms(CLOSE_TIMEOUT_MS) / 1000):
                 await self._links.note_history()
             session = link.session.id
             try:
@@ -181,6 +188,10 @@ class MetaClient:
     def lease_until_ns(self) -> int:
         """The monotonic time until which the session cannot expire."""
         return self._links.lease_end_ns - self._ports.clock.asleep_ns()
+
+    def round_trip(self) -> RoundTrip:
+        """The current estimate of the round trip to the leader."""
+        return self._links.round_trip
 
     def listen(self, events: SessionEvents) -> SessionEvents | None:
         """Report session events to ``events``. Returns the previous listener."""
@@ -231,7 +242,7 @@ class MetaClient:
                 return
 
     async def probe(self, timeout_ms: int) -> None:
-        """Check that the leader responds within the timeout. Raises TideError if it does not."""
+        """Raise TideError unless the leader responds within the timeout plus a round trip."""
         link = self._links.now
         if link is None:
             raise TideError(Code.DISCONNECTED, self._links.describe_failure())

@@ -20,8 +20,10 @@ from ...fs.messages.hello import CLIENT
 from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration, GetMember, MemberStatus
 from ...fs.messages.recovery import GetLogEnd, LogEnd
+from ...fs.ports.measuring import measured_timeout
 from ...fs.ports.network import Principal
 from ...fs.ports.real import real_ports
+from ...fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ...fs.tls.certificates import Authority, issue, new_key, public_key_of
 from ...fs.tls.network import Credentials, TlsNetwork
 from ..admin.leader.group_view import NOT_IN_GROUP
@@ -98,7 +100,7 @@ async def answers_anonymously(address: str) -> bool:
     because a server that rejects a certificate closes the connection without giving a reason."""
     ports = real_ports()
     anonymous = TlsNetwork(ports.network, Credentials("", "", ""))
-    with trio.move_on_after(REQUEST_TIMEOUT_MS / 1000), suppress(TideError):
+    with measured_timeout(REQUEST_TIMEOUT_MS, FIRST_CALL_ROUND_TRIPS), suppress(TideError):
         await request_once(ports, anonymous, address, GetAuthority())
         return True
     return False

@@ -14,14 +14,17 @@ from ..log import WarningLimiter
 from ..messages.authority import Renewal
 from ..messages.hello import METASERVER
 from ..ports import Ports
+from ..ports.measuring import measured_timeout
 from ..ports.network import Listener, Network, Stream
+from ..ports.resolver import not_counted
+from ..round_trip import FIRST_CALL_ROUND_TRIPS
 from ..tls.certificates import ParsedCertificate, examine
 from ..tls.network import Credentials, TlsNetwork
 from ..tls.stream import TlsStream, UntrustedError
 from .identity_files import IdentityFiles
 from .one_request import request_once
 
-CATCH_UP_TIMEOUT_S = 5.0
+CATCH_UP_TIMEOUT_MS = 5_000
 CATCH_UP_PAUSE_S = 1.0
 """The minimum interval between two renewal attempts at one address."""
 
@@ -130,7 +133,10 @@ class IdentityNetwork:
         failed_s, failure = self._failures.get(address, (-math.inf, None))
         if trio.current_time() - failed_s >= CATCH_UP_PAUSE_S:
             before, failure = self._trust_state, None
-            with trio.move_on_after(CATCH_UP_TIMEOUT_S) as scope:
+            with (
+                not_counted(CATCH_UP_TIMEOUT_MS),
+                measured_timeout(CATCH_UP_TIMEOUT_MS, FIRST_CALL_ROUND_TRIPS) as scope,
+            ):
                 scope.shield = True
                 failure = await self.renew_anonymously(address)
             if self._trust_state != before:

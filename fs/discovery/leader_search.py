@@ -8,10 +8,15 @@ An open connection proves nothing: it stays open during a partition, or when the
 a call stays unanswered briefly, the leader *and* the other members are queried. If a later term has
 a leader, the connection is closed immediately. A leader that is merely busy is retained, because
 its followers still report it as the leader.
+
+The link may be slower than it was last measured. So attempts to connect and the queries of a watch
+continue after the wait for them has ended, and their late results count.
 """
 
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
 import trio
@@ -19,12 +24,14 @@ import trio
 from ..errors import Code, TideError
 from ..ids import ServerId, server_name
 from ..limits import (
+    CALL_TIMEOUT_MS,
     LEADER_PROBE_TIMEOUT_MS,
     LEADER_REFRESH_MS,
     LEADER_TICK_MS,
     LEADER_UNRESPONSIVE_MAX_MS,
     MEMBER_ANSWER_TIMEOUT_MS,
     MEMBER_CONNECT_TIMEOUT_MS,
+    ROUND_TRIP_MAX_MS,
     SEARCH_FIRST_MS,
     SEARCH_MAX_MS,
     SEARCH_QUERIES_BEFORE_BACKOFF,
@@ -33,8 +40,10 @@ from ..messages.hello import ANY_CLUSTER, METASERVER
 from ..messages.raft import GetMember, MembersAre, MemberStatus
 from ..ports import Ports
 from ..ports.clock import Clock
+from ..ports.measuring import observing, one_round_trip
 from ..ports.randomness import Randomness
 from ..ports.resolver import connect_timeout
+from ..round_trip import HANDSHAKE_ROUND_TRIPS, RoundTrip
 from ..rpc.backoff import Backoff
 from ..rpc.handshake import Identity
 from ..rpc.peer import Handler, Incoming, Peer, connect
@@ -50,6 +59,30 @@ class Answer(NamedTuple):
     peer: Peer
     address: str
     status: MemberStatus
+
+
+async def _status_of(peer: Peer, timeout_ms: int) -> MemberStatus:
+    """Query a member. It answers from memory, so this measures the round trip."""
+    with observing(peer.round_trip.measured), one_round_trip():
+        return await peer.call(GetMember(), timeout_ms=timeout_ms)
+
+
+class _OverdueError(TideError):
+    """An attempt to connect has no result yet, and continues."""
+
+
+class _Attempt:
+    """The wait for a connection to one address, shared by all callers."""
+
+    outcome: Peer | TideError
+
+    def __init__(self) -> None:
+        self.done = trio.Event()
+
+    def end(self, outcome: Peer | TideError) -> None:
+        if not self.done.is_set():
+            self.outcome = outcome
+            self.done.set()
 
 
 class MemberLinks:
@@ -74,6 +107,9 @@ class MemberLinks:
         self._handler = handler
         self._nursery = nursery
         self._peers: dict[int, Peer] = {}
+        self._attempts: dict[str, _Attempt] = {}
+        """The latest attempt for each address."""
+        self._round_trips = defaultdict[str, RoundTrip](RoundTrip)
         self._is_logging = False
         self._logged: set[tuple[str, Code]] = set()
 
@@ -81,6 +117,17 @@ class MemberLinks:
     def cluster(self) -> str:
         """The id of the cluster that answered; ANY_CLUSTER before the first answer."""
         return self._identity.cluster
+
+    @property
+    def shortest_round_trip(self) -> RoundTrip:
+        """The round trip to the nearest connected member."""
+        known = (peer.round_trip for peer in self._peers.values() if not peer.closed)
+        return min(known, key=lambda one: one.estimate_ms, default=RoundTrip())
+
+    @property
+    def longest_round_trip(self) -> RoundTrip:
+        """The round trip to the most distant address that has answered a part of a handshake."""
+        return max(self._round_trips.values(), key=lambda one: one.estimate_ms, default=RoundTrip())
 
     async def query_status(self, contact: Contact, timeout_ms: int) -> Answer | None:
         """Query the status of a member, and close its connection after a timeout.
@@ -92,7 +139,7 @@ class MemberLinks:
             return None
         peer, address = reached
         try:
-            status = await peer.call(GetMember(), timeout_ms=timeout_ms)
+            status = await _status_of(peer, timeout_ms)
         except TideError as error:
             peer.close("it does not answer a status query")
             self.record_error(address, error)
@@ -114,11 +161,9 @@ class MemberLinks:
                 return existing, address
         successor: tuple[Peer, str] | None = None
         for address in contact.addresses:
-            peer = self._open_peer(self._members.server_at(address))
-            try:
-                peer = peer or await self._connect(address)
-            except TideError as error:
-                self.record_error(address, error)
+            peer = self._open_peer(self._members.server_at(address)) or await self._connect(address)
+            if isinstance(peer, TideError):
+                self.record_error(address, peer)
                 continue
             if contact.server in (0, peer.remote.server):
                 return peer, address
@@ -136,9 +181,28 @@ class MemberLinks:
             self._members.record_status(incoming.request.status)
         return None
 
-    async def _connect(self, address: str) -> Peer:
-        peer: Peer | None = None
+    async def _connect(self, address: str) -> Peer | TideError:
+        attempt = self._attempts.get(address)
+        if attempt is None or attempt.done.is_set():
+            attempt = self._attempts[address] = _Attempt()
+            self._nursery.start_soon(self._run_attempt, address, attempt)
+        await attempt.done.wait()
+        return attempt.outcome
+
+    async def _run_attempt(self, address: str, attempt: _Attempt) -> None:
         with connect_timeout(MEMBER_CONNECT_TIMEOUT_MS):
+            self._nursery.start_soon(self._open, address, attempt)
+            await attempt.done.wait()
+            return
+        # This attempt or an earlier one may have measured the round trip by now.
+        added_ms = self._round_trips[address].timeout_ms(0, HANDSHAKE_ROUND_TRIPS)
+        with trio.move_on_after(added_ms / 1000):
+            await attempt.done.wait()
+        detail = f"no connection to {address} within {MEMBER_CONNECT_TIMEOUT_MS + added_ms} ms"
+        attempt.end(_OverdueError(Code.DISCONNECTED, detail))
+
+    async def _open(self, address: str, attempt: _Attempt) -> None:
+        try:
             peer = await connect(
                 self._ports,
                 address,
@@ -146,13 +210,15 @@ class MemberLinks:
                 self._handle,
                 self._nursery,
                 expected_role=METASERVER,
+                round_trip=self._round_trips[address],
             )
-        if peer is None:
-            raise TideError(
-                Code.DISCONNECTED,
-                f"no connection to {address} within {MEMBER_CONNECT_TIMEOUT_MS} ms",
-            )
-        return self._register(peer, address)
+            self._attempts[address].end(self._register(peer, address))
+        except TideError as error:
+            if error.code is not Code.DISCONNECTED:  # a later attempt would be refused too
+                self._attempts[address].end(error)
+            attempt.end(error)
+            if self._is_logging:
+                self._log_once(address, error)
 
     def _register(self, peer: Peer, address: str) -> Peer:
         """Store a new connection, unless one to the same server exists."""
@@ -192,7 +258,7 @@ class MemberLinks:
         self.errors.clear()
 
     def _log_once(self, address: str, error: TideError) -> None:
-        if (address, error.code) not in self._logged:
+        if (address, error.code) not in self._logged and not isinstance(error, _OverdueError):
             self._logged.add((address, error.code))
             log.warning("metaserver at %s: %s", address, error)
 
@@ -218,62 +284,86 @@ class Watch:
         self._members = members
         self._leader = leader
         self._oldest_call = 0
+        self._oldest_since_ns = 0
         self._silent_since_ns: int | None = None
+        self._statuses: dict[int, MemberStatus] = {}
+        """The replies since the last judgement, by server id."""
 
     async def run(self) -> None:
         """Run until the connection is closed."""
-        peer = self._leader.peer
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(self._keep_checking, tasks)
+            await self._leader.peer.wait_closed()
+            tasks.cancel_scope.cancel()
+
+    async def _keep_checking(self, tasks: trio.Nursery) -> None:
         refreshed_ns = self._clock.monotonic_ns()
-        while not peer.closed:
-            with trio.move_on_after(LEADER_TICK_MS / 1000):
-                await peer.wait_closed()
+        while True:
+            await trio.sleep(LEADER_TICK_MS / 1000)
             now_ns = self._clock.monotonic_ns()
-            if self._is_stuck():
-                self._judge(await self._query(self._others()), now_ns)
+            if self._is_stuck(now_ns):
+                self._judge(await self._query(self._others(), tasks), now_ns)
             elif now_ns - refreshed_ns >= LEADER_REFRESH_MS * NS_PER_MS:
                 # Membership can change, and a leader can fail while no call is pending.
                 refreshed_ns = now_ns
-                self._judge(await self._query([]), now_ns)
+                self._judge(await self._query([], tasks), now_ns)
+            else:
+                self._statuses.clear()  # they say nothing about a later silence
 
-    def _is_stuck(self) -> bool:
-        """Whether a call has been pending since the last tick, or the last status query failed."""
+    def _is_stuck(self, now_ns: int) -> bool:
+        """Whether a call has been pending since the last tick and for a round trip, or the last
+        status query failed."""
         before, self._oldest_call = self._oldest_call, self._leader.peer.oldest_call
-        return self._silent_since_ns is not None or self._oldest_call == before != 0
+        if self._oldest_call != before:
+            self._oldest_since_ns = now_ns
+        pending_ms = (now_ns - self._oldest_since_ns) / NS_PER_MS
+        return self._silent_since_ns is not None or (
+            self._oldest_call != 0 and pending_ms > self._links.shortest_round_trip.estimate_ms
+        )
 
     def _others(self) -> list[Contact]:
         members = self._members
         contacts = members.contacts()
         return [one for one in contacts if members.server_of(one) != self._leader.server]
 
-    async def _query(self, others: list[Contact]) -> dict[int, MemberStatus]:
-        """Query the status of the leader and of ``others``. Return the replies by server id."""
-        statuses: dict[int, MemberStatus] = {}
-        with trio.move_on_after(LEADER_PROBE_TIMEOUT_MS / 1000):
+    async def _query(self, others: list[Contact], tasks: trio.Nursery) -> dict[int, MemberStatus]:
+        """Query the status of the leader and of ``others``. Return the replies by server id,
+        including late replies to earlier queries."""
+        timeout_ms = self._links.shortest_round_trip.timeout_ms(LEADER_PROBE_TIMEOUT_MS)
+        decided = trio.Event()
+
+        async def ask_leader() -> None:
+            with suppress(TideError):
+                status = await _status_of(self._leader.peer, CALL_TIMEOUT_MS)
+                self._members.record_status(status)
+                self._statuses[self._leader.server] = status
+
+        async def ask_other(contact: Contact) -> None:
+            answer = await self._links.query_status(contact, CALL_TIMEOUT_MS)
+            if answer is not None:
+                self._statuses[answer.status.server] = answer.status
+            if self._members.leader_term > self._leader.term:
+                decided.set()
+
+        async def ask_all() -> None:
             async with trio.open_nursery() as asking:
-
-                async def ask_leader() -> None:
-                    try:
-                        status = await self._leader.peer.call(GetMember())
-                    except TideError:
-                        return
-                    self._members.record_status(status)
-                    statuses[self._leader.server] = status
-
-                async def ask_other(contact: Contact) -> None:
-                    answer = await self._links.query_status(contact, MEMBER_ANSWER_TIMEOUT_MS)
-                    if answer is not None:
-                        statuses[answer.status.server] = answer.status
-                    if self._members.leader_term > self._leader.term:
-                        asking.cancel_scope.cancel()
-
                 asking.start_soon(ask_leader)
                 for contact in others:
                     asking.start_soon(ask_other, contact)
+            decided.set()
+
+        tasks.start_soon(ask_all)
+        with trio.move_on_after(timeout_ms / 1000):
+            await decided.wait()
+        statuses, self._statuses = self._statuses, {}
         return statuses
 
     def _judge(self, statuses: dict[int, MemberStatus], now_ns: int) -> None:
         leader, members = self._leader, self._members
         its_own = statuses.pop(leader.server, None)
+        silence_max_ms = leader.peer.round_trip.timeout_ms(LEADER_UNRESPONSIVE_MAX_MS)
+        if not statuses:  # there is no member to turn to, and the link may have just become slow
+            silence_max_ms = max(silence_max_ms, ROUND_TRIP_MAX_MS)
         if members.leader_term > leader.term:
             who = server_name(ServerId(members.leader_id))
             self._leave(f"{who} leads in term {members.leader_term}")
@@ -283,7 +373,7 @@ class Watch:
             self._silent_since_ns = None
         elif self._silent_since_ns is None:
             self._silent_since_ns = now_ns
-        elif now_ns - self._silent_since_ns >= LEADER_UNRESPONSIVE_MAX_MS * NS_PER_MS:
+        elif now_ns - self._silent_since_ns >= silence_max_ms * NS_PER_MS:
             self._leave("it does not answer, and no other member confirms it as the leader")
 
     def _is_named_by(self, others: Iterable[MemberStatus]) -> bool:
@@ -340,6 +430,11 @@ class LeaderSearch:
     def errors(self) -> dict[str, TideError]:
         """The last error of each address during a search."""
         return self._links.errors
+
+    @property
+    def round_trip(self) -> RoundTrip:
+        """The round trip to allow for while any member may be the leader."""
+        return self._links.longest_round_trip
 
     async def use(self, memory: MembersFile) -> None:
         """Also query the members stored in ``memory``, and keep it up to date."""

@@ -21,6 +21,7 @@ from ..limits import MIB
 from ..log import WarningLimiter
 from . import reactor
 from .happy_eyeballs import NEXT_ADDRESS_MS, AllFailedError, first_success
+from .measuring import one_round_trip
 from .network import NotListeningError, Principal, UnresolvedError
 from .resolver import Found, resolve
 
@@ -286,7 +287,8 @@ async def _connect_tcp(parsed: Address) -> socket.socket:
         async def attempt(family: int, where: Any) -> trio.socket.SocketType:
             try:
                 connecting = closing.enter_context(trio.socket.socket(family))
-                await connecting.connect(where)
+                with one_round_trip():
+                    await connecting.connect(where)
             except OSError as error:
                 failures.append(error.errno or errno.EIO)
                 raise TideError(Code.DISCONNECTED) from None

@@ -19,6 +19,7 @@ from typing import Any
 import trio
 
 from ..limits import RESOLVE_AGAIN_TIMEOUT_MS, RESOLVE_TIMEOUT_MS
+from .measuring import measured_timeout
 
 Found = list[tuple[int, Any]]
 """Address families and socket addresses, without duplicates."""
@@ -68,9 +69,9 @@ async def resolve(host: str, port: int) -> Found:
 
 
 @contextmanager
-def connect_timeout(timeout_ms: int) -> Iterator[None]:
-    """Like ``trio.move_on_after``, but the time for name resolution and TLS does not count."""
-    with trio.move_on_after(timeout_ms / 1000) as scope:
+def connect_timeout(timeout_ms: int, round_trips: int = 0) -> Iterator[None]:
+    """Like ``measured_timeout``, but the time for name resolution and TLS does not count."""
+    with measured_timeout(timeout_ms, round_trips) as scope:
         token = _timeouts.set((*_timeouts.get(), scope))
         try:
             yield

@@ -7,6 +7,9 @@ callers, and then sends all resulting frames with one system call. It is part of
 Each connection has three tasks. One waits for input. The second sends the frames that were queued
 outside rounds, in batches, and data that the network did not accept immediately. The third waits
 for the next deadline. A request needs its own task only if its handler returns an awaitable.
+
+The side that opened a connection adds the estimated round trip to the timeout of each call. The
+side that accepted it measures nothing, so a client cannot prolong a wait of a server.
 """
 
 import itertools
@@ -24,9 +27,11 @@ from ..messages.base import Message, Notice, Request
 from ..messages.hello import Hello, Welcome
 from ..ports import Ports
 from ..ports.clock import Clock
+from ..ports.measuring import observing, one_round_trip
 from ..ports.network import UNAUTHENTICATED, Listener, Principal, Stream
 from ..ports.resolver import connect_timeout
 from ..ports.rounds import at_end_of_round, run_round
+from ..round_trip import HANDSHAKE_ROUND_TRIPS, RoundTrip
 from .connection import (
     MS,
     BadNoticeError,
@@ -35,6 +40,7 @@ from .connection import (
     Mutation,
     ReceivedRequest,
     RefusedError,
+    Sink,
     State,
 )
 from .frames import EMPTY, FrameReader
@@ -73,6 +79,7 @@ class Peer:
         self.closed = False
         self.number = next(_numbers)
         """Orders the connections of this process by their age."""
+        self.round_trip = RoundTrip()
         self._clock = clock
         self._stream = stream
         self._connection = connection
@@ -151,14 +158,14 @@ class Peer:
         timeout_ms: int = CALL_TIMEOUT_MS,
     ) -> tuple[R, memoryview]:
         """Like ``call``; also returns the payload of the reply."""
-        waiter = Waiter(self._connection)
+        waiter, estimate_ms = Waiter(self._connection), self.round_trip.estimate_ms
         waiter.call = self._connection.request(
             self._clock.monotonic_ns(),
             request,
-            waiter.take,
+            self._timed(waiter.take) if estimate_ms else waiter.take,
             payload=payload,
             mutation=mutation,
-            timeout_ms=timeout_ms,
+            timeout_ms=timeout_ms + estimate_ms,
         )
         self._call_started(waiter.call)
         await waiter.wait()
@@ -184,14 +191,15 @@ class Peer:
             except Exception:
                 log.exception("%s: handling the reply to %s", self.name, type(request).__name__)
 
+        estimate_ms = self.round_trip.estimate_ms
         try:
             call = self._connection.request(
                 self._clock.monotonic_ns(),
                 request,
-                sink,
+                self._timed(sink) if estimate_ms else sink,
                 payload=payload,
                 mutation=mutation,
-                timeout_ms=timeout_ms,
+                timeout_ms=timeout_ms + estimate_ms,
             )
         except TideError as error:
             sink(error, EMPTY)
@@ -210,6 +218,17 @@ class Peer:
         if is_queued:
             self._send_soon(alone=not more)
         return is_queued
+
+    def _timed(self, sink: Sink) -> Sink:
+        """Wrap ``sink``, so that a quick reply lowers the estimate of the round trip."""
+        began_s = trio.current_time()
+
+        def timed(outcome: Any, payload: memoryview) -> None:
+            if not isinstance(outcome, TideError):
+                self.round_trip.at_most((trio.current_time() - began_s) * 1000)
+            sink(outcome, payload)
+
+        return timed
 
     def _call_started(self, call: Call) -> None:
         if self._timer_ns is None or call.deadline_ns < self._timer_ns:
@@ -475,11 +494,12 @@ class Peer:
         # After SIGSTOP and SIGCONT, epoll_wait fails with EINTR (signal(7)), and Python does not
         # retry it past its deadline (PEP 475). Timeouts then expire before waiting input is read.
         # A pause ends only one half of this timeout.
+        timeout_ms = self.round_trip.timeout_ms(HELLO_TIMEOUT_MS)
         for _ in range(2):
-            with trio.move_on_after(HELLO_TIMEOUT_MS / 2 / 1000):
+            with trio.move_on_after(timeout_ms / 2 / 1000):
                 await self._opened.wait()
                 return
-        self._abort(TideError(Code.TIMED_OUT, f"no handshake within {HELLO_TIMEOUT_MS} ms"))
+        self._abort(TideError(Code.TIMED_OUT, f"no handshake within {timeout_ms} ms"))
 
     def close(self, reason: str) -> None:
         """Close the connection. All calls fail with DISCONNECTED and the reason.
@@ -508,25 +528,33 @@ async def connect(
     nursery: trio.Nursery,
     *,
     expected_role: str | None = None,
+    round_trip: RoundTrip | None = None,
 ) -> Peer:
     """Open a connection, whose tasks run in ``nursery``. Returns after the handshake.
 
+    ``round_trip`` is an earlier estimate for this address, which the connection then updates.
     Raises DISCONNECTED if no server answers, and WRONG_CLUSTER, WRONG_PROTOCOL or WRONG_ROLE if
     either side refuses.
     """
     stream: Stream | None = None
-    with connect_timeout(CONNECT_TIMEOUT_MS):
+    round_trip = round_trip or RoundTrip()
+    timeout_ms = round_trip.timeout_ms(CONNECT_TIMEOUT_MS)
+    with (
+        connect_timeout(timeout_ms, HANDSHAKE_ROUND_TRIPS),
+        observing(round_trip.measured),
+        one_round_trip(),
+    ):
         stream = await ports.network.connect(address)
     if stream is None:
-        raise TideError(
-            Code.DISCONNECTED, f"no connection to {address} within {CONNECT_TIMEOUT_MS} ms"
-        )
+        raise TideError(Code.DISCONNECTED, f"no connection to {address} within {timeout_ms} ms")
     connection = Connection(address, hello=hello, expected_role=expected_role)
     peer = Peer(ports.clock, stream, connection, handler, nursery)
+    peer.round_trip = round_trip
     try:
         peer._send()
         nursery.start_soon(peer._run)
-        await _opened_or_closed(peer)
+        with observing(round_trip.measured), one_round_trip():
+            await _opened_or_closed(peer)
         if (
             peer.principal not in (None, UNAUTHENTICATED)
             and peer.principal.role != peer.remote.role

@@ -19,6 +19,7 @@ from ..errors import Code, TideError
 from ..limits import CALL_TIMEOUT_MS, HELLO_TIMEOUT_MS
 from ..log import WarningLimiter
 from ..messages.hello import CLIENT
+from ..ports.measuring import one_round_trip
 from ..ports.network import UNAUTHENTICATED, Listener, Network, Stream
 from ..ports.resolver import not_counted
 from .certificates import ParsedCertificate, certificates_in, examine
@@ -119,7 +120,7 @@ class TlsNetwork:
             return stream
         secure = TlsStream(stream, self._to_servers, is_server=False)
         try:
-            with not_counted(HANDSHAKE_ALLOWANCE_MS):
+            with not_counted(HANDSHAKE_ALLOWANCE_MS), one_round_trip():
                 await secure.handshake()
             if secure.principal is not None and secure.principal.role == CLIENT:
                 raise TideError(Code.DISCONNECTED, f"{address} is a client, not a server")

@@ -12,6 +12,7 @@ from ....fs.messages.base import Message, Request
 from ....fs.messages.hello import ANY_CLUSTER, CLIENT, METASERVER
 from ....fs.ports.real import real_ports
 from ....fs.ports.resolver import connect_timeout
+from ....fs.round_trip import HANDSHAKE_ROUND_TRIPS
 from ....fs.rpc.handshake import Identity
 from ....fs.rpc.peer import Peer, connect, no_requests
 from ..tasks import background
@@ -59,7 +60,7 @@ class RpcClient:
 
     async def _reach(self, addresses: Sequence[str], timeout_ms: int) -> Peer:
         failure = TideError(Code.DISCONNECTED, "no address of a metaserver is known")
-        with connect_timeout(timeout_ms):
+        with connect_timeout(timeout_ms, HANDSHAKE_ROUND_TRIPS):
             for address in addresses:
                 failure = TideError(
                     Code.TIMED_OUT, f"{address} does not answer within {timeout_ms} ms"

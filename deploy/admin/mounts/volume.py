@@ -1,11 +1,8 @@
 """Determines the root directory and the mode of a new mount from the volumes of the cluster."""
 
-import math
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
-
-import trio
 
 from ....client.modes import Mode, mode_named
 from ....client.mount.remembered import remembered
@@ -13,6 +10,8 @@ from ....client.options import OFFLINE_AFTER_MS, MountOptions
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.volumes import ROOT_VOLUME, ListVolumes, Volume, Volumes
+from ....fs.ports.measuring import measured_timeout
+from ....fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ...exits import Exit, Failure, failure_of
 from ..leader.group_view import GroupObserver
 from ..leader.leader_client import LeaderClient
@@ -51,7 +50,10 @@ def choose_volume(
     async def query(client: RpcClient) -> Volumes:
         everywhere = [*addresses, *remembered_with(identity)]
         leader = LeaderClient(GroupObserver(client, [], everywhere, leader_only=True))
-        with trio.move_on_after(math.inf if earlier is None else OFFLINE_AFTER_MS / 1000):
+        if earlier is None:
+            return await leader.call(ListVolumes())
+        # A follower and the leader may be queried first.
+        with measured_timeout(OFFLINE_AFTER_MS, 2 * FIRST_CALL_ROUND_TRIPS + 1):
             return await leader.call(ListVolumes())
         raise TideError(Code.DISCONNECTED, f"no answer from {', '.join(addresses)}")
 
