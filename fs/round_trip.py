@@ -10,6 +10,8 @@ HANDSHAKE_ROUND_TRIPS = 3
 """TCP, TLS 1.3, and Hello."""
 FIRST_CALL_ROUND_TRIPS = HANDSHAKE_ROUND_TRIPS + 1
 """A request on a new connection."""
+LINK_ROUND_TRIPS = 2 * FIRST_CALL_ROUND_TRIPS + 3
+"""To query a follower and then the leader, check the history, and open and resume a session."""
 NEGLIGIBLE_MS = 50
 """The fixed allowances cover a shorter estimate."""
 HEADROOM = 1.5
@@ -23,11 +25,13 @@ class RoundTrip:
     def __init__(self) -> None:
         self.estimate_ms = 0
         """The time to allow for one round trip. 0: negligible, or not measured yet."""
+        self.latest_ms = 0
         self._smoothed_ms: float | None = None
         self._variation_ms = 0.0
 
     def measured(self, sample_ms: float) -> None:
         """Record the duration of an exchange that the server answers at once."""
+        self.latest_ms = round(sample_ms)
         if self._smoothed_ms is None:
             self._smoothed_ms, self._variation_ms = sample_ms, sample_ms / 2
         else:
@@ -45,3 +49,7 @@ class RoundTrip:
     def timeout_ms(self, allowance_ms: int, round_trips: int = 1) -> int:
         """The timeout of a step."""
         return allowance_ms + round_trips * self.estimate_ms
+
+    def timeout_s(self, allowance_ms: int, round_trips: int = 1) -> float:
+        """``timeout_ms`` in seconds."""
+        return self.timeout_ms(allowance_ms, round_trips) / 1000

@@ -97,7 +97,7 @@ class CloseReports:
     async def finish(self) -> None:
         """Send the remaining reports before the session ends, if the servers answer soon."""
         self.all_closed(list(self._waiting))
-        with trio.move_on_after(FEED_UNMOUNT_TIMEOUT_MS / 1000):
+        with trio.move_on_after(self._link.meta.round_trip().timeout_s(FEED_UNMOUNT_TIMEOUT_MS, 2)):
             while self._in_flight:
                 await self._answered.park()
 

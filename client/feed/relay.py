@@ -25,7 +25,7 @@ from .closes import FeedLink
 
 WAIT_S = 0.5
 """How long a read waits for events. Only a fatal signal ends the caller's getxattr(2) earlier."""
-TIMEOUT_S = 5
+TIMEOUT_MS = 5_000
 _EVENTS_MAX_BYTES = XATTR_VALUE_MAX_BYTES - 1_024
 
 
@@ -37,7 +37,7 @@ async def relayed(link: FeedLink, inode: int, name: bytes, user: User) -> bytes:
     inode, groups = link.to_remote(inode), list(user.groups)
     reply: Message
     try:
-        with trio.move_on_after(TIMEOUT_S):
+        with trio.move_on_after(link.meta.round_trip().timeout_s(TIMEOUT_MS, 2)):
             if what == "open":
                 reply = await link.meta.call(OpenFeed(inode, cursor, user.uid, groups))
             else:

@@ -10,6 +10,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.meta import Extents, GetExtents, GetLayout, Layout
 from ...fs.ports.clock import Clock
+from ...fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ..modlog.write_back import WriteBack
 from ..salvage import Salvage
 from ..servers.chunkserver import ChunkClient
@@ -56,7 +57,12 @@ class Backend(NamedTuple):
 
     def retry(self) -> Retry:
         """Create the retry state for an operation that starts now."""
-        return Retry(self.clock, self.offline_timeout_ms or self.timeout_ms)
+        if self.offline_timeout_ms is None:
+            return Retry(self.clock, self.timeout_ms)
+        round_trips = FIRST_CALL_ROUND_TRIPS + 2  # with a grant, and the report of a failure
+        return Retry(
+            self.clock, self.meta.round_trip().timeout_ms(self.offline_timeout_ms, round_trips)
+        )
 
 
 async def under_locks(file: File, send: Callable[..., Awaitable[T]]) -> T:

@@ -133,7 +133,8 @@ async def send_quietly(
     backend: Backend, request: Request[R], timeout_ms: int = CALL_TIMEOUT_MS
 ) -> R | None:
     """Send a best-effort request after a failure, with a short timeout. Errors are ignored."""
-    with trio.move_on_after(timeout_ms / 1000, shield=True), suppress(TideError):
+    timeout_s = backend.meta.round_trip().timeout_s(timeout_ms)
+    with trio.move_on_after(timeout_s, shield=True), suppress(TideError):
         return await backend.meta.call(request)
     return None
 

@@ -46,7 +46,7 @@ RELEASE_DELAY_S = 1.0
 """A local release is reported within this time, because users query the servers for lock
 holders."""
 
-WITHDRAW_TIMEOUT_S = 2.0
+WITHDRAW_TIMEOUT_MS = 2_000
 """How long an interrupted caller waits for the withdrawal, which then continues in the
 background."""
 
@@ -284,7 +284,8 @@ class LockManager:
                 return attempt.waited
             attempt.give_up()
             if isinstance(error, trio.Cancelled):
-                with trio.move_on_after(WITHDRAW_TIMEOUT_S, shield=True):
+                timeout_s = self._meta.round_trip().timeout_s(WITHDRAW_TIMEOUT_MS, 2)
+                with trio.move_on_after(timeout_s, shield=True):
                     await attempt.done.wait()
             raise
         if isinstance(attempt.outcome, LockAnswer):

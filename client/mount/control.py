@@ -145,7 +145,7 @@ class ConflictControl:
     async def _list(self, request: ListConflicts) -> ConflictEntries:
         conflicts = list(islice(self._parts().local.conflicts.all(request.after), LISTED_AT_ONCE))
         inspector, entries = self._inspector(), []
-        with trio.move_on_after(LOCATE_MS / 1000):
+        with trio.move_on_after(self._parts().servers.round_trip().timeout_s(LOCATE_MS, 2)):
             for number, conflict in conflicts:
                 versions = None
                 with suppress(TideError):  # offline, or without access: the recorded paths

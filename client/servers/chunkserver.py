@@ -54,6 +54,7 @@ from ...fs.messages.locations import ChunkLocation, ServerAddress
 from ...fs.messages.meta import Layout, ReportFailure
 from ...fs.ports import Ports
 from ...fs.ports.happy_eyeballs import AllFailedError, first_success
+from ...fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.peer import Mutation, Peer
 from .connection_pool import Connections
@@ -154,7 +155,7 @@ class ChunkClient:
         """Close the files of deleted chunks, and watch for stalled calls, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._local.close_deleted_forever)
-            await self._connections.watch.run(self._metaservers.call)
+            await self._connections.watch.run(self._metaservers.call, self._metaservers.round_trip)
 
     def close(self) -> None:
         """Close the local chunk files."""
@@ -200,6 +201,7 @@ class ChunkClient:
 
             return attempt
 
+        hedge_ms = self._hedge_ms(hedge_ms, replicas)
         try:
             winner, data = await first_success([from_(replica) for replica in replicas], hedge_ms)
         except AllFailedError as all_failed:
@@ -208,6 +210,13 @@ class ChunkClient:
             if slow.server not in failed:
                 self._suspect(slow)
         return _exactly(length, data)
+
+    def _hedge_ms(self, allowance_ms: int, replicas: Sequence[ServerAddress]) -> int:
+        """How long to wait for the first replica. Only the round trip to the leader is measured
+        continuously, so it stands for the client's link."""
+        is_open = replicas and self._connections.now(replicas[0]) is not None
+        round_trips = 1 if is_open else FIRST_CALL_ROUND_TRIPS
+        return self._metaservers.round_trip().timeout_ms(allowance_ms, round_trips)
 
     def start_read(
         self, location: ChunkLocation, offset: int, length: int, version: int
@@ -244,6 +253,10 @@ class ChunkClient:
 
         self._metaservers.counters.count_request(request)
         timeout_ms = CALL_TIMEOUT_MS if len(location.replicas) == 1 else READ_HEDGE_MS
+        # The link may have become slower than this connection has measured.
+        timeout_ms += max(
+            0, self._metaservers.round_trip().estimate_ms - peer.round_trip.estimate_ms
+        )
         peer.post(request, timeout_ms=timeout_ms, done=self._meter.timed(request, (), completed))
         return result.add_step(lambda data: _exactly(length, data), None)
 
@@ -653,8 +666,9 @@ class ChunkClient:
             return await self._exchange(replica, request, timeout_ms=SYNC_TIMEOUT_MS)
 
         try:
-            attempts = [partial(ask, replica) for replica in self._in_order(location)]
-            return (await first_success(attempts, hedge_ms))[1]
+            replicas = self._in_order(location)
+            attempts = [partial(ask, replica) for replica in replicas]
+            return (await first_success(attempts, self._hedge_ms(hedge_ms, replicas)))[1]
         except AllFailedError as all_failed:
             raise _read_failure(location, all_failed.errors) from None
 

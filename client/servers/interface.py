@@ -11,6 +11,7 @@ from typing import Any, Protocol, TypeVar
 from ...fs.codec import Buffer
 from ...fs.messages.base import Message, Request
 from ...fs.messages.locks import LockAnswer, LocksGranted, SetLock
+from ...fs.round_trip import RoundTrip
 from .counters import Counters
 
 R = TypeVar("R", bound=Message)
@@ -132,6 +133,10 @@ class MetaServers(Protocol):
     @property
     def lease_until_ns(self) -> int:
         """The monotonic time until which the session cannot have expired."""
+        ...
+
+    def round_trip(self) -> RoundTrip:
+        """The current estimate of the round trip to the leader, for timeouts."""
         ...
 
     def listen(self, events: SessionEvents) -> SessionEvents | None:

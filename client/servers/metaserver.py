@@ -31,7 +31,7 @@ from ...fs.messages.locks import LocksGranted
 from ...fs.messages.meta import CloseSession, CreateUnnamed, Lookup, Open, Release, StoredReply
 from ...fs.messages.monitoring import Transfers
 from ...fs.ports import Ports
-from ...fs.round_trip import HANDSHAKE_ROUND_TRIPS, RoundTrip
+from ...fs.round_trip import LINK_ROUND_TRIPS, RoundTrip
 from ...fs.rpc.backoff import Backoff
 from ..leases import Generations
 from ..takeover_record import LinkRecord
@@ -58,9 +58,6 @@ R = TypeVar("R", bound=Message)
 
 CLOSE_TIMEOUT_MS = 3_000
 """An unmount waits this long to close its session, which otherwise expires."""
-
-LINK_ROUND_TRIPS = 2 * (HANDSHAKE_ROUND_TRIPS + 1) + 3
-"""To query a follower and then the leader, check the history, and open and resume a session."""
 
 
 class MetaClient:
@@ -153,7 +150,7 @@ class MetaClient:
         self._closed = True
         link = self._links.current
         if link is not None:
-            with trio.move_on_after(self.round_trip().timeout_ms(CLOSE_TIMEOUT_MS) / 1000):
+            with trio.move_on_after(self.round_trip().timeout_s(CLOSE_TIMEOUT_MS)):
                 await self._links.note_history()
             session = link.session.id
             try:

@@ -145,7 +145,7 @@ class Vfs:
         failures = self.core.files.errors.take_unreported() + failures
         if self.core.closes is not None:
             await self.core.closes.finish()
-        with trio.move_on_after(ATIME_UNMOUNT_TIMEOUT_MS / 1000):
+        with trio.move_on_after(self.core.meta.round_trip().timeout_s(ATIME_UNMOUNT_TIMEOUT_MS)):
             await self.core.metadata.send_atime_updates()
         for failure in failures:
             log.warning("some writes to this mount could not be stored: %s", failure)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from copy import copy
 
 import trio
 
@@ -12,23 +13,36 @@ from ..messages.hello import CHUNKSERVER, Hello
 from ..messages.locations import ServerAddress
 from ..ports import Ports
 from ..ports.happy_eyeballs import NEXT_ADDRESS_MS, AllFailedError, first_success
+from ..round_trip import RoundTrip
 from ..rpc.peer import Peer, connect, no_requests
 from .members import UNIX
 
 
 async def reach_chunkserver(
-    ports: Ports, target: ServerAddress, hello: Hello, host: str, nursery: trio.Nursery
+    ports: Ports,
+    target: ServerAddress,
+    hello: Hello,
+    host: str,
+    nursery: trio.Nursery,
+    round_trip: RoundTrip | None = None,
 ) -> Peer:
     """Connect to the address that answers first. Raises DISCONNECTED with each address's error.
 
-    A Unix socket is tried only if the chunkserver is on the same ``host``.
+    A Unix socket is tried only if the chunkserver is on the same ``host``. Each attempt begins
+    with the estimate in ``round_trip``.
     """
     name = f"chunkserver {server_name(ServerId(target.server))}"
 
     def at(address: str) -> Callable[[], Awaitable[Peer]]:
         async def attempt() -> Peer:
             peer = await connect(
-                ports, address, hello, no_requests, nursery, expected_role=CHUNKSERVER
+                ports,
+                address,
+                hello,
+                no_requests,
+                nursery,
+                expected_role=CHUNKSERVER,
+                round_trip=copy(round_trip),
             )
             found = peer.remote.server
             if found != target.server:

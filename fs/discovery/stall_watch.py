@@ -16,6 +16,7 @@ from ..messages.chunkservers import CheckChunkservers, DownChunkservers
 from ..messages.hello import Hello
 from ..messages.locations import ServerAddress
 from ..ports import Ports
+from ..round_trip import RoundTrip
 from ..rpc.connection import MS
 from ..rpc.peer import Peer
 from ..rpc.wakeups import WakeupEvent
@@ -43,6 +44,7 @@ class StallWatch:
         self._host = host
         self._nursery = nursery
         self._call_leader: CallLeader | None = None
+        self._round_trip: Callable[[], RoundTrip] = RoundTrip
         self._links: dict[int, trio.CancelScope | Peer] = {}
         self._suspects: set[int] = set()
         """The servers that were down or suspect since their last connection was opened."""
@@ -61,7 +63,7 @@ class StallWatch:
                 self.suspect(server)
             try:
                 peer = await reach_chunkserver(
-                    self._ports, target, self._hello, self._host, self._nursery
+                    self._ports, target, self._hello, self._host, self._nursery, self._round_trip()
                 )
             finally:
                 del self._links[server]
@@ -91,8 +93,11 @@ class StallWatch:
         """Whether the leader responds now."""
         return await self._query([]) is not None
 
-    async def run(self, call_leader: CallLeader) -> None:
-        """Watch until cancelled."""
+    async def run(
+        self, call_leader: CallLeader, round_trip: Callable[[], RoundTrip] = RoundTrip
+    ) -> None:
+        """Watch until cancelled. ``round_trip`` returns the estimate for the leader."""
+        self._round_trip = round_trip
         self._call_leader = call_leader
         before: dict[int, _Wait] = {}
         while True:
@@ -114,7 +119,8 @@ class StallWatch:
 
     def _note_delay(self) -> None:
         now_ns = self._ports.clock.monotonic_ns()
-        if self._checked_ns is not None and now_ns - self._checked_ns > CUT_OFF_MS * MS:
+        cut_off_ms = self._round_trip().timeout_ms(CUT_OFF_MS)
+        if self._checked_ns is not None and now_ns - self._checked_ns > cut_off_ms * MS:
             self._cut_off_ns = now_ns
 
     async def _close_if_down(self, servers: list[int]) -> None:
@@ -132,7 +138,7 @@ class StallWatch:
         """Those of the servers that are down. None if no leader responds."""
         if self._call_leader is None:
             return []
-        with trio.move_on_after(CUT_OFF_MS / 1000):
+        with trio.move_on_after(self._round_trip().timeout_s(CUT_OFF_MS)):
             try:
                 return (await self._call_leader(CheckChunkservers(servers))).servers
             except TideError as error:

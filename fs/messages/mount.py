@@ -21,7 +21,7 @@ class ConnectionStatus(Message):
     state_ms: int
     """The time since the mount entered this state."""
     round_trip_ms: int
-    """The smoothed round-trip time; 0: unknown."""
+    """The smoothed round-trip time, or the latest measurement while disconnected; 0: unknown."""
     changes: int
     """How many changes wait to be sent."""
     changed_bytes: int

@@ -532,7 +532,7 @@ async def connect(
 ) -> Peer:
     """Open a connection, whose tasks run in ``nursery``. Returns after the handshake.
 
-    ``round_trip`` is an earlier estimate for this address, which the connection then updates.
+    ``round_trip`` is an earlier estimate, which the connection then updates.
     Raises DISCONNECTED if no server answers, and WRONG_CLUSTER, WRONG_PROTOCOL or WRONG_ROLE if
     either side refuses.
     """

@@ -7,7 +7,12 @@ from collections.abc import Iterable
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import FEED_ANNOUNCE_TIMEOUT_MS, FEED_EVENTS_MAX, FEED_RETENTION_MS
+from ...fs.limits import (
+    FEED_ANNOUNCE_TIMEOUT_MS,
+    FEED_EVENTS_MAX,
+    FEED_RETENTION_MS,
+    ROUND_TRIP_MAX_MS,
+)
 from ...fs.messages.feed import AnnounceFeeds, FeedGrew, FileIsIn
 from ...fs.rpc.peer import Peer
 from ..replication.driver import Driver
@@ -136,7 +141,8 @@ class FeedKeeper:
                 self._answered.unpark_all()
 
             self._unanswered += is_awaited
-            peer.post(AnnounceFeeds(volumes), timeout_ms=FEED_ANNOUNCE_TIMEOUT_MS, done=done)
+            timeout_ms = FEED_ANNOUNCE_TIMEOUT_MS + ROUND_TRIP_MAX_MS
+            peer.post(AnnounceFeeds(volumes), timeout_ms=timeout_ms, done=done)
 
     # --- retention
 

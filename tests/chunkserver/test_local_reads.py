@@ -18,6 +18,7 @@ from tidefs.fs.ports import Ports
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
+from tidefs.fs.round_trip import RoundTrip
 from tidefs.tests.depth import deep
 from tidefs.tests.patient_clock import PatientClock
 
@@ -32,6 +33,7 @@ class Metaservers:
 
     def __init__(self):
         self.counters = Counters()
+        self.round_trip = RoundTrip
 
 
 class Reader:

@@ -38,6 +38,7 @@ from tidefs.fs.messages.leases import (
 from tidefs.fs.messages.locations import ChunkLocation, ServerAddress
 from tidefs.fs.messages.modlog import CREATING_CHANGES, Reintegrate
 from tidefs.fs.messages.volumes import ListVolumes, Volumes
+from tidefs.fs.round_trip import RoundTrip
 from tidefs.metaserver.chunks.layouts import PREALLOCATED
 from tidefs.metaserver.sessions.read_write_sets import read_set, reply_set, write_set
 from tidefs.metaserver.state.check.invariants import check
@@ -225,6 +226,7 @@ class FakeMeta:
         self.leased = leased
         self.contested = 0  # number of replies that grant no lease, as during a concurrent change
         self.counters = Counters()
+        self.round_trip = RoundTrip
         self.cluster = cluster
         self.session = cluster.open_session()
         cluster.metas[self.session] = self

@@ -53,7 +53,9 @@ class Overview:
             state=connectivity.state.value,
             order=connectivity.order.value,
             state_ms=(self._clock.monotonic_ns() - connectivity.since_ns) // NS_PER_MS,
-            round_trip_ms=round(connectivity.round_trip_ms),
+            round_trip_ms=self._servers.round_trip().latest_ms
+            if connectivity.state is State.DISCONNECTED
+            else round(connectivity.round_trip_ms),
             changes=backlog.changes,
             changed_bytes=sum(map(self._stored_bytes, self._log.stored())),
             oldest_ms=age_ns // NS_PER_MS,

@@ -165,6 +165,7 @@ class DisconnectableServers:
         self.connectivity: Final = connectivity  # the file cache reads it too
         self.numbers = numbers
         self.counters: Counters = remote.counters
+        self.round_trip = remote.round_trip
         self.changed = trio.Event()
         """Set, and replaced, at each change of the state."""
         self.mount = mount

@@ -130,7 +130,8 @@ class Sender:
         """Try to take the append lock for a merge, which would lose every race with a busy
         appender. The guards make the transaction safe without the lock too."""
         core, remote = self._core, self._setting.numbers.to_remote(inode)
-        with trio.move_on_after(APPEND_LOCK_TIMEOUT_MS / 1000), suppress(TideError):
+        timeout_s = core.meta.round_trip().timeout_s(APPEND_LOCK_TIMEOUT_MS, 3)
+        with trio.move_on_after(timeout_s), suppress(TideError):
             file = core.files.get((await core.metadata.fetch(remote)).attributes)
             await held.enter_async_context(core.locks.appender.stopped(file))
 

@@ -110,7 +110,7 @@ class WriteLeases:
     async def _release(
         self, inodes: list[int], free: trio.Event, rest: Awaitable[None] | None
     ) -> None:
-        with trio.move_on_after(TIMEOUT_MS / 1000):
+        with trio.move_on_after(self._meta.round_trip().timeout_s(TIMEOUT_MS, 2)):
             await free.wait()
         if self._is_sending:
             await free.wait()

@@ -26,6 +26,7 @@ from ....fs.limits import (
 from ....fs.messages.leases import GetContents
 from ....fs.messages.meta import Layout
 from ....fs.messages.prefetch import GetLayouts
+from ....fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ....fs.snapshot_inodes import is_in_trash
 from ...file_io.backend import Backend
 from ...file_io.file_table import FileTable
@@ -171,7 +172,8 @@ class ContentPrefetch:
         connection = self._attributes.leases.connection
         reply = await self._meta.call(GetLayouts([one.inode for one in batch]))
         read_all = partial(self._read_all, reply.layouts, connection)
-        with trio.move_on_after(CHUNKS_TIMEOUT_MS / 1000):
+        timeout_s = self._meta.round_trip().timeout_s(CHUNKS_TIMEOUT_MS, FIRST_CALL_ROUND_TRIPS)
+        with trio.move_on_after(timeout_s):
             await self._pace.transfer(_bytes_of(batch), read_all, splits=False)
 
     async def _read_all(self, layouts: list[Layout], connection: int, *_: int) -> None:

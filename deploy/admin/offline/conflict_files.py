@@ -67,7 +67,8 @@ class ConflictFiles:
             for directory in (one for one in found if one.kind == Kind.DIRECTORY):
                 page = None
                 while page is None or page.cookie:
-                    page = await mount.call(ListChildren(directory, page.cookie if page else 0))
+                    request = ListChildren(directory, page.cookie if page else 0)
+                    page = await mount.call(request, timeout_ms=TIMEOUT_MS)
                     found.extend(page.names)
             return found
 

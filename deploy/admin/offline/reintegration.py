@@ -5,6 +5,7 @@ from collections.abc import Callable
 import trio
 
 from ....client.coda.disconnected.connectivity import State
+from ....fs.limits import ROUND_TRIP_MAX_MS
 from ....fs.messages.mount import (
     ConnectionStatus,
     CountUnsent,
@@ -14,6 +15,7 @@ from ....fs.messages.mount import (
     OrderConnection,
 )
 from ....fs.process.quantities import format_size
+from ....fs.round_trip import LINK_ROUND_TRIPS
 from ...console import count, echo, on_one_line
 from ...exits import Exit, Failure
 from ..mounts.client import MountClient
@@ -86,7 +88,8 @@ class _Progress:
         if not status.obstacle:
             self._unblocked_at = now
         self._last = status
-        if now - self._answered_at > SILENT_S:
+        linking_s = LINK_ROUND_TRIPS * min(status.round_trip_ms, ROUND_TRIP_MAX_MS) / 1000
+        if now - self._answered_at > SILENT_S + linking_s:
             if NO_ACCESS in status.trouble:
                 raise Failure(
                     Exit.UNREACHABLE,

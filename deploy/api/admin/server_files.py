@@ -343,7 +343,7 @@ class ServerFiles:
 
     @_blocking
     async def discard(self, path: Path) -> None:
-        with trio.move_on_after(staging.DISCARD_TIMEOUT_S) as scope, suppress(TideError):
+        with trio.move_on_after(staging.DISCARD_TIMEOUT_MS / 1000) as scope, suppress(TideError):
             scope.shield = True
             await self._call(meta.Unlink(*await self._paths.old_entry(path)))
 

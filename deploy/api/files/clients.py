@@ -14,6 +14,7 @@ from ....client.options import MountOptions
 from ....client.vfs.vfs import Vfs
 from ....fs.errors import TideError
 from ....fs.limits import API_CACHE_BYTES, API_CLOSE_UNREACHABLE_MS
+from ....fs.round_trip import LINK_ROUND_TRIPS
 from .fence import Fence
 
 _NEVER = Validity(ValidityBasis.NEVER)
@@ -82,7 +83,9 @@ class Clients:
     async def wait_unreachable(self) -> str:
         """Return the cause once the servers have been unavailable for API_CLOSE_UNREACHABLE_MS,
         counted over all calls. Slow servers do not count."""
-        while self._unreachable_ms < API_CLOSE_UNREACHABLE_MS:
+        while self._unreachable_ms < self.own.meta.round_trip().timeout_ms(
+            API_CLOSE_UNREACHABLE_MS, LINK_ROUND_TRIPS
+        ):
             await trio.sleep(POLL_MS / 1000)
             for client in self._by_mode.values():
                 if trouble := client.meta.trouble:

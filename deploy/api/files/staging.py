@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 _VERSION = re.compile(r"[0-9a-f]{1,16}-[0-9a-f]{1,16}")
-DISCARD_TIMEOUT_S = 2.0
+DISCARD_TIMEOUT_MS = 2_000
 LINK_CHECK_S = 1.0
 RENEWAL_S = 600.0
 _RACES = (Code.EXISTS, Code.LAYOUT_CHANGED)
@@ -134,14 +134,18 @@ class AsyncStagedFile(AsyncFile):
         background."""
         if not self.closed or self._tree.is_closed:
             self._start_closing()
-            with trio.move_on_after(DISCARD_TIMEOUT_S):
+            with trio.move_on_after(self._discard_timeout_s()):
                 await self._has_ended.wait()
+
+    def _discard_timeout_s(self) -> float:
+        """The time to lease, empty and release the file."""
+        return self._tree.clients.own.meta.round_trip().timeout_s(DISCARD_TIMEOUT_MS, 3)
 
     async def _flush(self, writes: Sequence[tuple[int, bytes]]) -> None:
         """Empty a discarded file. The servers would free its space only later, and a write that
         follows an exceeded quota needs the space now."""
         if self._file.size and not self._may_have_name:
-            with suppress(TideError), trio.move_on_after(DISCARD_TIMEOUT_S):
+            with suppress(TideError), trio.move_on_after(self._discard_timeout_s()):
                 async with self._tree.changing(self._inode):
                     emptying = self._vfs.setattr(self._inode, NewAttributes(size=0), self._handle)
                     await settled(emptying)

@@ -24,6 +24,7 @@ from tidefs.fs.messages.chunk import (
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.fs.messages.locations import ChunkLocation, ServerAddress
 from tidefs.fs.messages.meta import ReportFailure
+from tidefs.fs.round_trip import RoundTrip
 from tidefs.tests.client.fake_servers import CLUSTER, CUT, SILENCE, Fake, World, always, once
 
 DATA = b"0123456789"
@@ -39,6 +40,7 @@ class Reports:
     def __init__(self) -> None:
         self.reports: list[ReportFailure] = []
         self.counters = Counters()
+        self.round_trip = RoundTrip
 
     async def call(self, request: Any, payload: Any = ()) -> Done:
         self.reports.append(request)
