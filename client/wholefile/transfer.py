@@ -9,12 +9,14 @@ entry.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 
 import msgspec
 import trio
 
+from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
@@ -35,6 +37,7 @@ from ...fs.messages.meta import (
 from ..cache.intervals import IntervalSet, Range
 from ..file_io.backend import chunk_runs
 from ..file_io.file import File
+from ..servers.future import Future
 from ..servers.inflight import UnansweredError
 from ..vfs.core import Core
 from .container import (
@@ -47,9 +50,12 @@ from .container import (
     pieces,
 )
 from .delta.bases import Bases
+from .delta.matching import RemoteFile, find_version
 from .delta.receive import DeltaReceiver, without_holes
 from .delta.send import DeltaSender
 from .workers import each
+
+log = logging.getLogger(__name__)
 
 SOURCE_MODE = 0o600
 
@@ -207,15 +213,46 @@ class Transfers:
     async def begin(self, container: Container, beside: int) -> tuple[File, list[Range]]:
         """Create the staging file for a container. Return it with the ranges that remain
         unwritten."""
-        known = self._attributes.peek(container.inode)  # the data is charged to the file's owner
-        uid, gid = (0, 0) if known is None else (known.attributes.uid, known.attributes.gid)
-        made = await self._backend.meta.call(CreateUnnamed(beside, SOURCE_MODE, uid, gid, 0, False))
-        source = self._open_files.open_created(made.attributes)
+        source = await self._create(container, beside)
         try:
             return source, list(IntervalSet(await self._sender.fill(container, source)))
         except BaseException:
             await self.drop(source)
             raise
+
+    async def begin_append(
+        self, container: Container, remote: Attributes, *, has_basis: bool
+    ) -> tuple[File, list[Range]] | None:
+        """Like ``begin``, for data that follows a remote version: see ``DeltaSender.extend``. None
+        if the chunkservers do not copy that version; LAYOUT_CHANGED if it is outdated."""
+        if remote.size <= INLINE_MAX_BYTES:
+            return None
+        basis: Future[RemoteFile] = Future()
+
+        async def find() -> None:
+            try:
+                basis.resolve(await find_version(self._backend, remote))
+            except TideError as error:
+                basis.resolve(error)
+
+        self._backend.nursery.start_soon(find)  # in the round trip of the creation
+        async with AsyncExitStack() as unused:
+            source = await self._create(container, remote.inode)
+            unused.push_async_callback(self.drop, source)
+            found = await basis
+            try:
+                remaining = await self._sender.extend(container, source, found, has_basis=has_basis)
+            except TideError as error:
+                log.info("inode %d is not sent as an append: %s", container.inode, error)
+                return None
+            unused.pop_all()
+        return source, remaining
+
+    async def _create(self, container: Container, beside: int) -> File:
+        known = self._attributes.peek(container.inode)  # the data is charged to the file's owner
+        uid, gid = (0, 0) if known is None else (known.attributes.uid, known.attributes.gid)
+        made = await self._backend.meta.call(CreateUnnamed(beside, SOURCE_MODE, uid, gid, 0, False))
+        return self._open_files.open_created(made.attributes)
 
     async def write(
         self,

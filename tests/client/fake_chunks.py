@@ -173,6 +173,9 @@ class FakeChunks:
     async def fingerprints(self, place, offset, length, seed):
         raise TideError(Code.UNKNOWN_METHOD, "GetFingerprints")  # as in release 0.2
 
+    async def assemble(self, place, sources, parts, seed, digest):
+        raise TideError(Code.UNKNOWN_METHOD, "AssembleChunk")
+
     async def stored_ranges(self, place):
         raise TideError(Code.UNKNOWN_METHOD, "GetChunkRanges")
 

@@ -17,6 +17,7 @@ from itertools import islice
 
 import trio
 
+from ....fs.attributes import Attributes
 from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.limits import KIB, MIB
@@ -27,9 +28,10 @@ from ...cache.intervals import IntervalSet, Range
 from ...file_io.file import File
 from ...servers.interface import MetaServers
 from ...vfs.core import Core
-from ...wholefile.container import CHECKSUM_END, Container
+from ...wholefile.container import CHECKSUM_END, Container, exactly
 from ...wholefile.delta.bases import lookalike
 from ...wholefile.delta.by_size import is_large, is_similar
+from ...wholefile.delta.send import SHORT_TAIL_BYTES
 from ...wholefile.frozen import Frozen, frozen
 from ...wholefile.store import Containers
 from ...wholefile.transfer import Transfers
@@ -187,9 +189,15 @@ class PartialUploads:
             if error.code in UNREACHABLE:
                 raise
             log.info("the servers delete an unfinished upload when it expires: %s", error)
-        del self._records[inode]
-        self._journal.delete(keys.numbered(PARTIAL_UPLOAD, inode))
-        self._commit()
+        self.forget(inode)
+
+    def forget(self, inode: int) -> None:
+        """Forget a staging file that the servers delete, as they do after its Publish."""
+        if (progress := self._live.pop(inode, None)) is not None:
+            progress.close()
+        if self._records.pop(inode, None) is not None:
+            self._journal.delete(keys.numbered(PARTIAL_UPLOAD, inode))
+            self._commit()
 
     async def discard_obsolete(self, meta: MetaServers) -> None:
         """Discard the staging files of all files whose data has left the log."""
@@ -262,6 +270,8 @@ STEP_FIRST_BYTES = 256 * KIB
 STEP_MAX_BYTES = 256 * MIB
 RESUMABLE_AFTER_MS = 500
 """A shorter upload is cheaper to repeat than to make resumable."""
+RENEWAL_MS = 30_000
+"""The interval of ``KeepUpload``, which a new leader needs again."""
 
 
 class Uploader:
@@ -277,6 +287,12 @@ class Uploader:
         self.tree = local.tree
         self._spoiled: set[int] = set()
         """Inodes whose last frozen view was spoiled."""
+
+    def is_append(self, container: Container) -> bool:
+        """Whether all unsent writes to a file are appends."""
+        logged = map(self.local.log.change, self.local.log.trails.of(container.inode).stores)
+        is_open_append = container.is_append or not container.changed
+        return is_open_append and all(one.is_append for one in logged)
 
     @asynccontextmanager
     async def frozen(self, container: Container) -> AsyncIterator[Frozen]:
@@ -335,23 +351,55 @@ class ResumingTransfers(Transfers):
         """By inode, its staging file; None: it is being written. Two changes must not share one,
         because the first Publish empties it."""
 
-    async def stage(
-        self, container: Container, beside: int, *, sync: bool
-    ) -> tuple[File, int | None]:
-        """Write a staging file. A frozen view is always synced, and its checksum is not computed.
+    @contextmanager
+    def _while_reachable(self, what: str) -> Iterator[None]:
+        self._uploader.servers.check_reachable(what)
+        with self._uploader.servers.needs_servers(what):
+            yield
+
+    async def merge(self, view: Frozen, start: int, remote: Attributes) -> File:
+        """Write a synced staging file with a remote version, followed by the local data from
+        ``start`` on. The data is limited by MERGED_MAX_BYTES, and the upload is not resumable."""
+        containers = self._uploader.containers
+        with self._while_reachable(f"the merge of inode {view.inode}"), ExitStack() as stack:
+            data = containers.make(view.inode, 0)
+            stack.callback(containers.leave, data)
+            data.resize(remote.size)
+            data.put(remote.size, [await exactly(view, start, view.size)])
+            begun = await self.begin_append(data, remote, has_basis=False)
+            if begun is None:
+                data.put(0, [await self.read(remote, 0, remote.size)])
+            source, remaining = begun or await self.begin(data, remote.inode)
+            try:
+                await self.write(data, source, remaining)
+                if remaining:
+                    await self._writer.flush(source, sync=True)
+            except BaseException:
+                await self.drop(source)
+                raise
+            return source
+
+    async def read(self, remote: Attributes, start: int, end: int) -> bytes:
+        """Read a range of a remote file; LAYOUT_CHANGED if it changes meanwhile."""
+        file = self._files.get(remote)
+        found = b"".join(await self._reader.fetch(file, start, end)) if end > start else b""
+        if file.version != remote.data_version:
+            raise TideError(Code.LAYOUT_CHANGED, f"inode {remote.inode}")
+        return found
+
+    async def upload(self, container: Frozen, beside: int, prefix: Attributes | None) -> File:
+        """Write a synced staging file. ``prefix``: the remote version that was appended to.
         NOT_CACHED: the mount is disconnected. STALE_HANDLE: the file was removed meanwhile."""
-        servers, what = self._uploader.servers, f"the upload of inode {container.inode}"
-        servers.check_reachable(what)
-        with servers.needs_servers(what):
-            if not isinstance(container, Frozen):
-                return await super().stage(container, beside, sync=sync)
+        what = f"the upload of inode {container.inode}"
+        with self._while_reachable(what):
             if container.inode in self._staging:
                 raise TideError(Code.STALE_HANDLE, f"{what} is in progress already")
             self._staging[container.inode] = None
             session = self._meta.session
             try:
-                source = self._staging[container.inode] = await self._stage(container, beside)
-                return source, None
+                source = await self._stage(container, beside, prefix)
+                self._staging[container.inode] = source
+                return source
             except TideError as error:
                 if error.code is Code.STALE_HANDLE and session != self._meta.session:
                     # With limited access, only a new client may open the staging file again.
@@ -367,7 +415,7 @@ class ResumingTransfers(Transfers):
         self._staging = {inode: one for inode, one in self._staging.items() if one is not source}
         await super().drop(source)
 
-    async def _stage(self, view: Frozen, beside: int) -> File:
+    async def _stage(self, view: Frozen, beside: int, prefix: Attributes | None) -> File:
         progress = self._partial.resume(view)
         source = None if progress is None else await self._adopt(progress)
         if progress is not None and source is not None:
@@ -377,7 +425,8 @@ class ResumingTransfers(Transfers):
             )
         else:
             await self._partial.discard(self._meta, view.inode)
-            source, remaining = await self.begin(view, beside)
+            begun = await self.begin_append(view, prefix, has_basis=True) if prefix else None
+            source, remaining = begun or await self.begin(view, beside)
             progress = Progress(view.original, source.inode, IntervalSet(view.data))
             for start, end in remaining:
                 progress.done.remove(start, end)
@@ -408,15 +457,19 @@ class ResumingTransfers(Transfers):
         self, view: Frozen, source: File, progress: Progress, remaining: list[Range]
     ) -> None:
         began_ns, dentry = self._clock.monotonic_ns(), self._uploader.tree.entry(view.inode)
+        is_short = sum(end - start for start, end in remaining) <= SHORT_TAIL_BYTES
+        renewal_ns = began_ns
         remaining.reverse()
         while True:
-            step = _take(remaining, self._step_size.bytes)
-            await self._write_step(view, source, progress, step)
-            is_kept = self._partial.has(view.inode)
-            if is_kept or self._clock.monotonic_ns() - began_ns >= RESUMABLE_AFTER_MS * NS_PER_MS:
+            if step := _take(remaining, self._step_size.bytes):
+                await self._write_step(view, source, progress, step)
+            now_ns, is_kept = self._clock.monotonic_ns(), self._partial.has(view.inode)
+            if is_kept or (not is_short and now_ns - began_ns >= RESUMABLE_AFTER_MS * NS_PER_MS):
                 self._partial.note(view, progress)
-                with suppress(TideError):  # the file then lasts as long as the session
-                    await self._meta.call(KeepUpload(source.inode))
+                if not is_kept or now_ns - renewal_ns >= RENEWAL_MS * NS_PER_MS:
+                    renewal_ns = now_ns
+                    with suppress(TideError):  # the file then lasts as long as the session
+                        await self._meta.call(KeepUpload(source.inode))
             if not remaining:
                 return
             self._check_wanted(view.inode, dentry)

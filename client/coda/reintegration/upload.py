@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from msgspec.structs import replace
 
@@ -13,6 +13,7 @@ from ....fs.limits import INLINE_MAX_BYTES, REINTEGRATED_BYTES_MAX
 from ....fs.messages.meta import Publish
 from ...vfs.core import Core
 from ...wholefile.container import Container, aligned, exactly, pieces
+from ...wholefile.delta.matching import find_version, starts_alike
 from ...wholefile.frozen import Frozen
 from ...wholefile.workers import each
 from ..planner.draft import Step
@@ -49,7 +50,9 @@ class Uploads:
         not have yielded since it planned. ``remote``: the existing inodes that the plan changes."""
         steps = [step for step in plan.steps if step.source]
         originals = [one for step in steps if (one := self.containers.newest(step.source))]
+        prefixes = {step.source: self._prefix(step, remote) for step in steps}
         prepared: Prepared = {}
+        uploaded: list[int] = []
         inline_bytes = 0
 
         async def prepare(step: Step, view: Frozen) -> None:
@@ -62,18 +65,24 @@ class Uploads:
                 or await self.containers.verify(view.original)
             ):
                 raise TideError(Code.CORRUPT, "the cached data")
-            data: Container = view
-            if step.appended_from is not None:
-                data = self.containers.make(view.inode, 0)
-                stack.callback(self.containers.leave, data)
-                theirs = await self._read(remote[request.inode], 0, remote[request.inode].size)
-                data.put(0, [theirs + bytes(await exactly(view, step.appended_from, view.size))])
-            if data.data.end <= min(INLINE_MAX_BYTES, REINTEGRATED_BYTES_MAX - inline_bytes):
-                inline_bytes += data.data.end
-                prepared[request.inode] = request, bytes(await exactly(data, 0, data.data.end))
+            start = step.appended_from
+            length = view.data.end if start is None else request.size
+            if length <= min(INLINE_MAX_BYTES, REINTEGRATED_BYTES_MAX - inline_bytes):
+                inline_bytes += length
+                if start is None:
+                    data = bytes(await exactly(view, 0, length))
+                else:
+                    theirs = remote[request.inode]
+                    data = await self._transfers.read(theirs, 0, theirs.size)
+                    data += await exactly(view, start, view.size)
+                prepared[request.inode] = request, data
                 return
-            beside = plan.existing_near(request.inode)
-            staged, _ = await self._transfers.stage(data, beside, sync=True)
+            if start is None:
+                beside = plan.existing_near(request.inode)
+                staged = await self._transfers.upload(view, beside, prefixes[step.source])
+                uploaded.append(view.inode)
+            else:
+                staged = await self._transfers.merge(view, start, remote[request.inode])
             stack.push_async_callback(self._transfers.drop, staged)
             prepared[request.inode] = replace(request, source=staged.inode), b""
 
@@ -91,6 +100,17 @@ class Uploads:
             )
             await each(blaming, pairs, UPLOADS_AT_ONCE)
             yield prepared
+            for inode in uploaded:
+                self._uploader.partial.forget(inode)
+
+    def _prefix(self, step: Step, remote: dict[int, Attributes]) -> Attributes | None:
+        """The remote version that a Publish replaces, if the local writes have only extended it."""
+        assert isinstance(step.request, Publish)
+        now, held = remote.get(step.request.inode), self.containers.newest(step.source)
+        base = self._uploader.local.log.base(step.source)
+        if now is None or held is None or base is None or not self._uploader.is_append(held):
+            return None
+        return now if now.size == base.attributes.size <= held.size else None
 
     async def starts_alike(self, remote: Attributes, inode: int, length: int) -> bool:
         """Whether a remote and a local file have the same first ``length`` bytes."""
@@ -98,20 +118,25 @@ class Uploads:
         if container is None:
             return False
         async with self._uploader.frozen(container) as view:
+            if remote.size > INLINE_MAX_BYTES and self._is_merge(container, remote):
+                found = await find_version(self._core.backend, remote)
+                with suppress(TideError):  # a chunkserver may lack pyfastcdc
+                    if found.chunks:
+                        return await starts_alike(self._core.backend, view, found, length)
             ranges = list(view.data)
             if not view.is_whole:
                 ranges += await self._transfers.stored(self._core.files.get(remote), remote.size)
             for start, end in pieces(
                 aligned(ranges, max(view.size, remote.size)).within(0, length)
             ):
-                if bytes(await exactly(view, start, end)) != await self._read(remote, start, end):
+                theirs = await self._transfers.read(remote, start, end)
+                if bytes(await exactly(view, start, end)) != theirs:
                     return False
         return True
 
-    async def _read(self, remote: Attributes, start: int, end: int) -> bytes:
-        """Read a range of a remote file; LAYOUT_CHANGED if it changes meanwhile."""
-        file = self._core.files.get(remote)
-        found = b"".join(await self._core.reader.fetch(file, start, end)) if end > start else b""
-        if file.version != remote.data_version:
-            raise TideError(Code.LAYOUT_CHANGED, f"inode {remote.inode}")
-        return found
+    def _is_merge(self, container: Container, remote: Attributes) -> bool:
+        """Whether a comparison is about logged appends to a remote file. Any other can make the
+        planner drop local data, so it must not rely on fingerprints."""
+        uploader, inode = self._uploader, container.inode
+        is_own = uploader.servers.numbers.to_remote(inode) == remote.inode
+        return is_own and uploader.local.log.stores(inode) and uploader.is_append(container)

@@ -14,8 +14,16 @@ from typing import NamedTuple
 
 import trio
 
+from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
-from ....fs.fingerprints import ZEROS, Segment, split_segments, unpack_segments
+from ....fs.fingerprints import (
+    SEED_END,
+    ZEROS,
+    Segment,
+    fingerprint,
+    split_segments,
+    unpack_segments,
+)
 from ....fs.limits import (
     CHUNK_BYTES,
     CONTAINER_PIECES_IN_FLIGHT,
@@ -28,7 +36,7 @@ from ....fs.messages.locations import ChunkLocation
 from ....fs.messages.meta import GetExtents
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.backend import Backend, fetch_layout
-from ..container import Container
+from ..container import Container, exactly, is_zeros, pieces
 from ..workers import together
 
 
@@ -124,6 +132,31 @@ async def find_remote(backend: Backend, inode: int) -> RemoteFile:
             raise TideError(Code.LAYOUT_CHANGED, f"inode {inode} is being changed")
         at = max(extents.until, at + 1)
     return RemoteFile(backend, size, version, chunks)
+
+
+async def starts_alike(
+    backend: Backend, container: Container, remote: RemoteFile, length: int
+) -> bool:
+    """Whether the first ``length`` bytes of two files have the same fingerprints. The data of the
+    remote file must be in chunks."""
+    seed, holes = backend.clock.wall_ns() % SEED_END, IntervalSet(container.data.within(0, length))
+    prefix = RemoteFile(backend, length, remote.version, list(remote.chunks.values()))
+    for start, end, theirs in await prefix.segments(seed):
+        if fingerprint(await exactly(container, start, end), seed) != theirs:
+            return False
+        holes.remove(start, end)
+    for start, end in pieces(list(holes)):
+        if not is_zeros(await exactly(container, start, end)):
+            return False
+    return True
+
+
+async def find_version(backend: Backend, wanted: Attributes) -> RemoteFile:
+    """One version of a file; LAYOUT_CHANGED if it is not the current one."""
+    found = await find_remote(backend, wanted.inode)
+    if found.version != wanted.data_version:
+        raise TideError(Code.LAYOUT_CHANGED, f"inode {wanted.inode} was changed")
+    return found
 
 
 PROBE_BYTES = 256

@@ -10,15 +10,22 @@ from heapq import nlargest
 from typing import NamedTuple
 
 import trio
+from msgspec.structs import replace
 
 from ....fs import fingerprints
-from ....fs.errors import TideError
+from ....fs.errors import Code, TideError
 from ....fs.fingerprints import SEED_END, Segment, new_digest
-from ....fs.limits import ASSEMBLED_PARTS_MAX, ASSEMBLED_SOURCES_MAX, CHUNK_BYTES, CLONE_CHUNKS_MAX
+from ....fs.limits import (
+    ASSEMBLED_PARTS_MAX,
+    ASSEMBLED_SOURCES_MAX,
+    CHUNK_BYTES,
+    CLONE_CHUNKS_MAX,
+    KIB,
+)
 from ....fs.messages.chunk import ChunkPart
 from ....fs.messages.locations import ChunkLocation
 from ...cache.intervals import IntervalSet, Range
-from ...file_io.clone import Cloner
+from ...file_io.clone import Cloner, Fill
 from ...file_io.file import File
 from ...vfs.core import Core
 from ..container import Container, exactly, pieces
@@ -27,6 +34,9 @@ from .by_size import is_large
 from .matching import LocalFile, RemoteFile, compare, find_remote
 
 log = logging.getLogger(__name__)
+
+SHORT_TAIL_BYTES = 64 * KIB
+"""An append of up to this size shares one Commit with the copied data."""
 
 
 class Match(NamedTuple):
@@ -68,9 +78,41 @@ class DeltaSender:
         try:
             plan = await self._plan(container)
             if plan is not None:
-                await self._apply(plan, container, staging, remaining)
+                fill = partial(self._assemble, plan, container)
+                await self._apply(plan, container, staging, remaining, fill)
         except TideError as error:
             log.info("inode %d is sent without a basis: %s", container.inode, error)
+        return list(remaining)
+
+    async def extend(
+        self, container: Container, staging: File, basis: RemoteFile, *, has_basis: bool
+    ) -> list[Range]:
+        """Like ``fill``, for data that was appended to ``basis``. ``has_basis``: the container
+        begins with the same data, which the chunkservers verify; otherwise it has a hole there.
+        After an error, the staging file is unusable."""
+        if not basis.chunks:
+            raise TideError(Code.NOT_SUPPORTED, "the basis has no chunks")
+        chunks, remaining = self._backend.chunks, IntervalSet(container.data)
+        plan = _Plan(basis, self._backend.clock.wall_ns() % SEED_END, {}, IntervalSet())
+        for first, last in basis.chunk_ranges:
+            ranges = container.data.within(first, last) if has_basis else [(first, last)]
+            if matches := [Match(start, end, start) for start, end in ranges]:
+                plan.chunks[first // CHUNK_BYTES] = _within_limits(matches)
+
+        async def fill(location: ChunkLocation, length: int) -> None:
+            first = location.index * CHUNK_BYTES
+            if has_basis:
+                await self._assemble(plan, container, location, length)
+            else:
+                source = basis.chunks[location.index]
+                await chunks.clone(location, source, min(length, basis.size - first))
+            if 0 < first + length - basis.size <= SHORT_TAIL_BYTES:
+                tail = await exactly(container, basis.size, first + length)
+                created = replace(location, fresh=False)
+                await chunks.write(created, basis.size - first, [tail], sync=True)
+                remaining.remove(basis.size, first + length)
+
+        await self._apply(plan, container, staging, remaining, fill)
         return list(remaining)
 
     async def _plan(self, container: Container) -> _Plan | None:
@@ -105,7 +147,7 @@ class DeltaSender:
         return undecided
 
     async def _apply(
-        self, plan: _Plan, container: Container, staging: File, remaining: IntervalSet
+        self, plan: _Plan, container: Container, staging: File, remaining: IntervalSet, fill: Fill
     ) -> None:
         for start, end in plan.zeros:
             remaining.remove(start, end)
@@ -113,11 +155,10 @@ class DeltaSender:
         for first in range(0, len(indexes), CLONE_CHUNKS_MAX):
             batch = indexes[first : first + CLONE_CHUNKS_MAX]
             size = min(container.size, (batch[-1] + 1) * CHUNK_BYTES)
-            fills = dict.fromkeys(batch, partial(self._assemble, plan, container))
-            await self._cloner.fill(staging, size, fills)
-            for index in batch:
-                saved = sum(remaining.remove(one.start, one.end) for one in plan.chunks[index])
-                self._backend.meta.counters.delta_saved_bytes["upload"] += saved
+            await self._cloner.fill(staging, size, dict.fromkeys(batch, fill))
+            for start, end, _ in (one for index in batch for one in plan.chunks[index]):
+                remaining.remove(start, end)
+                self._backend.meta.counters.delta_saved_bytes["upload"] += end - start
 
     async def _assemble(
         self, plan: _Plan, container: Container, location: ChunkLocation, _: int
