@@ -284,16 +284,16 @@ class Directories:
     def fsyncdir(self, handle: int) -> MaybeAwaitable[None]:
         """Make the changes in the directory durable, and raise the errors of earlier changes."""
         directory = self._open.get(handle)
-        return self._open_files.report_errors(directory, directory, self._sync())
+        return self._open_files.report_errors(directory, directory, self._sync(directory.inode))
 
     def sync_directory(self, inode: int) -> MaybeAwaitable[None]:
         """Like ``fsyncdir``, but raise only an earlier error that no caller has received."""
         caller, errors = object(), self._errors
         return then(
-            self._sync(),
+            self._sync(inode),
             lambda _: errors.raise_unreported(inode, caller),
             lambda error: errors.reported(inode, caller, error),
         )
 
-    def _sync(self) -> MaybeAwaitable[None]:
-        return self._emulation.sync_directory(self._write_back)
+    def _sync(self, inode: int) -> MaybeAwaitable[None]:
+        return self._emulation.sync_directory(inode, self._write_back)

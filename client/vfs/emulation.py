@@ -25,7 +25,7 @@ class Emulation(Protocol):
     def keeps_writes(self, inode: int) -> bool:
         """Whether a restart would add unpublished writes of this file to the offline log."""
 
-    def sync_directory(self, write_back: WriteBack) -> MaybeAwaitable[None]:
+    def sync_directory(self, inode: int, write_back: WriteBack) -> MaybeAwaitable[None]:
         """Make the changes of names durable."""
 
     def fetching(self, inode: int) -> AbstractContextManager[None]:
@@ -50,7 +50,7 @@ class NoEmulation:
     def keeps_writes(self, inode: int) -> bool:
         return False
 
-    def sync_directory(self, write_back: WriteBack) -> MaybeAwaitable[None]:
+    def sync_directory(self, inode: int, write_back: WriteBack) -> MaybeAwaitable[None]:
         """Changes that are not in the write-back log were durable when they returned."""
         return write_back.flush() if write_back.is_any else None
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -33,37 +32,36 @@ from .session import Session, has_copy
 from .store import Containers
 from .upload import Uploader
 
-T = TypeVar("T")
-
 
 async def run_locked(
     container: Container,
-    publish: Callable[[], Awaitable[T]],
+    publish: Callable[[], Awaitable[None]],
     sends_tail: Callable[[Container], bool],
     nursery: trio.Nursery,
-) -> T:
+) -> None:
     """Run a publication under the container's lock. Only the reply tells whether a tail must be
     sent again, so its task and the lock outlive a cancelled caller."""
     async with AsyncExitStack() as locked:
         await locked.enter_async_context(container.write_lock)
         if not sends_tail(container):
             return await publish()
-        done: Future[T] = Future()
+        done: Future[None] = Future()
         nursery.start_soon(_complete, publish, locked.pop_all(), done)
     return await done
 
 
 async def _complete(
-    publish: Callable[[], Awaitable[T]], locked: AsyncExitStack, done: Future[T]
+    publish: Callable[[], Awaitable[None]], locked: AsyncExitStack, done: Future[None]
 ) -> None:
-    outcome: T | TideError = TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
+    failure: TideError | None = TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
     try:
         async with locked:
-            outcome = await publish()
+            await publish()
+        failure = None
     except TideError as error:
-        outcome = error
+        failure = error
     finally:
-        done.resolve(outcome)
+        done.resolve(failure)
 
 
 class ConnectedPublisher:

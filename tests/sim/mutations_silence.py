@@ -56,8 +56,8 @@ def _closes_under_locks(flush: Any) -> Any:
 
 
 def _syncs_what_it_can(_fsyncdir: Any) -> Any:
-    def sync(self: Directories, _handle: int) -> MaybeAwaitable[None]:
-        return self._sync()
+    def sync(self: Directories, handle: int) -> MaybeAwaitable[None]:
+        return self._sync(self._open.get(handle).inode)
 
     return sync
 

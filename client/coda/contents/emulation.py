@@ -29,21 +29,25 @@ class OfflineEmulation:
     def keeps_writes(self, inode: int) -> bool:
         return self._servers.doubts.is_kept(inode)
 
-    def sync_directory(self, write_back: WriteBack) -> MaybeAwaitable[None]:
+    def sync_directory(self, inode: int, write_back: WriteBack) -> MaybeAwaitable[None]:
         if self._servers.emulates:
-            return self._servers.sync()
+            return self._sync_log(inode)
         if write_back.is_any:
-            return self._flush(write_back)
+            return self._flush(inode, write_back)
         self._servers.catch_up()
         return None
 
-    async def _flush(self, write_back: WriteBack) -> None:
+    async def _flush(self, inode: int, write_back: WriteBack) -> None:
         """Send the write-back log, then sync the offline log if the mount went offline
         meanwhile."""
         await write_back.flush()
         self._servers.catch_up()
         if self._servers.emulates:
-            await self._servers.sync()
+            await self._sync_log(inode)
+
+    async def _sync_log(self, inode: int) -> None:
+        await self._servers.sync()
+        await self._servers.delivered(inode, sync=True)
 
     @contextmanager
     def fetching(self, inode: int) -> Iterator[None]:

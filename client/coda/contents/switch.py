@@ -18,6 +18,7 @@ from ....fs.limits import (
     BUFFERED_FILE_MAX_BYTES,
 )
 from ...file_io.file import File
+from ...servers.future import settled
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...servers.retry import Retry
 from ...vfs.core import Core
@@ -56,7 +57,11 @@ class SwitchingPublisher:
         self._offline = OfflinePublisher(core, servers, containers, self._attempts)
 
     def publish_at_once(self, file: File, container: Container) -> bool:
-        if container.write_lock.locked() or container in self._attempts:
+        if (
+            container.write_lock.locked()
+            or container in self._attempts
+            or self._servers.delays_writers
+        ):
             return False
         if self._servers.emulates:
             return self._offline.publish_at_once(file, container)
@@ -73,31 +78,33 @@ class SwitchingPublisher:
         sync: bool = False,
         is_paced: bool = True,
     ) -> None:
+        if is_paced:
+            await self._servers.admit()  # without the lock, which the sender may need
         publish = partial(self._publish, file, container, base=base, sync=sync)
         await run_locked(container, publish, self._sends_tail, self._core.nursery)
+        if is_paced:  # even if another task has logged the container
+            await self._servers.delivered(file.inode, sync=sync)
 
     def _sends_tail(self, container: Container) -> bool:
         return self.sends_tails and self._connected.has_tail(container)
 
-    async def _publish(self, file: File, container: Container, *, base: int, sync: bool) -> bool:
-        """Return whether the container was logged."""
+    async def _publish(self, file: File, container: Container, *, base: int, sync: bool) -> None:
         with self._attempts.publishing(container):
             if not container.changed:
-                return False
+                return
             if await self._log(file, container, always=container in self._attempts):
-                return True
+                return
             may_defer = self.bases.may_write_back(container)
-            if may_defer and self._connected.defer(file, container, base=base, sync=sync):
-                return False
-            return await self._upload(file, container, base=base, sync=sync)
+            if not may_defer or not self._connected.defer(file, container, base=base, sync=sync):
+                await self._upload(file, container, base=base, sync=sync)
 
     async def _log(self, file: File, container: Container, *, always: bool) -> bool:
         """Log a container if the mount emulates, or ``always``. Return whether it was logged."""
         is_due = always or self._servers.emulates
         return is_due and await self._offline.publish(file, container, always=always)
 
-    async def _upload(self, file: File, container: Container, *, base: int, sync: bool) -> bool:
-        """Return whether the container was logged instead."""
+    async def _upload(self, file: File, container: Container, *, base: int, sync: bool) -> None:
+        """Upload a container, or log it if the servers cannot take it."""
         has_tail = self._connected.has_tail(container)
         is_checked = not base and not has_tail and self.bases.is_checked(container)
         try:
@@ -109,7 +116,7 @@ class SwitchingPublisher:
         except TideError as error:
             is_conflict = is_checked and error.code is Code.LAYOUT_CHANGED
             if await self._log(file, container, always=is_conflict or error.code in _NO_SERVERS):
-                return True
+                return
             if error.code is not Code.STALE_HANDLE:
                 self._uploader.failed(container, error)
                 raise
@@ -117,7 +124,6 @@ class SwitchingPublisher:
             await self._give_up_removed(container, keeps_copy=keeps_copy)
         else:
             await self._finish(upload, replaced)
-        return False
 
     async def _finish(self, upload: Upload, replaced: Replaced | None) -> None:
         """Finish an upload so that a mount that starts offline finds the new contents."""
@@ -210,11 +216,18 @@ class SwitchingPublisher:
             await self._sync_offline(opened)
 
     async def _sync_offline(self, opened: OpenFile) -> None:
-        """Sync a file to the local disk and the offline log."""
+        """Sync a file to the local disk and the offline log. If the mount connects meanwhile, the
+        log may lack the data, so the call starts again."""
         if has_copy(opened) and opened.container.changed:
-            with reporting(opened):
-                await self.publish(opened.file, opened.container, is_paced=False)
-        await self._servers.sync()
+            await self._servers.admit()
+            if self._servers.emulates:
+                with reporting(opened):
+                    await self.publish(opened.file, opened.container, is_paced=False)
+        if self._servers.emulates:
+            await self._servers.sync()
+            await self._servers.delivered(opened.file.inode, sync=True)
+        else:
+            await settled(self.sync(opened, data_only=False))
 
     # --- facts
 
