@@ -108,6 +108,7 @@ nav:
       - design/kernel-caches.md
       - design/failover.md
       - design/offline-operation.md
+      - design/hoard.md
       - design/inotify.md
       - design/takeover.md
       - design/invariants.md

@@ -17,6 +17,7 @@ from ..fs.imports import on_demand
 from ..fs.limits import CACHE_BYTES, FILE_CACHE_BYTES, MOUNT_CONNECT_TIMEOUT_MS
 from ..fs.ports import Ports
 from .coda.disconnected.connectivity import Order
+from .coda.disconnected.phases import State
 from .feed.closes import FeedLink
 from .modes import Mode, mode_named
 from .options import OFFLINE_AFTER_MS, AccessTimes, MountOptions
@@ -331,16 +332,15 @@ def assemble(
         starter.start_soon(lost.run)
         starter.start_soon(persistent.watch_uplink, servers, vfs.core.files, chunks)
         hoard = persistent.open_hoard(local, servers, containers, vfs, starter)
-        cached = persistent.CachedVersions(local.tree, containers, vfs.core.metadata)
         parts: persistent.MountParts = mount_parts(
             vfs,
             sender,
-            lambda is_disconnected: cached.show(),
+            hoard.cut_off,
             hoard.changed_elsewhere,
             lost.is_pending,
         )
         if servers.emulates and inherited is None:  # a predecessor has made the switch already
-            cached.show()
+            hoard.cut_off(is_disconnected=servers.state is State.DISCONNECTED)
         guarded = persistent.Guarded(
             vfs, servers, local.tree, containers, ports.disk, sessions.open
         )

@@ -7,7 +7,6 @@ from .coda.contents.switch import SwitchingPublisher
 from .coda.disconnected.local import Local, check_cluster
 from .coda.disconnected.overview import Overview
 from .coda.disconnected.servers import DisconnectableServers, MountParts
-from .coda.hoard.cached_versions import CachedVersions
 from .coda.hoard.hoard import Hoard, open_hoard
 from .coda.other_history import set_cache_aside
 from .coda.reintegration.lost_history import LostHistory
@@ -23,7 +22,6 @@ from .wholefile.upload import UnrecordedAttempts, Uploader
 from .wholefile.whole_files import WholeFiles
 
 __all__ = [
-    "CachedVersions",
     "ConnectedPublisher",
     "Containers",
     "Copies",

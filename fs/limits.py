@@ -464,7 +464,13 @@ HOARD_PRIORITY_MAX = 1_000
 """The highest priority of a hoarded path. The lowest is 1."""
 HOARD_WALK_MS = 600_000
 """The interval between periodic hoard walks (Kistler and Satyanarayanan 1992, section 4.3.2)."""
-HOARD_CHANGED_MS = 60_000
+HOARD_QUIET_MS = 1_000
+"""How long other clients must leave a hoarded path unchanged before its new state is complete."""
+HOARD_BUSY_FILES_MS = 30_000
+"""After this long without a complete state, one may have files that are being changed in place."""
+HOARD_BUSY_NAMES_MS = 60_000
+"""After this long without a complete state, one need not have lasted for HOARD_QUIET_MS."""
+HOARD_CHANGED_MS = 500
 """The delay after which a ``coda`` mount fetches the changes that other clients made to hoarded
 files."""
 FILE_CACHE_BYTES = 8 * GIB

@@ -29,7 +29,7 @@ from ..wholefile.container import Container, checksum_read
 from ..wholefile.container_files import DIRECTORY, is_local_only, was_synced
 from ..wholefile.idle import AllOrNone, Hoarded
 from ..wholefile.opening import cluster_of, open_containers, versions_in
-from ..wholefile.store import Containers
+from ..wholefile.store import HOARD_MARK, Containers
 from .disconnected.conflicts import Conflict, Kind
 from .disconnected.doubts import forget_in_flight, left_in_flight
 from .disconnected.emulator import Emulator
@@ -85,6 +85,7 @@ class LoggedWork:
         self.ancestors = Ancestors(ports.disk, capacity_bytes, local.log.is_based_on)
         self.hoard: Hoarded = AllOrNone(bool(hoard_entries(local.journal)))
         self.stores, self.sync = local.log.stores, local.journal.sync
+        self.needs = local.tree.undo.needs
         self.possibly_lost: list[str] = []
         """The quarantined files that were reported before a machine crash."""
         self._ports = ports
@@ -127,6 +128,7 @@ async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[L
         left, count = await quarantine_log(disk)
     containers: Containers | None = None
     local = await open_local(ports, lambda: containers, DataVerifier(disk).verifies)
+    _check_hoard(disk, local)
     work = LoggedWork(ports, local, capacity_bytes)
     containers = await open_containers(disk, cluster, capacity_bytes, work)
     await _resume(ports, local, containers, work)
@@ -148,11 +150,20 @@ async def inherit_cache(
     local = await load_local(ports.disk, lambda: containers)
     if local.journal.damage is not None:
         raise TideError(Code.CORRUPT, "the journal in the cache directory is damaged")
+    _check_hoard(ports.disk, local)
     containers: Containers = Containers(
         ports.disk, capacity_bytes, LoggedWork(ports, local, capacity_bytes)
     )
     containers.inherit(record)
     return local, containers
+
+
+def _check_hoard(disk: Disk, local: Local) -> None:
+    """Discard the complete states of the hoard if the cache was used without maintaining them."""
+    undo = local.tree.undo
+    if undo.covered and not disk.exists(HOARD_MARK):
+        undo.drop(undo.groups())
+        undo.uncover(undo.covered)
 
 
 async def _resume(ports: Ports, local: Local, containers: Containers, work: LoggedWork) -> None:

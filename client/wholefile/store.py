@@ -2,7 +2,8 @@
 
 Open, changed and hoarded containers are retained. The others are evicted in LRU order when their
 number or total size exceeds the limit. The *newest* container of a file serves all opens of the
-mount. Others exist only for files that were open when another client published a version.
+mount. Others exist only for files that were open when another client published a version, and for
+the last complete state of the hoard.
 """
 
 from __future__ import annotations
@@ -46,6 +47,9 @@ offline log need space too. On a small disk it is 1/32 of the disk."""
 SPACE_BYTES = 4 * MIB
 SYNCED_AT_ONCE = 8
 SMALL_BYTES = 256 * KIB
+HOARD_MARK = f"{NEW}.hoard"
+"""An empty file that exists while the complete states of the hoard are valid. Releases up to 0.4,
+which do not maintain them, delete it as an incomplete download."""
 
 
 class OfflineWork(Protocol):
@@ -59,6 +63,9 @@ class OfflineWork(Protocol):
 
     def stores(self, inode: int) -> bool:
         """Whether a file has unsent data, and so must stay cached regardless of its size."""
+
+    def needs(self, inode: int, version: int) -> bool:
+        """Whether a version must stay cached although another client has replaced it."""
 
     def reserve(self) -> None:
         """Raise NO_SPACE if the log cannot take the write of one more file."""
@@ -100,6 +107,8 @@ class Containers:
         """The damaged containers that are still open."""
         self._unsynced: dict[Container, None] = {}
         """The containers with local-only data that may not be on stable storage."""
+        self._earlier: dict[Container, None] = {}
+        """The closed containers that are superseded, but that the hoard ``needs``."""
         self._unwatched_bytes = 0
         """How much may be written before the free disk space is checked again."""
         self.left: list[Container] = []
@@ -216,6 +225,53 @@ class Containers:
         """Replace the set of containers that are exempt from eviction."""
         self._idle.hoard_changed(hoard)
 
+    # --- earlier versions of hoarded files
+
+    def mark_hoard(self) -> None:
+        """Create ``HOARD_MARK``."""
+        if not self._disk.exists(HOARD_MARK):
+            self.open(HOARD_MARK).close()
+            self.files.is_renamed = True
+
+    def _is_needed(self, container: Container) -> bool:
+        if self.offline is None or is_local_only(container):
+            return False
+        return self.offline.needs(container.inode, container.version)
+
+    def _supersede(self, container: Container, *, later: bool) -> None:
+        """Delete a closed container that is not the newest, unless the hoard needs it."""
+        newest = self.newest(container.inode) or container
+        is_remote = not newest.changed and not is_local_only(newest)
+        is_earlier = not 0 < newest.version <= container.version
+        if is_remote and is_earlier and self._is_needed(container):
+            self._idle.discard(container)
+            self._earlier[container] = None
+        else:
+            self.drop(container, later=later)
+
+    def with_earlier_versions(self) -> list[int]:
+        """The files that have more than one container."""
+        return [inode for inode, found in self._of.items() if found[1:]]
+
+    def release_earlier_versions(self) -> None:
+        """Delete the superseded containers that the hoard no longer needs."""
+        for container in list(self._earlier):
+            if self.newest(container.inode) is container:
+                del self._earlier[container]
+                self._idle.add(container)
+            else:
+                self._supersede(container, later=self.is_offline())
+
+    def revert(self, inode: int, version: int) -> None:
+        """Discard the remote versions of a file that follow this one. Handles keep theirs."""
+        for container in list(self._of.get(inode, ())):
+            if container.changed or is_local_only(container):
+                continue
+            if container.version == version:
+                self.prefer(container)
+                return
+        self.outdate(inode)
+
     # --- finding
 
     def newest(self, inode: int) -> Container | None:
@@ -275,6 +331,7 @@ class Containers:
     def enter(self, container: Container) -> None:
         """Increment the open count."""
         container.openings += 1
+        self._earlier.pop(container, None)
         self._idle.discard(container)
 
     def leave(self, container: Container) -> None:
@@ -294,8 +351,10 @@ class Containers:
             self._quarantine_refused(container, reason)
             return
         is_usable = container.version > 0 and (container.verified or is_local_only(container))
-        if not is_usable or self.newest(container.inode) is not container:
-            self.drop(container, later=is_usable and self.is_offline())
+        if not is_usable:
+            self.drop(container)
+        elif self.newest(container.inode) is not container:
+            self._supersede(container, later=self.is_offline())
         elif not self._is_pinned(container.inode):
             self._idle.add(container)
             self.account(0)
@@ -323,7 +382,7 @@ class Containers:
         needless = [one for one in found if not one.openings and not one.changed]
         found.append(container)
         for other in needless:
-            self.drop(other, later=self.is_offline() or is_local_only(container))
+            self._supersede(other, later=self.is_offline() or is_local_only(container))
 
     def learn(self, inode: int, version: int, size: int, content: Buffer) -> None:
         """Cache ``content`` as this data version of a file, padded with zeros to ``size``."""
@@ -461,6 +520,7 @@ class Containers:
         """Remove a container from all indexes, so that it cannot be opened."""
         self._unsynced.pop(container, None)
         self._broken.discard(container)
+        self._earlier.pop(container, None)
         self._abandoned.pop(container, None)
         self.by_size.discard(container)
         self._idle.discard(container)
@@ -517,6 +577,8 @@ class Containers:
         """Delete the closed containers of a removed file. ``keeps_basis``: another client may have
         replaced the file, so a large container is retained as the delta basis for its successor."""
         for container in list(self._of.get(inode, ())):
+            if keeps_basis and self._is_needed(container):
+                continue
             if keeps_basis and container in self._idle and not is_local_only(container):
                 for needless in self.by_size.retire(container, self.capacity_bytes):
                     if needless in self._idle:
@@ -648,7 +710,7 @@ class Containers:
         return StoreRecord(
             [one.export() for one in listed.values()],
             self.files.number,
-            *(paths(self._idle), paths(self._unsent), paths(self._unsynced)),
+            *(paths([*self._idle, *self._earlier]), paths(self._unsent), paths(self._unsynced)),
             *(paths(self.files.named_later), paths(self._broken)),
             {one.path: reason for one, reason in self._abandoned.items() if one.path in listed},
             *(self.files.replaced, self.files.unsynced_quarantined),
@@ -680,10 +742,13 @@ class Containers:
         listed = self.by_path()
         for name in self._disk.names(DIRECTORY):
             path = f"{DIRECTORY}/{name}"
-            if path.startswith(NEW) and path not in listed and path not in self.files.replaced:
+            is_used = path in listed or path in self.files.replaced or path == HOARD_MARK
+            if path.startswith(NEW) and not is_used:
                 self.files.remove(path)
         for container in listed.values():
-            if container in self._of.get(container.inode, ()):  # else it was just evicted
+            if container in self._idle and self.newest(container.inode) is not container:
+                self._supersede(container, later=self.is_offline())
+            elif container in self._of.get(container.inode, ()):  # else it was just evicted
                 self.review(container)
         self.account(0)
 
@@ -692,6 +757,8 @@ class Containers:
     def find_all(self) -> None:
         """Find the containers of an earlier mount."""
         for name in self._disk.names(DIRECTORY):
+            if f"{DIRECTORY}/{name}" == HOARD_MARK and self.offline is not None:
+                continue
             container = self.files.load(self, f"{DIRECTORY}/{name}")
             if container is None:
                 continue
@@ -706,7 +773,7 @@ class Containers:
             found.sort(key=lambda one: one.version)
         for container in list(self._idle):
             if self.newest(container.inode) is not container and not is_local_only(container):
-                self.drop(container, later=self.ancestors is not None)
+                self._supersede(container, later=self.ancestors is not None)
             elif self._is_pinned(container.inode):
                 self._idle.discard(container)
         self.account(0)

@@ -355,7 +355,7 @@ class Emulator:
         inode = self.tree.inode(number)
         if inode is None or inode.links or self.log.touches(number):
             return
-        if self._tables.inodes.is_orphan(number):
+        if self._tables.inodes.is_orphan(number) and number not in self.tree.undo.inodes:
             self._performed(decide(self._tables, Reap([number]), b""), self._clock.wall_ns(), 0)
             self._storage.commit()
 

@@ -303,6 +303,7 @@ class OfflineLog:
         ``is_sent``: the change is in a batch that was sent. Neither kind is optimised, because a
         later change that undoes it must reach the servers too."""
         fields = list(to_version_1(request))  # the format of the journal
+        self.tree.undo.made(request, made or target or getattr(request, "inode", 0), displaced)
         directory = deletes_in(request, displaced)
         change = LoggedChange(
             *(request.METHOD, fields, time_ns, made, target, displaced),

@@ -24,6 +24,9 @@ empty in a client:
 | 0xe0 directory, name   | a file that was locked offline: the suffixes of its companions    |
 | 0xe1                   | ChannelRecord: the transaction that is in doubt                   |
 | 0xe2 inode             | (data version, size): see ``OfflineLog.common_size``              |
+| 0xe5 directory, name   | the group of the hoard that covers the entry, raw: see `undo.py`  |
+| 0xec inode             | EarlierInode: the inode in the last complete state of the hoard   |
+| 0xed directory, name   | EarlierEntry: the entry in that state                             |
 | 0xee                   | HoardCheck: the last comparison of the hoard with the servers     |
 | 0xef                   | the inode numbers of the roots of all volumes but the first       |
 | 0xea inode             | PartialUpload: the progress of an interrupted upload              |
@@ -69,6 +72,9 @@ XATTRS = b"X"
 FILE_SET = b"\xe0"
 CHANNEL = b"\xe1"
 COMMON_SIZE = b"\xe2"
+COVERED = b"\xe5"
+EARLIER_INODE = b"\xec"
+EARLIER_ENTRY = b"\xed"
 HOARD_CHECK = b"\xee"
 VOLUME_ROOTS = b"\xef"
 PARTIAL_UPLOAD = b"\xea"

@@ -37,6 +37,7 @@ from ....fs.messages.volumes import Volumes
 from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state.tables.dentries import Dentry
 from .tree import Named, Tree
+from .undo import OWN_CHANGES, writes
 from .volumes import put_volume_roots
 
 LISTED_AT_ONCE = 64
@@ -60,6 +61,8 @@ class Replies:
         self._tree = tree
         self._parts: OrderedDict[int, _Part] = OrderedDict()
         """The partial listings, by directory."""
+        self._named: list[tuple[Attributes, dict[bytes, Named | None]]] = []
+        """The entries in the latest reply."""
         self._rules: dict[type[Message], Callable[[Any, Any], None]] = {
             Entry: self._entry,
             Node: self._node,
@@ -81,8 +84,28 @@ class Replies:
     def learn(self, request: Request[Any], reply: Message) -> None:
         """Update the tree from a reply."""
         rule = self._rules.get(type(reply))
-        if rule is not None and not _is_about_view(request, reply):
+        if rule is None or _is_about_view(request, reply):
+            return
+        self._named.clear()
+        if isinstance(request, OWN_CHANGES) and self._tree.undo.covered:
+            with self._tree.undo.own(is_writing=writes(request)):
+                rule(request, reply)
+            self._made(request, reply)
+        else:
             rule(request, reply)
+
+    def _made(self, request: Any, reply: Any) -> None:
+        """Add a change by this mount to the complete state of the hoard."""
+        tree, undo = self._tree, self._tree.undo
+        displaced = reply.displaced if isinstance(reply, RenameDone) else None
+        undo.made(request, reply.attributes.inode, displaced.inode if displaced else 0)
+        for directory, names in self._named:
+            for name, found in names.items():
+                entry = directory.inode, name
+                undo.named(entry, found.inode if found else 0, tree.find(*entry) or 0)
+            known = tree.inode(directory.inode)
+            if known and undo.covers(known.number) and not tree.is_listed(known):
+                undo.save(known)  # another client has changed it too
 
     def refused(self, request: Request[Any], error: TideError) -> None:
         """Handle an error reply, which carries no version."""
@@ -174,6 +197,7 @@ class Replies:
 
     def _update_entries(self, *directories: tuple[Attributes, dict[bytes, Named | None]]) -> None:
         self._tree.update_entries(*directories)
+        self._named += directories
         for directory, names in directories:
             part = self._parts.get(directory.inode)
             if part is None:

@@ -32,6 +32,7 @@ from ....metaserver.state.tables.dentries import FIRST_COOKIE, Dentry
 from ....metaserver.state.tables.inode import UNCOUNTED, Inode
 from ...cache_format import LOCAL_VERSIONS
 from . import records
+from .undo import Undo
 
 INODES_END = 1 << 56
 """Used as the next inode number, because the state machine rejects inodes at or above that."""
@@ -81,6 +82,7 @@ class Tree:
         self._seen: dict[int, int] = {}
         """The latest ``change`` that the servers have reported for each inode. Most replies contain
         nothing new."""
+        self.undo = Undo(kv, self.inode, self.names_of)
         self.count = 0
         """The number of cached inodes, excluding locally created ones."""
         for key, _ in kv.scan(keys.INODE):
@@ -235,6 +237,8 @@ class Tree:
             return False
         elif known.data_version != attributes.data_version and known.kind is Kind.FILE:
             self.replaced[number] = bool(attributes.content_version)
+        if known is not None:
+            self.undo.inode_changes(known, attributes.data_version, attributes.links)
         inode = _inode(attributes, known)
         if number == self.mounted:
             inode.parent = inode.parent or ROOT  # see ``mount``
@@ -315,6 +319,13 @@ class Tree:
     def adopt(self, attributes: Attributes) -> None:
         """Adopt the remote attributes of an inode that has no unsent changes left."""
         known = self.inode(attributes.inode)
+        with self.undo.own():
+            self._adopt(known, attributes)
+        earlier = self.undo.inodes.get(attributes.inode)
+        if known and earlier and earlier.inode.data_version == known.data_version:
+            self.undo.rewritten(attributes.inode)
+
+    def _adopt(self, known: Inode | None, attributes: Attributes) -> None:
         self._seen.pop(attributes.inode, None)
         self.kv.delete(keys.numbered(records.REFUSED_ENTRY, attributes.inode))
         if known is not None:
@@ -452,6 +463,12 @@ class Tree:
         if number:
             self._enter(directory, name, Dentry(number, Kind.FILE, self._next_cookie(directory)))
 
+    def set_own_name(self, directory: int, name: bytes, number: int) -> None:
+        """Like ``set_name``, for an entry that a rollback of the hoard must not change."""
+        with self.undo.own():
+            self.set_name(directory, name, number)
+        self.undo.named((directory, name), number, number)
+
     def _learned(self, directory: Attributes, differences: int) -> None:
         """Update the completeness of a directory after ``differences`` entries have changed."""
         number, version = directory.inode, directory.data_version
@@ -476,10 +493,16 @@ class Tree:
         inode = self.inode(number)
         if inode is None or self.has_local_changes(number):
             return
+        reordered = []
         for listed in list(self.tables.names.listing(number, 0)):
             remote = names.get(listed.name)
-            if remote is None or (remote.inode, remote.cookie) != (listed.inode, listed.cookie):
+            if remote is None or remote.inode != listed.inode:
                 self._leave(number, listed.name, listed.inode)
+            elif remote.cookie != listed.cookie:
+                self.kv.delete(keys.paired(keys.LISTING, number, listed.cookie))
+                reordered.append(listed.name)
+        for name in reordered:
+            self._put_entry(number, name, names[name])
         for name, dentry in names.items():
             if self.kv.get(keys.named(keys.DENTRY, number, name)) is None:
                 self._enter(number, name, dentry)
@@ -503,6 +526,8 @@ class Tree:
 
     def mark_incomplete(self, directory: int) -> None:
         """Mark a directory as incomplete, and schedule a listing."""
+        if self.undo.covers(directory) and (inode := self.inode(directory)):
+            self.undo.save(inode)
         self.kv.delete(keys.numbered(records.COMPLETE, directory))
         self.want(directory, names=True)
 
@@ -514,6 +539,10 @@ class Tree:
         self.kv.put(keys.numbered(records.COMPLETE, directory), pack(version))
 
     def _enter(self, directory: int, name: bytes, dentry: Dentry) -> None:
+        self.undo.entry_changes((directory, name), 0, dentry.inode)
+        self._put_entry(directory, name, dentry)
+
+    def _put_entry(self, directory: int, name: bytes, dentry: Dentry) -> None:
         self.kv.put(keys.named(keys.DENTRY, directory, name), pack(dentry))
         self.kv.put(keys.paired(keys.LISTING, directory, dentry.cookie), pack((dentry.inode, name)))
         self.set_entry(dentry.inode, directory, name)
@@ -525,6 +554,7 @@ class Tree:
         packed = self.kv.get(key)
         dentry = None if packed is None else Dentry(*unpack(packed))
         if dentry is not None and dentry.inode == inode:
+            self.undo.entry_changes((directory, name), inode, 0)
             self.kv.delete(key)
             self.kv.delete(keys.paired(keys.LISTING, directory, dentry.cookie))
         self.check_name(inode)
@@ -545,6 +575,30 @@ class Tree:
         for entry_key in list(self._entries(inode)):
             self._lost_name(*entry_key, inode)
         self.kv.put(keys.numbered(keys.ORPHAN, inode), b"")
+
+    # --- rolling back
+
+    def restore_entry(self, directory: int, name: bytes, number: int) -> None:
+        """Link a cached inode to a name, or free the name (0). Then ``restore`` the directory."""
+        if before := self.tables.names.resolve(directory, name):
+            self._leave(directory, name, before)
+        if (inode := self.inode(number)) and self.inode(directory):
+            self._enter(directory, name, Dentry(number, inode.kind, self._next_cookie(directory)))
+            self.kv.delete(keys.numbered(keys.ORPHAN, number))
+
+    def restore(self, inode: Inode) -> None:
+        """Present an inode in an earlier state until the next reply about it."""
+        number = inode.number
+        if inode.links and (self.is_complete(number) or self.undo.covers(number)):
+            entries = self.kv.scan(keys.numbered(keys.DENTRY, number))
+            kinds = [Dentry(*unpack(packed)).kind for _, packed in entries]
+            inode.size, inode.links = len(kinds), 2 + kinds.count(Kind.DIRECTORY)
+            self.begin_names(number)
+            self.want(number, names=True)
+        if not self.has_local_changes(number):
+            inode.change = max(0, inode.change - 1)  # so that the next reply counts as newer
+            self._seen.pop(number, None)
+        self.tables.inodes.put(inode)
 
     # --- pending refreshes
 
@@ -577,7 +631,9 @@ class Tree:
     def drop_nameless(self, count: int, is_open: Callable[[int], bool]) -> int:
         """Evict at most ``count`` inodes that have no entry. Return how many were evicted."""
         dropped = 0
-        for key, _ in list(islice(self.kv.scan(keys.ORPHAN), count)):
+        orphans = (key for key, _ in self.kv.scan(keys.ORPHAN))
+        needless = (key for key in orphans if keys.last_number(key) not in self.undo.inodes)
+        for key in list(islice(needless, count)):
             number = keys.last_number(key)
             if self.has_local_changes(number) or is_open(number):
                 continue
@@ -591,7 +647,8 @@ class Tree:
 
     def _forget(self, number: int) -> None:
         """Delete all records of an inode, including the entries of a directory."""
-        self.forget_names(number)
+        with self.undo.own():
+            self.forget_names(number)
         self._lost_all_names(number)
         self.tables.xattrs.drop_all(number)
         was_known = self.kv.delete(keys.numbered(keys.INODE, number))

@@ -3,7 +3,8 @@
 Another client may have changed a file since it was fetched. While connected, the next open(2)
 fetches it again. Offline, the older version is better than none. The file must then show the size
 and data version of the cached contents, so that a change based on them is later detected as a
-conflict.
+conflict. This applies to all cached files, and also while the servers are reachable during
+emulation. Hoarded paths have the stronger guarantee of `rollback.py`.
 """
 
 from ...vfs.metadata import Metadata

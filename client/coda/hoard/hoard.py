@@ -6,6 +6,8 @@ walk* (`walk.py`), which periodically fetches what is missing or stale.
 Files that a walk finds within the hoard's share of the cache (``Members``) are never evicted, even
 on a full disk. Only a later, complete walk ends that protection. Priorities decide which files get
 the share.
+
+A disconnected mount shows the last complete state of each path (`docs/design/hoard.md`).
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from contextlib import suppress
 
 import trio
 
+from ....fs.attributes import Kind
 from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.limits import HOARD_CHANGED_MS, HOARD_PRIORITY_MAX, HOARD_WALK_MS
@@ -30,13 +33,23 @@ from ..disconnected.local import Local, hoard_entries, put_hoard_entries
 from ..disconnected.records import HoardCheck, HoardEntry
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import decoded
+from ..disconnected.undo import Group
+from .cached_versions import CachedVersions
 from .refresh import Refresher, UsedInodes
-from .walk import Members, Walk, Walked
+from .rollback import Rollback
+from .states import CompleteStates, contains, group_of
+from .walk import MISSING_MAX, Members, Walk, Walked
 
 log = logging.getLogger(__name__)
 
 HOARDED_PARTS = 3, 4
 """The hoard's share of the cache, as a fraction. The rest is for other files."""
+PAUSES = 4
+"""The pause after a refresh, as a multiple of the time that it took."""
+RETRY_MAX_MS = 8_000
+"""The pause grows to this while refreshes leave a path behind, because each recalls the write
+leases of the client that works there."""
+ATTEMPTS = 3
 
 
 def _ignore(walked: Walked) -> None:
@@ -54,6 +67,11 @@ class Hoard:
         self._servers = servers
         self._containers = containers
         self.refresher = Refresher(servers, local.tree, vfs)
+        self._core = vfs.core
+        self._states = CompleteStates(local.tree, containers, self.refresher)
+        self._cached = CachedVersions(local.tree, containers, vfs.core.metadata)
+        self._earlier: set[int] = set()
+        """The inodes of the complete states that the last walk could not find."""
         self._members: Members | None = None
         """The members that the last complete walk found; None before the first walk."""
         self._unfinished: Members | None = None
@@ -61,9 +79,9 @@ class Hoard:
         self._list_changed = trio.Event()
         self._walking = trio.Lock()
         self._changed = trio.Event()
-        self._urgent = trio.Event()
-        """Set when a hoarded name may refer to a new file, so that the cached file is
-        unreachable."""
+        self._fetching_s = 0.0
+        """How long the last walk took, without its wait for quiet."""
+        self._reported: list[str] = []
 
     # --- the list
 
@@ -92,6 +110,7 @@ class Hoard:
 
     def _put(self, entries: list[HoardEntry]) -> None:
         put_hoard_entries(self._journal, entries)
+        self._states.follow(entries)
         self._changed.set()
         self._list_changed.set()
         self._journal.commit()
@@ -99,8 +118,10 @@ class Hoard:
     # --- members
 
     def has(self, inode: int) -> bool:
-        """Whether a walk has found an inode, or the first walk may still find it."""
+        """Whether a complete state or a walk has an inode, or the first walk may still find it."""
         if self._members is None or inode in self._members.inodes:
+            return True
+        if inode in self._earlier or inode in self._tree.undo.inodes:
             return True
         return self._unfinished is not None and inode in self._unfinished.inodes
 
@@ -112,6 +133,8 @@ class Hoard:
     def _adopt(self, walk: Walk) -> None:
         """Adopt the result of a complete walk: files that it has not found can be evicted."""
         self._members, self._unfinished = walk.members, None
+        self._earlier = self._states.earlier_inodes()
+        self._containers.release_earlier_versions()
         self._containers.hoard_changed(self)
 
     async def _find_members(self) -> None:
@@ -133,51 +156,99 @@ class Hoard:
     async def walk(self, on_progress: Callable[[Walked], None] = _ignore) -> Walked:
         """Fetch what is missing or stale, reporting progress to ``on_progress``. DISCONNECTED
         unless the mount is connected."""
+        fetched = fetched_bytes = 0
+        for _ in range(ATTEMPTS):
+            walked, behind = await self._fetch(on_progress, hurries=True)
+            fetched, fetched_bytes = fetched + walked.fetched, fetched_bytes + walked.fetched_bytes
+            if not behind or walked.missing:
+                break
+        return _with_behind(walked._replace(fetched=fetched, fetched_bytes=fetched_bytes), behind)
+
+    async def _fetch(
+        self, on_progress: Callable[[Walked], None], *, hurries: bool
+    ) -> tuple[Walked, list[Group]]:
         async with self._walking:
             self._check_connected()
             walk = self._new_walk(self.refresher, on_progress, fetches=True)
             self._unfinished = walk.members
             try:
-                walked = await self._compare(walk)
+                found = await self._compare(walk, hurries=hurries)
                 self._check_connected()  # otherwise most failures are due to the disconnection
             except BaseException:
                 self._list_changed.set()  # files fetched so far become members
                 raise
             self._adopt(walk)
-            return walked
+            return found
+
+    async def _fetch_changes(self) -> None:
+        """Refresh during emulation. The first fetch of a path waits for a better link."""
+        async with self._walking:
+            existing = self._states.existing()
+            entries = [
+                entry
+                for entry in self.all()
+                if any(contains(group, group_of(entry)) for group in existing)
+            ]
+            self._list_changed.set()  # the fetched files become members
+            walk = self._new_walk(self.refresher, _ignore, fetches=True)
+            await self._advance(walk, entries, hurries=False)
 
     async def status(self, on_progress: Callable[[Walked], None] = _ignore) -> Walked:
         """Report what would be missing if the mount went offline. A connected mount compares names
         and versions with the servers, and leaves fetching to the next walk."""
         if self._servers.state is State.CONNECTED:
             walk = self._new_walk(self.refresher, on_progress)
-            walked = await self._compare(walk)
+            walked, behind = await self._compare(walk, hurries=False)
             if walked.missing:
                 self._changed.set()
-                if self._members is not None and self._members.inodes - walk.members.inodes:
-                    self._urgent.set()
             if not self._servers.emulates:
-                return walked
+                return _with_behind(walked, behind)
         walked = await self._new_walk(None, on_progress).run(self.all())
-        return walked._replace(check=self._last_check())
+        behind = self._states.behind(self.all())
+        return _with_behind(walked._replace(check=self._last_check()), behind)
 
-    async def _compare(self, walk: Walk) -> Walked:
+    async def _compare(self, walk: Walk, *, hurries: bool) -> tuple[Walked, list[Group]]:
         """Run a walk that queries the servers, and record its time if all queries succeeded."""
         began_ns, state_changed = self._servers.clock.wall_ns(), self._servers.changed
         await self.refresher.catch_up()
         entries = self.all()
-        walked = await walk.run(entries)
+        behind = await self._advance(walk, entries, hurries=hurries)
         with suppress(TideError):  # ``UsedInodes`` retries
             await self.refresher.volumes()
         if not walk.has_compared or state_changed.is_set() or entries != self.all():
-            return walked._replace(check=self._last_check())
-        check = HoardCheck(began_ns, walk.outdated)
+            return walk.walked._replace(check=self._last_check()), behind
+        earlier = self._tree.undo.inodes
+        replaced = {number for number, one in earlier.items() if one.inode.kind is Kind.FILE}
+        check = HoardCheck(began_ns, len(walk.outdated | replaced))
         self._journal.put(records.HOARD_CHECK, pack(check))
+        self._commit()
+        return walk.walked._replace(check=check, is_current=True), behind
+
+    async def _advance(
+        self, walk: Walk, entries: list[HoardEntry], *, hurries: bool
+    ) -> list[Group]:
+        """Run a walk, adopt the states that it completes, and return the groups that are behind."""
+        began_s = trio.current_time()
+        await walk.run(entries)
+        if walk.fetches:
+            self._fetching_s = trio.current_time() - began_s
+        elif walk.walked.missing:
+            return self._states.behind(entries)
+        try:
+            behind = await self._states.advance(entries, walk, hurries=hurries)
+        except TideError as error:
+            log.info("the new state of the hoard cannot be confirmed: %s", error)
+            behind = self._states.behind(entries)
+        self._states.follow(self.all())  # the list may have changed meanwhile
+        self._commit()
+        self._containers.release_earlier_versions()
+        return behind
+
+    def _commit(self) -> None:
         try:
             self._journal.commit()
         except TideError as error:  # the next commit includes it
-            log.warning("the time of the hoard walk is not stored yet: %s", error)
-        return walked._replace(check=check, is_current=True)
+            log.warning("the state of the hoard is not stored yet: %s", error)
 
     def _last_check(self) -> HoardCheck:
         packed = self._journal.get(records.HOARD_CHECK)
@@ -209,15 +280,40 @@ class Hoard:
             self._tree, self._containers, refresher, share_bytes, on_progress, fetches=fetches
         )
 
+    # --- disconnection
+
+    def cut_off(self, *, is_disconnected: bool) -> None:
+        """Show only what is cached, because emulation starts or the servers become unreachable."""
+        if is_disconnected and self._tree.undo.covered:
+            self._roll_back()
+        self._cached.show()
+
+    def _roll_back(self) -> None:
+        core, containers = self._core, self._containers
+        self._servers.catch_up()
+        opened = core.files.all_open()
+        in_use = [one.inode for one in opened if one.writers]
+        in_use += [one.inode for one in core.locks.held()]
+        in_use += [one.inode for one in (*containers.all_changed(), *containers.left)]
+        changed = Rollback(self._tree, containers).run(in_use)
+        self._states.rolled_back()
+        if changed:
+            log.info("%d hoarded inodes return to the last complete state", len(changed))
+            self._commit()
+            core.metadata.forget(changed)
+            core.kernel.invalidate_all(opened)
+            self._list_changed.set()
+
     # --- automatic walks
 
     def changed_elsewhere(self, inodes: list[int]) -> None:
         """Schedule a walk if other clients are about to change hoarded inodes."""
-        if any(map(self.has, inodes)):
+        awaited = () if self._members is None else self._members.awaited
+        if any(self.has(one) or one in awaited or self._tree.undo.group_of(one) for one in inodes):
             self._changed.set()
 
     async def run(self) -> None:
-        """Walk after each reconnection, some time after changes, and periodically, forever."""
+        """Walk after each reconnection, soon after changes, and periodically, forever."""
         await self._find_members()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_list)
@@ -226,34 +322,64 @@ class Hoard:
     async def _walk_regularly(self) -> None:
         while True:
             state_changed = self._servers.changed
-            if self._servers.state is not State.CONNECTED:
-                await state_changed.wait()
-                continue
-            self._changed, self._urgent = trio.Event(), trio.Event()
-            if self.all():
+            self._changed = trio.Event()
+            if self._servers.state is State.CONNECTED:
                 await self._walk_quietly()
-            with trio.move_on_after(HOARD_WALK_MS / 1000) as pause:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._wait_for_changes, pause)
-                    await state_changed.wait()
-                    pause.cancel()
+            pause_s = retry_s = 0.0
+            while await self._wait_for_changes(state_changed, pause_s):
+                self._changed, existing = trio.Event(), self._states.existing()
+                await self._walk_quietly()
+                retry_s = retry_s + HOARD_CHANGED_MS / 1000 if self._tree.undo else 0
+                is_first = existing != self._states.existing()
+                pause_s = 0 if is_first else min(PAUSES * self._fetching_s, HOARD_WALK_MS / 1000)
+                pause_s = max(pause_s, min(retry_s, RETRY_MAX_MS / 1000))
 
-    async def _wait_for_changes(self, pause: trio.CancelScope) -> None:
-        await self._changed.wait()
-        with trio.move_on_after(HOARD_CHANGED_MS / 1000):  # more changes may follow
-            await self._urgent.wait()
-        pause.cancel()
+    async def _wait_for_changes(self, state_changed: trio.Event, pause_s: float) -> bool:
+        """Wait until a walk is due, for at least ``pause_s``. False: the state has changed."""
+        began_s = trio.current_time()
+        was_due = False
+        while True:
+            with trio.move_on_after(HOARD_CHANGED_MS / 1000):
+                await state_changed.wait()
+            if state_changed.is_set():
+                return False
+            waited_s = trio.current_time() - began_s
+            if self._servers.state is State.DISCONNECTED:
+                if self._tree.undo:  # from a reply that arrived with the disconnection
+                    self.cut_off(is_disconnected=True)
+            elif (was_due and waited_s >= pause_s) or waited_s >= HOARD_WALK_MS / 1000:
+                return True
+            was_due = self._changed.is_set() or bool(self._tree.undo)  # more changes may follow
 
     async def _walk_quietly(self) -> None:
+        self._fetching_s = 0
+        if not self.all():
+            return
         try:
-            walked = await self.walk()
+            if self._servers.emulates:
+                await self._fetch_changes()
+                return
+            walked, _ = await self._fetch(_ignore, hurries=False)
         except TideError as error:
             log.info("the hoard walk has ended: %s", error)
             return
         if walked.fetched:
             log.info("%d files were fetched for the hoard", walked.fetched)
-        for missing in walked.missing[:1]:
-            log.warning("%d hoarded paths are missing, such as %s", len(walked.missing), missing)
+        if (missing := walked.missing) and missing != self._reported:
+            log.warning("%d hoarded paths are missing, such as %s", len(missing), missing[0])
+        self._reported = missing
+
+
+def _with_behind(walked: Walked, behind: list[Group]) -> Walked:
+    """Report the paths whose latest state is not complete, unless missing files explain that."""
+    reason = "another client is changing it, so an earlier state would be shown offline"
+    paths = ((one.rstrip(b"/") or b"/").decode(errors="backslashreplace") for one in behind)
+    lines = [
+        f"{path}: {reason}"
+        for path in paths
+        if not any(one.startswith((f"{path}: ", f"{path.rstrip('/')}/")) for one in walked.missing)
+    ]
+    return walked._replace(missing=(walked.missing + lines)[:MISSING_MAX])
 
 
 def open_hoard(

@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 
 import trio
 
@@ -21,16 +22,18 @@ from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
 from ....fs.limits import (
     HOARD_WALK_MS,
+    LEASE_BATCH_MAX,
     OFFLINE_INODES_MAX,
     OFFLINE_PREFETCH_DELAY_MS,
     PREFETCHED_ENTRIES_MAX,
 )
-from ....fs.messages.leases import GetContents
+from ....fs.messages.leases import Confirm, GetContents, Nodes
 from ....fs.messages.meta import GetXattr, ListXattrs, ReadLink
 from ....fs.messages.volumes import ListVolumes
 from ...servers.future import settled, then
 from ...vfs.vfs import Vfs
 from ..disconnected.connectivity import State
+from ..disconnected.revalidation import BATCH
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import KnownInode, Tree, Wanted
 
@@ -57,17 +60,76 @@ class Refresher:
     def is_leased(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
         """Whether leases guarantee that a directory's entries and the inodes' attributes are
         current."""
-        return self._tree.is_listed(directory) and self._attributes.all_valid(
-            [directory.number, *inodes]
-        )
+        if not self.has_names(directory):
+            return False
+        if self._servers.emulates:
+            return all(map(self._servers.revalidation.is_current, [directory.number, *inodes]))
+        return self._attributes.all_valid([directory.number, *inodes])
+
+    def has_names(self, directory: KnownInode) -> bool:
+        """Whether all entries of a directory are cached, provided that it is leased. During
+        emulation, they are merged with logged changes, and so are at no remote version."""
+        if self._servers.emulates:
+            return self._tree.is_complete(directory.number)
+        return self._tree.is_listed(directory)
+
+    def is_changed_here(self, inode: int) -> bool:
+        """Whether the tree lacks a change of an inode because it is in the write-back log."""
+        return self._vfs.core.write_back.touches(inode)
+
+    @contextmanager
+    def uninterrupted(self) -> Iterator[None]:
+        """Raise DISCONNECTED afterwards if the emulator may have replied for the servers."""
+        changed = self._servers.changed
+        yield
+        if changed.is_set() or self._servers.state is State.DISCONNECTED:
+            raise TideError(Code.DISCONNECTED, f"the mount has become {self._servers.state.value}")
+
+    async def confirm(self, inodes: list[int], parents: list[int]) -> set[int]:
+        """Have the tree learn all earlier changes to inodes, and to the entries of ``parents``.
+        Return the inodes for which the servers cannot tell.
+
+        One request is sent in any case. A lease outlasts the link, and another client that waits
+        for its recall, in the middle of its work, must not appear to be idle.
+        """
+        await self._compare(parents[:1], even_if_leased=True)
+        for parent in filter(None, map(self._tree.inode, parents)):
+            if parent.kind is Kind.DIRECTORY and not self.is_leased(parent, ()):
+                await self.names(parent.number)
+        unknown = await self._compare(inodes)
+        return {one for one in unknown if self._tree.names_of(one) or one == self._tree.top}
+
+    async def _compare(self, inodes: Sequence[int], *, even_if_leased: bool = False) -> set[int]:
+        if self._servers.emulates:
+            revalidation = self._servers.revalidation
+            if even_if_leased:
+                revalidation.recalled(inodes)
+            for start in range(0, len(inodes), BATCH):
+                await revalidation.refresh(inodes[start : start + BATCH])
+            return {one for one in inodes if not revalidation.is_current(one)}
+        wanted = [one for one in inodes if even_if_leased or not self._attributes.is_leased(one)]
+        unknown = set(wanted)
+
+        def learn(reply: Nodes) -> None:
+            for attributes in reply.attributes:
+                self._metadata.absorb(attributes, leased=reply.leased)
+                unknown.discard(attributes.inode)
+
+        for start in range(0, len(wanted), LEASE_BATCH_MAX):
+            await then(self._servers.start(Confirm(wanted[start : start + LEASE_BATCH_MAX])), learn)
+        self._servers.catch_up()
+        return unknown
 
     def recently_used(self) -> set[int]:
         """The most recently used inodes."""
         return set(self._attributes.recent(RECENT))
 
-    async def names(self, directory: int) -> None:
-        """List a directory, which also fetches the attributes of its entries."""
-        await self._vfs.core.pages.fetch_names(directory)
+    async def names(self, directory: int, inodes: Sequence[int] = ()) -> None:
+        """List a directory, and fetch the attributes of at least these ``inodes`` in it."""
+        if self._servers.emulates and self._tree.is_complete(directory):
+            await self._compare([directory, *inodes])
+        else:
+            await self._vfs.core.pages.fetch_names(directory)
         self._servers.catch_up()
 
     async def volumes(self) -> None:

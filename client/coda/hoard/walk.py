@@ -14,7 +14,7 @@ from typing import NamedTuple
 import trio
 
 from ....fs.attributes import Kind
-from ....fs.errors import TideError
+from ....fs.errors import Code, TideError
 from ....fs.limits import GET_CONTENTS_FILES_MAX, HOARDED_INODES_MAX, INLINE_MAX_BYTES
 from ...wholefile.container import Container
 from ...wholefile.store import Containers
@@ -33,6 +33,8 @@ class Members:
         """The directories that are hoarded with everything below them."""
         self.names: set[tuple[int, bytes]] = set()
         """The directory and last name of each path on the list, whether it exists or not."""
+        self.awaited: set[int] = set()
+        """The directories that lack the next name of a path on the list."""
         self._tree = tree
 
     @property
@@ -118,13 +120,17 @@ class Walk:
         self.members = Members(tree, share_bytes)
         self.has_compared = refresher is not None
         """Whether the servers have confirmed or sent all names and attributes."""
-        self.outdated = 0
-        """How many files are left cached in an older version."""
+        self.outdated: set[int] = set()
+        """The files that are left cached in an older version."""
+        self.excluded: set[int] = set()
+        """The inodes that cannot be hoarded, for lack of space or of access."""
+        self.failed: set[int] = set()
+        """The other inodes that could not be fetched, except those that keep changing."""
         self.walked = Walked(0, 0, 0, 0, [])
         self._tree = tree
         self._containers = containers
         self._refresher = refresher
-        self._fetches = fetches
+        self.fetches = fetches
         self._on_progress = on_progress
         self._todo: list[_Item] = []
         self._busy = 0
@@ -154,7 +160,7 @@ class Walk:
             try:
                 await self._visit(item)
             except TideError as error:
-                self._miss(item.path, str(error))
+                self._fail(item.inode, item.path, error)
             finally:
                 self._busy -= 1
                 self._waiting.unpark_all()
@@ -162,6 +168,13 @@ class Walk:
             self._steps += 1
             if not self._steps % STEP:
                 await trio.lowlevel.checkpoint()
+
+    def _fail(self, inode: int, path: str, error: TideError) -> None:
+        self._miss(path, str(error))
+        if error.code in (Code.ACCESS_DENIED, Code.NOT_PERMITTED):
+            self.excluded.add(inode)
+        elif error.code is not Code.BUSY:
+            self.failed.add(inode)
 
     def _miss(self, path: str, reason: str) -> None:
         if len(self.walked.missing) < MISSING_MAX:
@@ -180,6 +193,7 @@ class Walk:
                 self.members.names.add((inode, name))
             found = self._tree.find(inode, name)
             if not found:
+                self.members.awaited.add(inode)
                 self._miss(path, "there is no such file" if found == 0 else "it is not cached")
                 return None
             inode = found
@@ -196,10 +210,10 @@ class Walk:
         if known is not None and self._refresher.is_leased(known, inodes):
             return
         try:
-            await self._refresher.names(directory)
+            await self._refresher.names(directory, inodes)
         except TideError as error:
             self.has_compared = False
-            self._miss(path, str(error))
+            self._fail(directory, path, error)
 
     async def _visit(self, item: _Item) -> None:
         if item.fetches:
@@ -251,7 +265,7 @@ class Walk:
             if self._is_available(inode):
                 continue
             item = _Item(number, path, fetches=True)
-            if not self._fetches:
+            if not self.fetches:
                 is_older = self._count_if_outdated(number)
                 reason = "only an older version is cached" if is_older else "it was not fetched yet"
                 self._miss(path, reason)
@@ -266,7 +280,7 @@ class Walk:
             try:
                 await self._refresher.details(inode)
             except TideError as error:
-                self._miss(path, str(error))
+                self._fail(inode.number, path, error)
         elif not self._tree.has_xattrs(inode):
             self._miss(path, "its extended attributes are not cached")
         elif inode.kind is Kind.SYMLINK and not self._tree.has_target(inode.number):
@@ -278,13 +292,14 @@ class Walk:
         if self.members.add(inode.number, _bytes(inode)):
             self._count(objects=1, size=_bytes(inode))
             return True
+        self.excluded.add(inode.number)
         if self.members.is_full:
             self._miss(path, f"more than {HOARDED_INODES_MAX} files are hoarded")
             return False
         self._miss(path, "the cache is too small for it (-o cache=SIZE)")
         cached = self._containers.newest(inode.number)
         if cached is not None and self.members.add(inode.number, cached.data.bytes):
-            self.outdated += 1
+            self.outdated.add(inode.number)
         return False
 
     def _count(
@@ -304,7 +319,7 @@ class Walk:
         if inode.kind is not Kind.FILE or not inode.size:
             return True
         container = self._containers.newest(inode.number)
-        if container is None or not (container.verified or not self._fetches):
+        if container is None or not (container.verified or not self.fetches):
             return False
         return container.changed or container.version == inode.data_version
 
@@ -315,7 +330,8 @@ class Walk:
     def _count_if_outdated(self, inode: int) -> bool:
         """Count a file whose current version is not cached. Return whether an older version is."""
         has_older = self._containers.newest(inode) is not None
-        self.outdated += has_older
+        if has_older:
+            self.outdated.add(inode)
         return has_older
 
     async def _fetch_small(self, items: dict[int, _Item]) -> None:

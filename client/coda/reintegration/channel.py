@@ -182,9 +182,9 @@ class Ledger:
         directory = entries[0][0]
         before = Base(tree.tables.inodes.require(directory).attributes())
         for entry in entries:
-            tree.set_name(directory, log.remote_name(*entry), tree.find(*entry) or 0)
+            tree.set_own_name(directory, log.remote_name(*entry), tree.find(*entry) or 0)
             if log.remote_name(*entry) != entry[1]:
-                tree.set_name(*entry, 0)
+                tree.set_own_name(*entry, 0)
                 log.renamed(*entry, entry[1])
         self._servers.corrected([directory])
         return {} if directory in settled or log.touches(directory) else {directory: before}

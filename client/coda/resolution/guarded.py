@@ -93,6 +93,7 @@ class Guarded:
                     for change in changes:
                         self._check_not_written(change.target or change.source)
                         await write_leases.send(_request(change, to_remote))
+                        self._tree.undo.release(_request(change, int))
 
     async def _change_locally(self, changes: Sequence[NameChange], names: list[Located]) -> None:
         """Nothing waits between the checks and the changes. Reintegration finds remote edits."""

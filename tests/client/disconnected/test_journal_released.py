@@ -53,7 +53,7 @@ async def write(directory):
     emulator.store(NEW, 5, 5, 6)
     emulator.answer(Unlink(ROOT, b"old"))
     local.conflicts.add(CONFLICT)
-    Hoard(local, None, None, Mock()).add("/project", 10, recursive=True)
+    Hoard(local, None, Mock(inodes=list), Mock()).add("/project", 10, recursive=True)
     await local.journal.close()
 
 
@@ -71,7 +71,7 @@ async def check(directory):
     assert local.tree.find(ROOT, b"none") == 0
     assert local.tree.inode(NEW).size == 5
     assert [one for _, one in local.conflicts.all()] == [CONFLICT]
-    hoard = Hoard(local, None, None, Mock())
+    hoard = Hoard(local, None, Mock(inodes=list), Mock())
     assert hoard.all() == [HoardEntry("/project", 10, recursive=True)]
     await local.journal.close()
 

@@ -48,6 +48,9 @@ class Work:
     def stores(self, inode):
         return False
 
+    def needs(self, inode, version):
+        return False
+
     def reserve(self):
         pass
 

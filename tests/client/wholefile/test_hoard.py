@@ -7,12 +7,11 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.records import HoardCheck
 from tidefs.client.coda.hoard import refresh
-from tidefs.client.coda.hoard.cached_versions import CachedVersions
 from tidefs.client.coda.hoard.hoard import open_hoard
 from tidefs.client.wholefile import store
 from tidefs.client.wholefile.transfer import Transfers
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import HOARD_CHANGED_MS, HOARD_WALK_MS, KIB, MIB, OFFLINE_PREFETCH_DELAY_MS
+from tidefs.fs.limits import HOARD_WALK_MS, KIB, MIB, OFFLINE_PREFETCH_DELAY_MS
 from tidefs.tests.client.disconnected import cut_link
 from tidefs.tests.client.disconnected.cut_link import ME, ROOT, on_a_link
 from tidefs.tests.sim.crash_disk import CrashDisk
@@ -21,6 +20,7 @@ from trio.testing import wait_all_tasks_blocked
 
 SMALL, LARGE = b"small" * 100, b"large" * 10 * KIB
 SOON = 3 * OFFLINE_PREFETCH_DELAY_MS / 1000
+REFRESHED_S = 3
 
 
 @asynccontextmanager
@@ -33,12 +33,11 @@ async def hoarding(cluster, **options):
     ):
         parts = mount.local, mount.servers, mount.containers, mount.vfs
         mount.hoard = open_hoard(*parts, nursery)
-        cached = CachedVersions(mount.local.tree, mount.containers, mount.vfs.core.metadata)
         mount.parts = mount.parts._replace(
-            cut_off=cached.show, changed_elsewhere=mount.hoard.changed_elsewhere
+            cut_off=mount.hoard.cut_off, changed_elsewhere=mount.hoard.changed_elsewhere
         )
         if mount.servers.emulates:
-            cached.show()
+            mount.hoard.cut_off(is_disconnected=not options.get("linked", True))
         with trio.fail_after(5 * HOARD_WALK_MS / 1000):
             yield mount, other
         nursery.cancel_scope.cancel()
@@ -117,11 +116,11 @@ async def test_remote_changes_are_fetched_automatically(autojump_clock, cluster)
     async with hoarding(cluster) as (mount, other):
         project = await make_tree(other)
         mount.hoard.add("/project", 10, recursive=True)
-        await trio.sleep(2 * HOARD_CHANGED_MS / 1000)
+        await trio.sleep(REFRESHED_S)
         source = (await other.lookup(project, b"source")).attributes.inode
         await other.write_file(source, b"one", b"new")
         await other.write_file(source, b"four", b"four")
-        await trio.sleep(2 * HOARD_CHANGED_MS / 1000)
+        await trio.sleep(REFRESHED_S)
         await mount.leave()
         assert await read(mount, "/project/source/one") == b"new" + SMALL[3:] + b"one"
         assert await read(mount, "/project/source/four") == b"four"
@@ -130,7 +129,7 @@ async def test_remote_changes_are_fetched_automatically(autojump_clock, cluster)
 async def test_a_reconnection_starts_a_walk(autojump_clock, cluster):
     async with hoarding(cluster) as (mount, other):
         mount.hoard.add("/project", 10, recursive=True)
-        await trio.sleep(2 * HOARD_CHANGED_MS / 1000)
+        await trio.sleep(REFRESHED_S)
         await mount.leave()
         await make_tree(other)
         await mount.come_back()
@@ -347,7 +346,7 @@ async def test_an_older_version_stays_until_the_newer_one_is_cached(
 
 
 async def test_a_failed_listing_releases_nothing(autojump_clock, cluster, monkeypatch):
-    async def fail(directory):
+    async def fail(directory, inodes=()):
         raise TideError(Code.TIMED_OUT, "the listing")
 
     async with hoarding(cluster) as (mount, other):
@@ -367,7 +366,7 @@ async def test_a_file_saved_into_the_hoard_is_kept_before_the_next_walk(autojump
         await hoard_files(mount, other)
         await other.write_file(ROOT, b"single", b"old")
         mount.hoard.add("/single", 10, recursive=False)
-        await trio.sleep(2 * HOARD_CHANGED_MS / 1000)
+        await trio.sleep(REFRESHED_S)
         kept = (await mount.lookup(ROOT, b"kept")).attributes.inode
         for directory, name in ((kept, b"0"), (ROOT, b"single")):
             await mount.write_file(ROOT, b"saved", LARGE)

@@ -1,0 +1,119 @@
+"""Returns the local tree and the file cache to the last complete state of the hoard.
+
+A restored inode has its earlier data version, so an offline change of it is detected as a conflict.
+Owner, mode and extended attributes need no data, and stay at their newest values.
+"""
+
+from collections.abc import Iterable
+
+from ....fs.attributes import Kind
+from ...wholefile.store import Containers
+from ..disconnected.records import EntryKey
+from ..disconnected.tree import KnownInode, Tree
+from ..disconnected.undo import UNKNOWN
+
+
+class Rollback:
+    """One rollback. No other task runs meanwhile."""
+
+    def __init__(self, tree: Tree, containers: Containers) -> None:
+        self._tree, self._undo = tree, tree.undo
+        self._containers = containers
+        self._changed: set[int] = set()
+
+    def run(self, in_use: Iterable[int]) -> list[int]:
+        """Apply and delete all undo records, and return the affected inodes. ``in_use``: the files
+        that must stay as they are. The caller commits the journal."""
+        undo, in_use = self._undo, set(in_use)
+        for number in sorted(in_use):
+            undo.keep(number)
+            undo.rewritten(number)
+        with undo.own():
+            self._restore_entries()
+        for number in sorted(self._changed | undo.inodes.keys()):
+            self._restore_inode(number)
+        for number in self._containers.with_earlier_versions():
+            inode = None if number in in_use else self._tree.inode(number)
+            if inode and undo.group_of(number) and self._containers.has(number, inode.data_version):
+                self._containers.revert(number, inode.data_version)
+        changed = sorted(self._changed | undo.inodes.keys())
+        undo.drop(undo.groups())
+        self._containers.release_earlier_versions()
+        return changed
+
+    # --- entries
+
+    def _restore_entries(self) -> None:
+        tree, undo = self._tree, self._undo
+        wanted = {entry: one.inode for entry, one in undo.entries.items() if one.inode != UNKNOWN}
+        removed = {entry: tree.find(*entry) or 0 for entry in wanted}
+        restored = {entry: one for entry, one in wanted.items() if self._may_restore(entry, one)}
+        for entry in wanted:
+            self._set(entry, 0)
+        for number in dict.fromkeys(restored.values()):
+            for entry in self._names_elsewhere(number):
+                removed[entry] = number
+                self._set(entry, 0)
+        for entry, number in restored.items():
+            self._link(entry, number)
+        # A change by this mount may have taken the earlier name of an inode, or moved the earlier
+        # inode of a name. The new entry is then better than none.
+        for entry, number in removed.items():
+            is_wanted = number in undo.inodes or (wanted.get(entry) and self._is_readable(number))
+            if is_wanted and not tree.find(*entry) and not tree.names_of(number):
+                self._link(entry, number)
+
+    def _may_restore(self, entry: EntryKey, number: int) -> bool:
+        directory, earlier = self._tree.inode(entry[0]), self._undo.inodes.get(number)
+        if directory is None or not (directory.links or entry[0] in self._undo.inodes):
+            return False
+        return earlier is not None and entry in earlier.names
+
+    def _names_elsewhere(self, number: int) -> list[EntryKey]:
+        """The entries outside the hoard to which an inode was moved: those beyond its links."""
+        names, earlier = self._tree.names_of(number), self._undo.inodes[number]
+        if earlier.inode.kind is Kind.DIRECTORY:
+            return names
+        outside = [one for one in names if self._undo.group_at(one) is None]
+        return outside[: max(0, len({*names, *earlier.names}) - earlier.inode.links)]
+
+    def _link(self, entry: EntryKey, number: int) -> None:
+        if number not in self._tree.upwards(entry[0]):
+            self._set(entry, number)
+
+    def _set(self, entry: EntryKey, number: int) -> None:
+        self._changed.add(entry[0])
+        self._tree.restore_entry(*entry, number)
+
+    def _is_readable(self, number: int) -> bool:
+        inode = self._tree.inode(number)
+        if inode is None or inode.kind is Kind.DIRECTORY:
+            return self._tree.is_complete(number)
+        if inode.kind is Kind.FILE:
+            return not inode.size or self._containers.version_held(number) > 0
+        return not self._tree.lacks(inode)
+
+    # --- inodes
+
+    def _restore_inode(self, number: int) -> None:
+        inode, record = self._tree.inode(number), self._undo.inodes.get(number)
+        if inode is None:
+            return
+        earlier = inode if record is None else record.inode
+        if record is not None and record.names and self._tree.names_of(number):
+            inode.links = max(inode.links, earlier.links)
+        if not self._tree.has_local_changes(number):  # otherwise the log has its base
+            if inode.kind is Kind.FILE:
+                self._restore_contents(inode, earlier)
+            else:
+                inode.mtime_ns, inode.ctime_ns = earlier.mtime_ns, earlier.ctime_ns
+        self._tree.restore(inode)
+
+    def _restore_contents(self, inode: KnownInode, earlier: KnownInode) -> None:
+        if inode.data_version != earlier.data_version:
+            if earlier.size and not self._containers.has(inode.number, earlier.data_version):
+                return
+            self._containers.revert(inode.number, earlier.data_version)
+            inode.data_version, inode.mtime_ns = earlier.data_version, earlier.mtime_ns
+            inode.size, inode.stored_bytes = earlier.size, earlier.stored_bytes
+        inode.ctime_ns = earlier.ctime_ns
