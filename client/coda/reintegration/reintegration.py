@@ -26,6 +26,7 @@ from ....fs.messages.meta import (
     Create,
 )
 from ....fs.messages.modlog import TRANSACTIONS_VERSION
+from ....fs.round_trip import LINK_ROUND_TRIPS
 from ...vfs.core import Core
 from ...wholefile.store import Containers
 from ..disconnected.connectivity import AGEING_MS, NS_PER_MS, State
@@ -101,7 +102,8 @@ class Reintegration:
     async def plan(self, after: int, count: int) -> list[Planned]:
         """Predict the outcome of ``count`` changes, skipping the first ``after``. DISCONNECTED if
         no server is reachable to check for conflicts."""
-        with trio.move_on_after(PLAN_TIMEOUT_MS / 1000):
+        round_trips = 2 * LINK_ROUND_TRIPS  # half of them for the queries
+        with trio.move_on_after(self._servers.round_trip().timeout_s(PLAN_TIMEOUT_MS, round_trips)):
             async with self._open_session() as core:
                 local, numbers, prediction = self._local, self._servers.numbers, self._prediction
                 if prediction is None or not after:
