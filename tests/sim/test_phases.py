@@ -13,6 +13,7 @@ from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import KIB, LOCK_END
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
 
+from .inside import orphans
 from .slow_link import SlowLink
 from .stage import play
 from .test_quotas import administer
@@ -279,6 +280,7 @@ def test_a_counter_under_a_lock_loses_no_update(flock, write):
 def test_an_open_sees_the_last_close_in_both_directions():
     async def scene(site):
         await site.fill()
+        await until(lambda: not orphans(site.stage.cluster))  # the refused upload fills the quota
         for number in range(3):
             for writer, reader in (site.office, site.laptop), (site.laptop, site.office):
                 await put(writer, "d/n", data := b"%d %d" % (number, writer is site.office))
