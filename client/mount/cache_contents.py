@@ -88,6 +88,11 @@ class CacheContents:
         """The numbers of unsent changes and of conflicts in the journal."""
         return backlog_of(len(self.journal.changes), self.journal.conflicts)
 
+    def path(self, inode: int) -> str:
+        """The path of a file, for display; its inode number if the cache has no name for it."""
+        tree = self.journal.tree
+        return tree.path(inode) if tree.entry(inode) else f"inode {inode}"
+
     def _load(self, source: str) -> bool:
         """Add a batch. Returns whether it is readable."""
         path = self.directory / source

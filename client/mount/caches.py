@@ -6,7 +6,7 @@ earlier release (docs/reference/formats.md has its layout).
 
 import os
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -31,21 +31,28 @@ if TYPE_CHECKING:
 else:
     cache_contents = on_demand(".cache_contents", __package__)
 
+NAMES_SHOWN = 5
+
 
 class Cache(NamedTuple):
-    """One cache directory. ``files`` counts the files with unsent contents, and ``kept`` the
-    quarantined files in ``aside/``. ``problems`` describes what could not be read."""
+    """One cache directory. ``kept`` counts the quarantined files in ``aside/``. ``problems``
+    describes what could not be read."""
 
     directory: Path
     point: str
     cluster: str
     is_mounted: bool
     backlog: Backlog = Backlog()
-    files: int = 0
+    paths: tuple[str, ...] = ()
+    """The files with unsent contents. Only a ``coda`` cache has their names."""
     kept: int = 0
     problems: tuple[str, ...] = ()
     lost: int = 0
     """The number of saved lost changes, apart from those in ``kept``."""
+
+    @property
+    def files(self) -> int:
+        return len(self.paths)
 
     @property
     def has_discardable(self) -> bool:
@@ -67,7 +74,7 @@ class Cache(NamedTuple):
         """Phrases that describe the contents of the cache."""
         phrases = describe_backlog(self.backlog)
         if self.files and not self.backlog.changes:
-            phrases.append(_count(self.files, "unsent file"))
+            phrases.append(f"{_count(self.files, 'unsent file')} ({first_names(self.paths)})")
         if self.lost:
             phrases.append(f"{_count(self.lost, 'lost change')} saved on this machine")
         if self.kept:
@@ -105,6 +112,11 @@ def describe_backlog(backlog: Backlog) -> list[str]:
         "refused change": backlog.refused,
     }
     return [_count(number, noun) for noun, number in counts.items() if number]
+
+
+def first_names(paths: Sequence[str]) -> str:
+    """The start of a list of paths, for a message."""
+    return ", ".join(paths[:NAMES_SHOWN]) + ", ..." * (len(paths) > NAMES_SHOWN)
 
 
 def _count(number: int, noun: str) -> str:
@@ -168,9 +180,8 @@ def _has_retained(directory: Path) -> bool:
 def _read(cache: Cache) -> Cache:
     contents = cache_contents.CacheContents(cache.directory)
     kept = sum(one.origin is cache_contents.Origin.ASIDE for one in contents.files)
-    files = len(
-        {one.inode for one in contents.files if one.origin is not cache_contents.Origin.ASIDE}
-    )
+    files = {one.inode for one in contents.files if one.origin is not cache_contents.Origin.ASIDE}
+    paths = tuple(sorted(map(contents.path, files)))
     problems = tuple(contents.problems)
     if batches := [one.batch for one in contents.batches]:
         point = os.fsdecode(batches[-1].point)
@@ -181,4 +192,4 @@ def _read(cache: Cache) -> Cache:
             is_mounted=cache.is_mounted or (mount is not None and mount.is_tidefs),
             lost=sum(not change.container for one in batches for change in one.changes),
         )
-    return cache._replace(backlog=contents.backlog, files=files, kept=kept, problems=problems)
+    return cache._replace(backlog=contents.backlog, paths=paths, kept=kept, problems=problems)

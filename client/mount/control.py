@@ -73,6 +73,7 @@ from ..coda.planner.units import LocalState
 from ..coda.resolution.inspection import Found, Inspector, Locator, Versions, shown
 from ..wholefile.container_files import was_synced
 from .clients import Clients
+from .flush import Flush
 
 T = TypeVar("T")
 
@@ -240,6 +241,7 @@ class Control:
         self._clients = clients
         self._root = root
         self._walks: _Walks | None = None
+        self._flushing: Flush | None = None
         conflicts = ConflictControl(lambda: self._parts, root, directory)
         self._answers: dict[type[Request[Any]], Callable[[Any], Message | Awaitable[Message]]] = {
             GetConnection: lambda request: self._status(),
@@ -337,10 +339,9 @@ class Control:
         return status
 
     def _flush(self, request: FlushLog) -> ConnectionStatus:
-        connectivity = self._parts.servers.connectivity
-        connectivity.is_flushing = bool(self._parts.local.log)
-        connectivity.expedite()
-        return self._status()
+        if self._flushing is None or not request.continues:
+            self._flushing = Flush(self._parts)
+        return self._flushing.poll()
 
     def _count_unsent(self, request: CountUnsent) -> Unsent:
         state = LocalState(self._parts.local)
@@ -357,9 +358,11 @@ class Control:
         parts.servers.catch_up()
         tree = parts.local.tree
         below = tree.path(request.directory).rstrip("/") + "/"
-        synced = (tree.path(one.inode) for one in parts.containers.all_changed() if was_synced(one))
+        changed = parts.containers.all_changed()
+        inodes = {one.inode for one in changed if request.unsynced_too or was_synced(one)}
+        found = sorted(map(tree.path, inodes))
         return OpenPaths(
-            first_part((paths.shown(one) for one in synced if one.startswith(below)), str)[0]
+            first_part((paths.shown(one) for one in found if one.startswith(below)), str)[0]
         )
 
     async def _snapshot(self, request: CreateOwnSnapshot) -> Message:

@@ -48,6 +48,7 @@ from .clients import Clients
 from .conflict_notifier import log_other_caches
 from .control import Control
 from .dead_sessions import end_sessions, keep_listed
+from .flush import send_before_exit
 from .monitor import export_metrics
 from .point import check_machine, free_point
 from .progress import LossRecord, Progress
@@ -195,10 +196,19 @@ class _Process:
         self._nursery.start_soon(progress.report_forever)
         try:
             yield
+            progress.set_ending()
+            await self._send_offline_log()
         finally:
             progress.set_ending()
             await _close(clients, progress)
             await _note_end(self._request, clients)
+
+    async def _send_offline_log(self) -> None:
+        """A signal ends the wait: the machine may be shutting down."""
+        client, is_hurried = self._clients.disconnectable, self._end.requested.is_set
+        if client is not None and client.disconnection is not None:
+            await client.vfs.contents.write_back()  # a slow upload moves to the log
+            await send_before_exit(client.disconnection, is_hurried, self._progress.set_sending)
 
     def _start_metrics(self) -> None:
         if (address := self._request.options.metrics) is not None:

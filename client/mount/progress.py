@@ -18,6 +18,7 @@ from pathlib import Path
 import trio
 
 from ...fs.internal_errors import internal_errors
+from ...fs.messages.mount import ConnectionStatus
 from ...fs.ports.clock import Clock
 from ...fs.process.quantities import format_size
 from ..vfs.vfs import Unsent
@@ -117,12 +118,21 @@ class Progress:
         self._clients = clients
         self.is_ending = False
         self._logged = ""
+        self._sending = ""
 
     def set_ending(self) -> None:
         """Record that the mount point is unmounted, so that a user may be waiting for the
         shutdown."""
-        self.is_ending = True
-        sd_notify.notify("STOPPING=1")
+        if not self.is_ending:
+            self.is_ending = True
+            sd_notify.notify("STOPPING=1")
+
+    def set_sending(self, status: ConnectionStatus) -> None:
+        """Record that the shutdown waits for the offline log."""
+        self._sending = (
+            f"{status.obstacle or format_size(status.changed_bytes)};"
+            f" `kill {os.getpid()}` leaves them in the cache, for the next mount"
+        )
 
     async def report_forever(self) -> None:
         """Report the progress until cancelled."""
@@ -130,6 +140,8 @@ class Progress:
         while True:
             await trio.sleep(POLL_S)
             write_back_state = self._clients.write_back_state
+            if self._sending and not write_back_state.unwritten_bytes:
+                write_back_state = write_back_state._replace(waits_for=self._sending)
             if self.status_file is not None:
                 self.status_file.update(*write_back_state)
                 self.status_file.set_unsaved(self._clients.salvage.failure)

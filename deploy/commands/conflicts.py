@@ -212,7 +212,7 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
 
 
 async def _send_paused(mount: MountClient) -> list[Failure]:
-    if await retry_paused(mount) and (status := await send_unpaused(mount)).changes:
+    if await retry_paused(mount) and (status := await send_unpaused(mount)).only_paused:
         return [Failure(Exit.FAILURE, describe_pause(status))]
     return []
 

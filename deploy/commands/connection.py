@@ -1,5 +1,6 @@
 """``tidefs disconnect`` and ``tidefs reconnect``: take a mount offline, and back online."""
 
+import os
 from typing import NamedTuple
 
 import click
@@ -7,11 +8,13 @@ from msgspec.structs import asdict
 
 from ...client.coda.disconnected.connectivity import Order
 from ...client.coda.disconnected.salvage import is_refusal
-from ...client.mount.caches import Cache
+from ...client.mount.caches import Cache, first_names
+from ...fs.ids import ROOT
 from ...fs.messages.mount import (
     ConflictEntry,
     ConnectionStatus,
     GetPlan,
+    ListSyncedOpen,
     OrderConnection,
     PlannedChange,
 )
@@ -68,11 +71,12 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
 
     MOUNT is the mount point of a mount in mode coda, or any path below it.
 
-    The command returns when the offline log is empty or has only paused changes, even on a weak
-    connection. If it is interrupted, the reintegration continues. It lists the 50 newest unresolved
-    conflicts and the 50 newest refused changes; --json lists all of them.
+    The command returns when the changes made before it are sent or paused, even on a weak
+    connection. If it is interrupted, the reintegration continues. It names open files with writes
+    that are not sent yet. It lists the 50 newest unresolved conflicts and the 50 newest refused
+    changes; --json lists all of them.
 
-    Exit code 0: all changes are on the servers, possibly with conflicts. 3: the changes cannot be
+    Exit code 0: those changes are on the servers, possibly with conflicts. 3: the changes cannot be
     sent now, and the mount keeps trying. 8: changes are paused for lack of space or quota, the
     servers refused changes that you have not resolved yet, or the cache of another, unmounted mount
     point holds unsent changes for this file system.
@@ -98,6 +102,7 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
             **asdict(outcome.status),
             "new_conflicts": [asdict(one) for one in outcome.listed if one.number > outcome.known],
             "unresolved": [asdict(one) for one in outcome.listed],
+            "open_files": outcome.open_files,
             "other_caches": unsent_work.as_json(others),
         }
         print_json(fields)
@@ -105,7 +110,7 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
         click.echo(
             "\n".join([*_lines(mount_point, outcome, stranded), *unsent_work.notices(others)])
         )
-    if outcome.refused or outcome.status.changes or stranded:
+    if outcome.refused or outcome.status.only_paused or stranded:
         click.get_current_context().exit(Exit.PARTIAL)
 
 
@@ -118,6 +123,8 @@ class _Outcome(NamedTuple):
     status: ConnectionStatus
     listed: list[ConflictEntry]
     known: int
+    open_files: list[str]
+    """The paths of the open files with writes that are not in the offline log."""
 
     @property
     def refused(self) -> list[ConflictEntry]:
@@ -128,7 +135,8 @@ async def _reconnect(mount: MountClient) -> _Outcome:
     known = max((one.number for one in await all_conflicts(mount)), default=0)
     waited = (await mount.call(OrderConnection(Order.NONE.value))).changes
     status = await send_unpaused(mount)
-    return _Outcome(mount.point, waited, status, await all_conflicts(mount), known)
+    written = await mount.call(ListSyncedOpen(ROOT, unsynced_too=True))
+    return _Outcome(mount.point, waited, status, await all_conflicts(mount), known, written.paths)
 
 
 def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:
@@ -136,18 +144,27 @@ def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:
     conflicts = [one for one in outcome.listed if not is_refusal(one.kind)]
     sent = f" ({count(outcome.waited, 'change')})" if outcome.waited else ""
     result = f"and everything is sent{sent}"
-    if refused or outcome.status.changes:
+    if refused or outcome.status.only_paused:
         result = "but some work is not on the servers"
     elif stranded:
         result = f"and its changes are sent{sent}, but another cache has unsent work"
+    elif outcome.open_files:
+        result = f"and its offline changes are sent{sent}, but not all writes to open files"
+    elif outcome.status.changes:
+        result = f"and the changes made before this command are sent{sent}"
     lines = [f"{point}: {outcome.status.state}, {result}"]
-    if outcome.status.changes:
+    if outcome.status.only_paused:
         lines += [describe_backlog(outcome.status), describe_pause(outcome.status)]
+    elif outcome.status.changes:
+        lines += [f"made since then, {describe_backlog(outcome.status)}"]
+    if outcome.open_files:
+        names = first_names([os.path.join(point, one[1:]) for one in outcome.open_files])
+        lines += [f"close these files to send their writes: {on_one_line(names)}"]
     if conflicts:
         lines += [f"{count(len(conflicts), 'unresolved conflict')}:", *_table(point, conflicts)]
     if refused:
         lines += [f"{count(len(refused), 'refused or damaged change')}:", *_table(point, refused)]
-    if refused or outcome.status.changes:
+    if refused or outcome.status.only_paused:
         lines += [f"export the files with: tidefs salvage {point} DESTINATION"]
     if outcome.listed:
         lines += [f"resolve them with: tidefs conflicts resolve {point} NUMBER ..."]

@@ -98,7 +98,7 @@ def _print_list(found: list[Cache], *, as_json: bool) -> None:
         [
             one.point or "(Python API)",
             "yes" if one.is_mounted else "no",
-            ", ".join(one.phrases),
+            on_one_line(", ".join(one.phrases)),
             str(one.directory),
         ]
         for one in found

@@ -32,8 +32,9 @@ def umount(mount_point: str, lazy: bool) -> None:
     """Unmount the file system on MOUNTPOINT.
 
     The command returns when all writes have reached the servers. A mount in mode coda does not wait
-    for unreachable servers: its changes stay in the offline log on this machine. After the last
-    unmount, the command also stops the servers that `tidefs mount` started.
+    while it is disconnected, or for changes that the servers cannot accept: they stay in the
+    offline log on this machine. After the last unmount, the command also stops the servers that
+    `tidefs mount` started.
     """
     point, mount = mountinfo.find(mount_point)
 

@@ -47,6 +47,8 @@ class ConnectionStatus(Message):
     """The file and the error, for each volume whose changes wait for space or quota."""
     only_paused: Since2[bool] = False
     """All changes wait for that, and none is being tried."""
+    later_changes: Since2[int] = 0
+    """In the reply to FlushLog, how many of ``changes`` were made after the flush began."""
 
 
 @method(0x0501)
@@ -64,7 +66,10 @@ class OrderConnection(Request[ConnectionStatus]):
 
 @method(0x0530)
 class FlushLog(Request[ConnectionStatus]):
-    """Send changes without the delay of a weak connection, until the log is empty."""
+    """Send the present changes without the delay of a weak connection."""
+
+    continues: Since2[bool] = False
+    """Begin no new flush, but report on the latest one."""
 
 
 class Unsent(Message):
@@ -91,6 +96,7 @@ class ListSyncedOpen(Request[OpenPaths]):
     """Open files below a directory with writes that are synced locally and not published."""
 
     directory: int
+    unsynced_too: Since2[bool] = False
 
 
 class PlannedChange(Message):

@@ -2,7 +2,9 @@
 
 import json
 import os
+import sys
 from itertools import count
+from subprocess import PIPE, Popen
 
 import pytest
 from tidefs.deploy.exits import Exit
@@ -77,6 +79,31 @@ def test_a_mount_is_disconnected_and_reconnected_by_command(laptop, office):
     assert "connected, and everything is sent (2 changes)" in said
     assert office.read_text() == "on the train"
     assert laptop.connection()["changes"] == 0
+
+
+def test_reconnect_names_open_files_with_unsent_writes(laptop, office):
+    laptop.file.write_text("old")
+    laptop.call("disconnect")
+    # This process would flush the file whenever it starts a command.
+    program = "import os, sys; os.write(os.open(sys.argv[1], os.O_RDWR), b'new'); input('written')"
+    with Popen([sys.executable, "-c", program, laptop.file], stdin=PIPE, stdout=PIPE) as writer:
+        assert writer.stdout.read(1)
+        said = laptop.call("reconnect").stdout
+        assert office.read_text() == "old"
+        assert "everything is sent" not in said
+        assert f"close these files to send their writes: {laptop.file}\n" in said
+        listed = json.loads(laptop.call("reconnect", "--json").stdout)["open_files"]
+        assert listed == [f"/{laptop.file.name}"]
+        writer.communicate(b"\n")
+    assert "everything is sent" in laptop.call("reconnect").stdout
+    assert office.read_text() == "new"
+
+
+def test_umount_waits_for_the_upload_of_a_weakly_connected_mount(laptop, office):
+    laptop.call("disconnect", "--weak")
+    laptop.file.write_bytes(content := os.urandom(2 << 20))
+    assert "no server has yet" not in laptop.call("umount").stderr
+    assert office.read_bytes() == content
 
 
 def test_only_a_mount_in_mode_coda_can_be_disconnected(standing, tidefs_command):

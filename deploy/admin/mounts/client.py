@@ -18,6 +18,7 @@ from ....fs.messages.mount import (
     FlushLog,
     GetConnection,
     ListConflicts,
+    ListSyncedOpen,
     OrderConnection,
 )
 from ....fs.ports import Ports
@@ -28,7 +29,7 @@ from ..tasks import background
 
 STATUS_TIMEOUT_MS = 2_000
 RETRY_S = 0.05
-REPEATABLE = (GetConnection, FlushLog, OrderConnection, ListConflicts)
+REPEATABLE = (GetConnection, FlushLog, OrderConnection, ListConflicts, ListSyncedOpen)
 """The requests that are sent again to the successor after a takeover."""
 
 R = TypeVar("R", bound=Message)

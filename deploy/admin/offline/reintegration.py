@@ -5,6 +5,7 @@ from collections.abc import Callable
 import trio
 
 from ....client.coda.disconnected.connectivity import State
+from ....client.mount.caches import first_names
 from ....fs.limits import ROUND_TRIP_MAX_MS
 from ....fs.messages.mount import (
     ConnectionStatus,
@@ -30,16 +31,17 @@ BLOCKED_S = 30
 """How long a command waits while the mount reports an obstacle and no change leaves the log."""
 STALLED_S = 30
 """After this long without progress or a known obstacle, the command lists the possible causes."""
-NAMES_SHOWN = 5
+CONNECTING_S = 10
+"""How long a command waits while only later changes keep the mount from connecting."""
 NO_ACCESS = "this machine has no access any more"
 """The error text of the servers after `tidefs access remove` (`fs/access/guard.py`)."""
 
 
 async def send_all(mount: MountClient, report: Callable[[str], None] = echo) -> ConnectionStatus:
-    """Like ``send_unpaused``, but Failure(PARTIAL) if paused changes remain."""
-    status = await send_unpaused(mount, report)
-    if status.changes:
-        raise Failure(Exit.PARTIAL, f"{mount.point}: {describe_pause(status)}")
+    """Like ``send_unpaused``, but until the log is empty; Failure(PARTIAL) at a pause."""
+    while (status := await send_unpaused(mount, report)).changes:
+        if status.only_paused:
+            raise Failure(Exit.PARTIAL, f"{mount.point}: {describe_pause(status)}")
     return status
 
 
@@ -54,19 +56,24 @@ async def retry_paused(mount: MountClient) -> bool:
 async def send_unpaused(
     mount: MountClient, report: Callable[[str], None] = echo
 ) -> ConnectionStatus:
-    """Wait until the offline log is empty and the mount is at least weakly connected, or until only
-    paused changes remain.
+    """Wait until the present changes are sent and the mount is at least weakly connected, or
+    until only paused changes remain. Programs may add changes meanwhile.
 
     Failure(UNREACHABLE), with the reason, if the reintegration cannot proceed.
     """
     status = await mount.call(FlushLog())
     progress = _Progress(status, report)
-    while status.changes or status.state not in (State.CONNECTED.value, State.WEAK.value):
-        if status.only_paused:
+    waited_at = trio.current_time()
+    while not status.only_paused:
+        if status.changes > status.later_changes or status.state == State.DISCONNECTED.value:
+            waited_at = trio.current_time()
+        elif status.state != State.REINTEGRATING.value or (
+            status.changes and trio.current_time() - waited_at > CONNECTING_S
+        ):
             break
         progress.check(mount.point, status)
         await trio.sleep(POLL_S)
-        status = await mount.call(FlushLog())
+        status = await mount.call(FlushLog(continues=True))
     return status
 
 
@@ -133,18 +140,17 @@ async def send_for_snapshot(mount: MountClient, directory: int) -> None:
     """Reintegrate the offline log of a connected mount before a snapshot; Failure if that fails.
     Warns about synced but unpublished writes below ``directory``."""
     if paths := (await mount.call(ListSyncedOpen(directory))).paths:
-        names = ", ".join(on_one_line(mount.point + path) for path in paths[:NAMES_SHOWN])
+        names = on_one_line(first_names([mount.point + path for path in paths]))
         echo(
             "warning: data that was synced to files that are still open is not included:"
-            f" {names}{', ...' * (len(paths) > NAMES_SHOWN)}. Close them, or mount with -o"
-            " fsync=publish"
+            f" {names}. Close them, or mount with -o fsync=publish"
         )
     before = await mount.call(GetConnection())
     if not before.changes or before.state == State.DISCONNECTED.value:
         return
     await retry_paused(mount)
     after = await send_unpaused(mount)
-    if after.changes and (unsent := (await mount.call(CountUnsent(directory))).changes):
+    if after.only_paused and (unsent := (await mount.call(CountUnsent(directory))).changes):
         raise Failure(
             Exit.FAILURE,
             f"the snapshot would lack {count(unsent, 'change')}: {describe_pause(after)}. To take"

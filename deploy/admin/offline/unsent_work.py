@@ -48,6 +48,7 @@ def as_json(found: Iterable[Cache]) -> list[dict[str, Any]]:
             "mounted": one.is_mounted,
             **one.backlog._asdict(),
             "unsent_files": one.files,
+            "unsent_paths": list(one.paths),
             "kept_files": one.kept,
             "lost_changes": one.lost,
             "problems": list(one.problems),

@@ -2,7 +2,7 @@
 
 import socket
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import fields, replace
 
 import trio
 from msgspec.structs import asdict
@@ -231,7 +231,9 @@ def _mount_report(ref: MountRef) -> Mount:
 
 def _connection(mount: mountinfo.Mount) -> MountConnection | None:
     found = connection_of(mount)
-    return None if found is None else MountConnection(**asdict(found))
+    if found is None:
+        return None
+    return MountConnection(*(getattr(found, one.name) for one in fields(MountConnection)))
 
 
 def add_mounts(report: Report, addresses: list[str]) -> None:

@@ -1,5 +1,6 @@
 """A command waits for the offline log: real control handlers and reintegration, virtual time."""
 
+from itertools import count
 from types import SimpleNamespace
 
 import pytest
@@ -9,7 +10,8 @@ from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order, State
 from tidefs.client.coda.disconnected.overview import Overview
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.mount.control import Control
-from tidefs.deploy.admin.offline.reintegration import send_all, send_for_snapshot
+from tidefs.client.mount.flush import send_before_exit
+from tidefs.deploy.admin.offline.reintegration import send_all, send_for_snapshot, send_unpaused
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.modlog import TRANSACTIONS_VERSION
@@ -60,6 +62,58 @@ async def test_a_weak_link_sends_at_once_and_delays_later_changes_again(autojump
         await anna.put("/second", b"2")
         await trio.sleep(AGEING_MS / 2_000)
         assert len(anna.local.log) == 2
+
+
+@pytest.mark.parametrize("by_rename", [False, True])
+async def test_the_wait_ends_beside_a_busy_writer(autojump_clock, monkeypatch, by_rename):
+    """A save by rename removes the previous save from the log, without sending it."""
+    send, numbers = Sender.send, count(1)
+
+    async def save():
+        await anna.put("/new" if by_rename else "/file", b"%d" % next(numbers))
+        if by_rename:
+            await anna.move("/new", "/file")
+
+    async def send_between_saves(*arguments):
+        await save()
+        await trio.sleep(2)
+        is_busy = await send(*arguments)
+        await save()
+        return is_busy
+
+    async with laptops("anna", "bert") as (anna, bert):
+        mount = Mount(anna)
+        await anna.put("/file", b"0")
+        await anna.leave()
+        mount.parts.order(Order.WEAK)
+        await save()
+        monkeypatch.setattr(Sender, "send", send_between_saves)
+        with trio.fail_after(AGEING_MS / 2_000):
+            status = await send_unpaused(mount)
+        assert status.changes == status.later_changes > 0
+        assert not anna.servers.connectivity.is_flushing
+        assert int((await bert.tree())["/file"]) >= 1
+
+
+@pytest.mark.parametrize("hindrance", [None, "offline", "quota", "failure", "signal"])
+async def test_an_unmount_waits_only_for_changes_that_can_be_sent(
+    autojump_clock, monkeypatch, hindrance
+):
+    async def fail(*_):
+        raise TideError(Code.UNAVAILABLE, "no chunkserver is up")
+
+    async with laptops("anna") as (anna,):
+        parts = Mount(anna).parts
+        await anna.tree()
+        parts.order(Order.DISCONNECT if hindrance == "offline" else Order.WEAK)
+        await anna.put("/file", b"12345")
+        if hindrance == "quota":
+            set_quota(anna, bytes_max=1)
+        elif hindrance == "failure":
+            monkeypatch.setattr(Sender, "send", fail)
+        with trio.fail_after(AGEING_MS / 2_000):
+            await send_before_exit(parts, lambda: hindrance == "signal", lambda status: None)
+        assert bool(anna.local.log) == bool(hindrance)
 
 
 async def test_the_wait_ends_with_the_reason_when_sending_fails(autojump_clock, monkeypatch):

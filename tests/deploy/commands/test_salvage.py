@@ -9,6 +9,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 from tidefs.client.wholefile.cache_dir import cache_directory
+from tidefs.deploy.admin.offline import unsent_work
 from tidefs.deploy.admin.offline.cache_export import Export, ExportDirectory
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
@@ -90,6 +91,27 @@ def test_unsent_files_are_found_and_exported_and_the_cache_stays(cache, tmp_path
     ):
         assert line in changes
     assert files_in(cache) == before
+
+
+def test_unsent_files_are_named_if_no_change_is_logged(tmp_path):
+    async def write(directory):
+        async with trio.open_nursery() as nursery:
+            anna = Laptop(FakeCluster(), "anna", nursery)
+            anna.disk = RealDisk(directory)
+            await anna.start()
+            for name in "ab":
+                await anna.put(f"/{name}", b"old")
+            await anna.leave()
+            await anna.local.journal.sync()
+            for name in (b"a", b"b"):
+                await (await anna.user.open((name,))).write(0, b"new")
+            nursery.cancel_scope.cancel()  # simulates a kill
+
+    with cache_directory(str(tmp_path), POINT, works_offline=True) as (directory, _):
+        trio.run(write, directory)
+    (notice,) = unsent_work.notices(unsent_work.caches())
+    assert "has 2 unsent files (/a, /b): " in notice
+    assert unsent_work.as_json(unsent_work.caches())[0]["unsent_paths"] == ["/a", "/b"]
 
 
 def test_nothing_is_overwritten_and_nothing_is_written_into_the_cache(cache, tmp_path):
