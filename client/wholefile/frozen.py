@@ -70,6 +70,11 @@ class Frozen(Container):
             self._saved.put(start, [await exactly(self, start, end)])
         self._detached.add(0, self.size)
 
+    def detach(self) -> None:
+        """Stop following the original. The view must not be read afterwards."""
+        self.original.unwatch(self.before_change)
+        self.close()
+
     def open_again(self) -> File:
         """A descriptor of the original, with its later changes: for hints only."""
         return self.original.open_again()
@@ -112,7 +117,6 @@ def frozen(containers: Containers, container: Container) -> Iterator[Frozen]:
     try:
         yield view
     finally:
-        container.unwatch(view.before_change)
-        view.close()
+        view.detach()
         if saved.file is not None:
             containers.drop(saved)

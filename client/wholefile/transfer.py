@@ -210,12 +210,14 @@ class Transfers:
             raise
         return source, total
 
-    async def begin(self, container: Container, beside: int) -> tuple[File, list[Range]]:
+    async def begin(
+        self, container: Container, beside: int, basis: int = 0
+    ) -> tuple[File, list[Range]]:
         """Create the staging file for a container. Return it with the ranges that remain
-        unwritten."""
+        unwritten. ``basis``: see ``DeltaSender.fill``."""
         source = await self._create(container, beside)
         try:
-            return source, list(IntervalSet(await self._sender.fill(container, source)))
+            return source, list(IntervalSet(await self._sender.fill(container, source, basis)))
         except BaseException:
             await self.drop(source)
             raise

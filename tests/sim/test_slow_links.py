@@ -255,7 +255,7 @@ def test_a_file_that_is_written_continually_arrives_in_one_version(
             ):
                 break
         assert found[1:last] == CONTENT[1:last]
-        assert found[0] == found[last] < number
+        assert found[0] == found[last] <= number < 59
         await laptop.delivers(bytes([number]) + CONTENT[1:last] + bytes([number]))
 
     run(scene)

@@ -1,7 +1,12 @@
-"""Pauses the changes of a volume that lacks space or quota, and decides when to try again.
+"""Decides which logged changes are *held*, while the others are sent.
 
-The changes of other volumes continue, except for removals and what depends on them: mv(1) between
-volumes removes a file whose copy may be waiting.
+A hold has one of two causes: the volume is *paused*, because it lacks space or quota, or the data
+is being uploaded in the background (`background.py`). These changes are held too:
+
+- those that need a held change, or have one as a prerequisite (`planner/units.py`);
+- later removals: mv(1) between volumes and gzip(1) remove a file whose copy may be waiting;
+- later changes in the same Git directory, whose references must not precede their objects;
+- later moves and attribute changes of the directories above a held change.
 """
 
 from collections.abc import Callable
@@ -11,14 +16,14 @@ from typing import NamedTuple
 import trio
 
 from ....fs.attributes import Kind
-from ....fs.codec import unpack
 from ....fs.errors import TideError
 from ....fs.limits import INLINE_MAX_BYTES
-from ....fs.messages.meta import GetSpace, Publish, RemoveDirectory, Unlink
-from ..disconnected import records
+from ....fs.messages.meta import GetSpace, Publish, RemoveDirectory, Rename, SetAttributes, Unlink
+from ..disconnected.git_directory import git_directory_of
 from ..disconnected.local import Local
 from ..disconnected.records import directories_of
-from ..planner.units import Item, LocalState
+from ..disconnected.volumes import volume_root
+from ..planner.units import Item, LocalState, Unit
 from .queries import Queries
 
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 30
@@ -39,7 +44,7 @@ class Pause(NamedTuple):
 
 
 class Pauses:
-    """The paused volumes of one mount."""
+    """The held changes and the paused volumes of one mount."""
 
     def __init__(self, local: Local) -> None:
         self.held: set[int] = set()
@@ -52,6 +57,14 @@ class Pauses:
         self._examined = self._skipped = 0
         """All changes up to these numbers are classified, and are held or sent."""
         self._is_resumed = False
+        self._is_uploading: Callable[[Item], bool] | None = None
+        self._first = 0
+        """The first held change."""
+        self._above: dict[int, int] = {}
+        self._repositories: dict[int, int] = {}
+        """The first held change below each directory, and in each Git directory."""
+        self._emptied: list[int] = []
+        """The held changes that empty a file. A later write replaces such a change."""
 
     @property
     def description(self) -> str:
@@ -68,7 +81,13 @@ class Pauses:
     @property
     def hold_all(self) -> bool:
         """Whether only paused changes remain, and no attempt is due."""
-        return self.holds_all and not self._is_resumed and bool(self.description)
+        is_idle = not self._is_resumed and self._is_uploading is None
+        return is_idle and self.holds_all and bool(self.description)
+
+    def hold_for_uploads(self, is_uploading: Callable[[Item], bool] | None) -> None:
+        """State which changes now wait for uploads; None: there is no upload."""
+        self._is_uploading = is_uploading
+        self._reset()
 
     def pause(self, change: int, near: int, error: TideError, began_s: float) -> None:
         """Pause the volume of a change, whose attempt began at ``began_s``."""
@@ -121,6 +140,8 @@ class Pauses:
 
     def _reset(self) -> None:
         self.held.clear()
+        self._emptied.clear()
+        self._first, self._above, self._repositories = 0, {}, {}
         self._examined = self._skipped = 0
 
     async def sendable(self, count: int) -> list[int]:
@@ -128,12 +149,18 @@ class Pauses:
         if self._is_resumed:
             self._is_resumed, self._retried = False, set(self._paused)
             self._reset()
-        log, paused = self._local.log, self._paused.keys() - self._retried
-        while paused and (some := [one for one, _ in islice(log.all(self._examined), count)]):
+        log, state = self._local.log, LocalState(self._local)
+        if not all(
+            _may_end_a_move(state, state.item(one)) for one in filter(log.has, self._emptied)
+        ):
+            self._reset()
+        while self._has_cause and (
+            some := [one for one, _ in islice(log.all(self._examined), count)]
+        ):
             state = LocalState(self._local)
             for item in map(state.item, some):
-                if _volume_of(state, item) in paused or (self.held and self._depends(state, item)):
-                    self.held.add(item.number)
+                if item.number not in self.held and self._must_wait(state, item):
+                    self._hold(state, item)
             self._examined = some[-1]
             await trio.lowlevel.checkpoint()
         found = list(
@@ -142,18 +169,96 @@ class Pauses:
         self._skipped = min([self._examined, *(one - 1 for one in found[:1])])
         return found
 
-    def _depends(self, state: LocalState, item: Item) -> bool:
-        """Whether a change, or one that it needs, is a removal or follows a held change."""
+    def holds(self, state: LocalState, unit: Unit) -> bool:
+        """Whether a unit must wait after all, because the log has changed since ``sendable``."""
+        if not (self._has_cause and any(self._must_wait(state, item) for item in unit)):
+            return False
+        self._examined = min(self._examined, unit[0].number - 1)
+        return True
+
+    @property
+    def _has_cause(self) -> bool:
+        return self._is_uploading is not None or bool(self._full_volumes)
+
+    @property
+    def _full_volumes(self) -> set[int]:
+        return self._paused.keys() - self._retried
+
+    def _hold(self, state: LocalState, item: Item) -> None:
+        number = item.number
+        self.held.add(number)
+        if isinstance(item.request, Publish) and _may_end_a_move(state, item):
+            self._emptied.append(number)
+        self._first = min(self._first or number, number)
+        for directory in _ancestors(state, item):
+            self._above[directory] = min(self._above.get(directory, number), number)
+        # Git removes temporary files all the time, and a late removal does it no harm.
+        if isinstance(item.request, Unlink | RemoveDirectory) or _sets_times(state, item):
+            return
+        for directory in _directories(state, item):
+            if git := git_directory_of(state.tree, directory):
+                self._repositories[git[0]] = min(self._repositories.get(git[0], number), number)
+
+    def _must_wait(self, state: LocalState, item: Item) -> bool:
+        """Whether a change, or one that it needs, has a cause to wait or follows a held change."""
+        if (full := self._full_volumes) and _volume_of(state, item) in full:
+            return True
         found, todo = {item.number}, [item]
         for one in todo:
-            if _may_end_a_move(state, one) or not self.held.isdisjoint(
-                [one.number, *state.prerequisites(one)]
+            if self._is_uploading is not None and self._is_uploading(one):
+                return True
+            if one.number in self.held or (
+                0 < self._first < one.number and self._follows(state, one)
             ):
                 return True
             more = {*state.needs(one), *state.protections(one)} - found
             found |= more
-            todo.extend(map(state.item, more))
+            todo += (other for other in map(state.item, more) if not _sets_times(state, other))
         return False
+
+    def _follows(self, state: LocalState, item: Item) -> bool:
+        """Whether a change must not overtake the held ones."""
+        number = item.number
+        if _may_end_a_move(state, item) and (self._full_volumes or not self._is_spare(state, item)):
+            return True
+        if any(
+            self._above.get(one, number) < number for one in (item.subject, item.change.displaced)
+        ):
+            return True
+        if self._repositories and any(
+            self._repositories.get(one, number) < number for one in _ancestors(state, item)
+        ):
+            return True
+        earlier = map(state.item, self.held.intersection(state.prerequisites(item)))
+        return any(one.subject == item.subject or not _sets_times(state, one) for one in earlier)
+
+    def _is_spare(self, state: LocalState, item: Item) -> bool:
+        """Whether a change removes a further name of a file, or the backup of a complete save. The
+        next save needs that name again."""
+        if not isinstance(item.request, Unlink):
+            return False
+        return state.is_linked(item.subject) or any(
+            isinstance(one.request, Rename)
+            and state.tree.find(one.request.parent, one.request.name)
+            and self.held.isdisjoint(range(one.number, item.number))
+            for one in state.own(item.subject)
+        )
+
+
+def _sets_times(state: LocalState, item: Item) -> bool:
+    """Whether a change only sets the times of a directory, on which nothing in it depends. The log
+    has such a change wherever a temporary file was."""
+    is_times = isinstance(item.request, SetAttributes) and not item.sets_permissions
+    return is_times and state.is_kind(item.subject, Kind.DIRECTORY)
+
+
+def _directories(state: LocalState, item: Item) -> set[int]:
+    """The directories whose entries a change uses, or that contain its subject."""
+    return {*directories_of(item.request), *(one for one, _ in state.tree.names_of(item.subject))}
+
+
+def _ancestors(state: LocalState, item: Item) -> set[int]:
+    return {one for directory in _directories(state, item) for one in state.upwards(directory)}
 
 
 def _may_end_a_move(state: LocalState, item: Item) -> bool:
@@ -168,7 +273,4 @@ def _may_end_a_move(state: LocalState, item: Item) -> bool:
 
 
 def _volume_of(state: LocalState, item: Item) -> int:
-    packed = state.tree.kv.get(records.VOLUME_ROOTS)
-    roots = () if packed is None else unpack(packed)
-    path = state.upwards(min(directories_of(item.request), default=item.subject))
-    return next((one for one in path if one in roots), 0)
+    return volume_root(state.tree, min(directories_of(item.request), default=item.subject))

@@ -159,31 +159,32 @@ class Reintegration:
             await core.meta.call(CloseSession(earlier))
         self._sent = 0
         log.info("%d changes are sent", len(local.log))
-        while self._may_send():
-            self._report_closes()
-            await self._record_sender(core.meta.session)
-            await channel.recover()
-            ledger.settle(await in_doubt.settle(core.meta, local, self._servers.numbers))
-            await self._servers.update_locks()
-            await self.pauses.retry_due(queries)
-            is_busy = False
-            if core.meta.cluster_version >= TRANSACTIONS_VERSION or not local.log:
-                async with self._servers.revalidation.listing:
-                    is_busy = await sender.send(self._is_due)
-                self._sent, self.failure = ledger.done, ""
-            elif self.failure != NO_TRANSACTIONS:
-                self.failure = NO_TRANSACTIONS
-                log.warning("%s", NO_TRANSACTIONS)
-            await self._uploader.partial.discard_obsolete(core.meta)
-            if not local.log:
-                await self.review.run(queries, sender)
-            if is_busy:
-                self._servers.revalidation.unpin()
-            if not (is_busy and local.log and self._may_send()):
-                await self._finish(core)
-            self._servers.decide()
-            if local.log and not is_busy:
-                await self._servers.connection.wait_for_work(RETRY_MIN_S)
+        async with sender.running():
+            while self._may_send():
+                self._report_closes()
+                await self._record_sender(core.meta.session)
+                await channel.recover()
+                ledger.settle(await in_doubt.settle(core.meta, local, self._servers.numbers))
+                await self._servers.update_locks()
+                await self.pauses.retry_due(queries)
+                is_busy = False
+                if core.meta.cluster_version >= TRANSACTIONS_VERSION or not local.log:
+                    async with self._servers.revalidation.listing:
+                        is_busy = await sender.send(self._is_due)
+                    self._sent, self.failure = ledger.done, ""
+                elif self.failure != NO_TRANSACTIONS:
+                    self.failure = NO_TRANSACTIONS
+                    log.warning("%s", NO_TRANSACTIONS)
+                await self._uploader.partial.discard_obsolete(core.meta)
+                if not local.log:
+                    await self.review.run(queries, sender)
+                if is_busy:
+                    self._servers.revalidation.unpin()
+                if not (is_busy and local.log and self._may_send()):
+                    await self._finish(core)
+                self._servers.decide()
+                if local.log and not is_busy:
+                    await self._servers.connection.wait_for_work(RETRY_MIN_S)
 
     async def _finish(self, core: Core) -> None:
         """Complete a run of transactions, and prepare to connect if nothing is left."""

@@ -42,6 +42,7 @@ from ..disconnected.records import PARTIAL_UPLOAD, Base, PartialUpload
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import decoded
 from .queries import UNREACHABLE
+from .rounds import LARGE_BYTES, Rounds
 
 GROWTH_MAX = 16
 
@@ -112,6 +113,13 @@ class Progress:
         wanted = IntervalSet([*view.data, *self.stale.within(0, view.size)])
         return [gap for start, end in wanted for gap in self.done.gaps(start, end)]
 
+    def unsent_bytes(self) -> int:
+        """How much data of the container the staging file lacks."""
+        current = IntervalSet(self.done)
+        for start, end in self._changed:
+            current.remove(start, end)
+        return sum(end - start - current.count(start, end) for start, end in self.container.data)
+
     def close(self) -> None:
         """Stop following the container."""
         self.container.unwatch(self._note_change)
@@ -120,7 +128,8 @@ class Progress:
 class PartialUploads:
     """The partial uploads of one mount, by local inode number."""
 
-    def __init__(self, local: Local) -> None:
+    def __init__(self, local: Local, rounds: Rounds) -> None:
+        self._rounds = rounds
         self._journal = local.journal
         self._log = local.log
         self._live: dict[int, Progress] = {}
@@ -128,6 +137,10 @@ class PartialUploads:
             keys.last_number(key): decoded(PartialUpload, packed)
             for key, packed in self._journal.scan(PARTIAL_UPLOAD)
         }
+
+    def of(self, inode: int) -> Progress | None:
+        """The progress that this process has made with a file."""
+        return self._live.get(inode)
 
     def resume(self, view: Frozen) -> Progress | None:
         """The progress of an earlier upload of the same container, if it is usable."""
@@ -201,8 +214,9 @@ class PartialUploads:
 
     async def discard_obsolete(self, meta: MetaServers) -> None:
         """Discard the staging files of all files whose data has left the log."""
-        for inode in [inode for inode in self._records if not self._log.stores(inode)]:
-            await self.discard(meta, inode)
+        for inode in sorted(self._records.keys() - self._rounds.needed()):
+            if not self._log.stores(inode):
+                await self.discard(meta, inode)
 
 
 _NO_CONTENT = 0, 0, 0
@@ -267,9 +281,12 @@ class LoggedBases:
 
 STEP_MS = 3_000
 STEP_FIRST_BYTES = 256 * KIB
+STEP_MIN_BYTES = 32 * KIB
 STEP_MAX_BYTES = 256 * MIB
 RESUMABLE_AFTER_MS = 500
 """A shorter upload is cheaper to repeat than to make resumable."""
+COPIED_PER_SENT = 256
+"""About how many bytes a chunkserver copies while a slow link sends one."""
 RENEWAL_MS = 30_000
 """The interval of ``KeepUpload``, which a new leader needs again."""
 
@@ -280,7 +297,8 @@ class Uploader:
     def __init__(
         self, local: Local, servers: DisconnectableServers, containers: Containers
     ) -> None:
-        self.partial = PartialUploads(local)
+        self.rounds = Rounds(local.log)
+        self.partial = PartialUploads(local, self.rounds)
         self.servers = servers
         self.containers = containers
         self.local = local
@@ -293,6 +311,21 @@ class Uploader:
         logged = map(self.local.log.change, self.local.log.trails.of(container.inode).stores)
         is_open_append = container.is_append or not container.changed
         return is_open_append and all(one.is_append for one in logged)
+
+    def prefix_bytes(self, container: Container) -> int:
+        """The size of the base, if the unsent writes have only extended it; otherwise 0."""
+        base = self.local.log.base(container.inode)
+        if base is None or base.attributes.size > container.size or not self.is_append(container):
+            return 0
+        return base.attributes.size
+
+    def unsent_bytes(self, container: Container, prefix_bytes: int) -> int:
+        """The cost of an upload, without the savings of a delta transfer."""
+        progress = self.partial.of(container.inode)
+        if progress is not None and progress.container is container:
+            return progress.unsent_bytes()
+        copied_bytes = container.data.count(0, prefix_bytes)
+        return container.data.bytes - copied_bytes + copied_bytes // COPIED_PER_SENT
 
     @asynccontextmanager
     async def frozen(self, container: Container) -> AsyncIterator[Frozen]:
@@ -424,9 +457,7 @@ class ResumingTransfers(Transfers):
                 "inode %d: resuming the upload after %d bytes", view.inode, progress.done.bytes
             )
         else:
-            await self._partial.discard(self._meta, view.inode)
-            begun = await self.begin_append(view, prefix, has_basis=True) if prefix else None
-            source, remaining = begun or await self.begin(view, beside)
+            source, remaining = await self._begin(view, beside, prefix)
             progress = Progress(view.original, source.inode, IntervalSet(view.data))
             for start, end in remaining:
                 progress.done.remove(start, end)
@@ -437,6 +468,25 @@ class ResumingTransfers(Transfers):
             await self.drop(source)
             raise
         return source
+
+    async def _begin(
+        self, view: Frozen, beside: int, prefix: Attributes | None
+    ) -> tuple[File, list[Range]]:
+        """Replace the staging file. That of the previous round is the basis of the new one."""
+        previous = self._uploader.rounds.previous(view.inode)
+        old = previous.inode if previous else 0
+        is_replaced = old not in self._staging and not self._uploader.tree.names_of(old)
+        progress = self._partial.of(old) if old == view.inode or is_replaced else None
+        basis = None if progress is None else await self._adopt(progress)
+        try:  # the servers retain the basis while it is open
+            await self._partial.discard(self._meta, view.inode)
+            if basis is not None:
+                await self._partial.discard(self._meta, old)
+            begun = await self.begin_append(view, prefix, has_basis=True) if prefix else None
+            return begun or await self.begin(view, beside, 0 if basis is None else basis.inode)
+        finally:
+            if basis is not None:
+                await self.drop(basis)
 
     async def _adopt(self, progress: Progress) -> File | None:
         """Open the staging file of an earlier attempt; None if the servers no longer have its
@@ -461,10 +511,14 @@ class ResumingTransfers(Transfers):
         renewal_ns = began_ns
         remaining.reverse()
         while True:
-            if step := _take(remaining, self._step_size.bytes):
-                await self._write_step(view, source, progress, step)
+            # A new upload queues behind the steps in flight, so these share one step size.
+            writers = sum(one is None for one in self._staging.values())
+            if step := _take(remaining, max(STEP_MIN_BYTES, self._step_size.bytes // writers)):
+                with self._step_size.step(writers * sum(end - start for start, end in step)):
+                    await self._write_step(view, source, progress, step)
             now_ns, is_kept = self._clock.monotonic_ns(), self._partial.has(view.inode)
-            if is_kept or (not is_short and now_ns - began_ns >= RESUMABLE_AFTER_MS * NS_PER_MS):
+            is_long = not is_short and now_ns - began_ns >= RESUMABLE_AFTER_MS * NS_PER_MS
+            if is_kept or is_long or view.inode in self._uploader.rounds.running:
                 self._partial.note(view, progress)
                 if not is_kept or now_ns - renewal_ns >= RENEWAL_MS * NS_PER_MS:
                     renewal_ns = now_ns
@@ -480,9 +534,8 @@ class ResumingTransfers(Transfers):
         new = [gap for start, end in step for gap in progress.doubtful.gaps(start, end)]
         for start, end in new:
             progress.doubtful.add(start, end)
-        with self._step_size.step(sum(end - start for start, end in step)):
-            await self.write(view, source, step, overwrites=progress.stale)
-            await self._writer.flush(source, sync=True)
+        await self.write(view, source, step, overwrites=progress.stale)
+        await self._writer.flush(source, sync=True)
         for start, end in new:
             progress.doubtful.remove(start, end)
         for start, end in step:
@@ -492,11 +545,16 @@ class ResumingTransfers(Transfers):
 
     def _check_wanted(self, inode: int, dentry: tuple[int, bytes] | None) -> None:
         """STALE_HANDLE if the file was removed. If another file has taken its name, the upload
-        continues: otherwise a file that is saved often would never arrive."""
-        if self._uploader.containers.newest(inode) is not None:
-            return
-        if dentry is None or not self._uploader.tree.find(*dentry):
+        continues: otherwise a file that is saved often would never arrive. In the background, it
+        continues only while the newest version is large too."""
+        newest = self._uploader.containers.newest
+        successor = (dentry and self._uploader.tree.find(*dentry)) or 0
+        held = newest(inode) or newest(successor)
+        if held is None and not successor:
             raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed locally")
+        is_small = held is None or (not held.openings and held.data.bytes <= LARGE_BYTES)
+        if is_small and inode in self._uploader.rounds.running:
+            raise TideError(Code.STALE_HANDLE, f"inode {inode} was just replaced locally")
 
 
 def _take(remaining: list[Range], count: int) -> list[Range]:

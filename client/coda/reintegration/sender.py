@@ -6,12 +6,14 @@
 | a guard, or a name or version that a step expects | the remote state is read again |
 | for lack of space or quota | the volume is paused |
 | for any other reason | the planner lists the change as refused |
+
+A slow upload continues in the background, and its units are planned again (`background.py`).
 """
 
 import logging
 from collections import Counter
-from collections.abc import Callable
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -33,9 +35,10 @@ from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.records import LoggedChange, inodes_of
 from ..disconnected.tree import DEPTH_MAX
-from ..planner.draft import Ask, Facts, Progress
+from ..planner.draft import Ask, Facts, Progress, Step
 from ..planner.plan import Plan, Setting, plan, plan_open_set
 from ..planner.units import LocalState, Unit, units_of
+from .background import Background, DeferredError
 from .channel import Channel
 from .git_refs import GitReferences
 from .owners import limited_owner
@@ -96,9 +99,22 @@ class Sender:
         self._inline = StepSize(core.clock, INLINE_FIRST_BYTES, REINTEGRATED_BYTES_MAX, INLINE_MS)
         self._units_max, self._changes_max = UNITS_MAX, CHANGES_MAX
         self._attempts: Counter[int] = Counter()
+        self._background: Background | None = None
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Let slow uploads continue between the calls of ``send``, until the exit."""
+        try:
+            async with self._uploads.running() as self._background:
+                yield
+        finally:
+            if self._background:
+                self._pauses.hold_for_uploads(None)
+            self._background = None
 
     async def send(self, is_due: Callable[[LoggedChange], bool]) -> bool:
         """Attempt one transaction. Return False if no change can be sent now."""
+        await self._end_jobs()
         self._local.log.skip_superseded()
         window = await self._pauses.sendable(2 * CHANGES_MAX)
         state = LocalState(self._local)
@@ -125,6 +141,21 @@ class Sender:
             else:
                 await self._attempt(made)
         return True
+
+    async def _end_jobs(self) -> None:
+        """Release the changes whose uploads have ended in the background."""
+        while self._background and (job := self._background.take_ended()):
+            self._update_holds()
+            if job.error is None:
+                self._pauses.resume()  # the changes that were held may free space
+            elif isinstance(job.error, RefusedError):
+                log.info("an upload has failed: %s", job.error)
+                await self._blame(job.plan, job.error.step, job.error, job.began_s)
+            else:
+                raise job.error
+
+    def _update_holds(self) -> None:
+        self._pauses.hold_for_uploads(self._background.delays if self._background else None)
 
     async def _stop_appends(self, inode: int, held: AsyncExitStack) -> None:
         """Try to take the append lock for a merge, which would lose every race with a busy
@@ -172,6 +203,7 @@ class Sender:
                 (units and is_full)
                 or not is_due(unit[0].change)
                 or any(item.change.is_in_doubt for item in unit)
+                or self._pauses.holds(state, unit)
             ):
                 break
             units.append(unit)
@@ -197,6 +229,9 @@ class Sender:
             async with self._uploads.prepared(plan, seen) as prepared:
                 with self._inline.step(sum(len(data) for _, data in prepared.values())):
                     await self._channel.send(plan, prepared)
+        except DeferredError:
+            self._update_holds()
+            return False
         except TideError as error:
             if not isinstance(error, RefusedError) and error.code not in OUTDATED:
                 raise
@@ -232,8 +267,11 @@ class Sender:
             (plan.outcomes[-1].unit + 1) // 2,
         )
         self._units_max = max(1, unit)
-        if unit or not plan.steps:
-            return
+        if plan.steps and not unit:
+            await self._blame(plan, step, error, began_s)
+
+    async def _blame(self, plan: Plan, step: Step | None, error: TideError, began_s: float) -> None:
+        """React to the refusal of a step; None: of the first unit."""
         change, setting = (step or plan.steps[0]).change, self._setting
         if error.code in OUTDATED:
             self._attempts[change] += 1

@@ -4,24 +4,32 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
 
+import trio
 from msgspec.structs import replace
 
 from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
 from ....fs.limits import INLINE_MAX_BYTES, REINTEGRATED_BYTES_MAX
 from ....fs.messages.meta import Publish
+from ...file_io.file import File
 from ...vfs.core import Core
 from ...wholefile.container import Container, aligned, exactly, pieces
 from ...wholefile.delta.matching import find_version, starts_alike
 from ...wholefile.frozen import Frozen
+from ...wholefile.store import Containers
 from ...wholefile.workers import each
 from ..planner.draft import Step
 from ..planner.plan import Plan
+from .background import Background, DeferredError, Job
 from .queries import UNREACHABLE
 from .resuming import ResumingTransfers, Uploader
+from .rounds import Round
 
 UPLOADS_AT_ONCE = 8
+BACKGROUND_AFTER_MS = 3_000
 
 Prepared = dict[int, tuple[Publish, bytes]]
 """By remote inode: its complete Publish, with the payload."""
@@ -35,6 +43,60 @@ class RefusedError(TideError):
         self.step = step
 
 
+@dataclass
+class _PlanData:
+    """The data of one plan. ``prefixes``: by local inode, the remote version that it extends."""
+
+    transfers: ResumingTransfers
+    containers: Containers
+    plan: Plan
+    remote: dict[int, Attributes]
+    prefixes: dict[int, Attributes | None]
+    prepared: Prepared = field(default_factory=dict)
+    uploaded: list[int] = field(default_factory=list)
+    _staged: list[File] = field(default_factory=list)
+    _inline_bytes: int = 0
+
+    async def add(self, pair: tuple[Step, Frozen]) -> None:
+        """Prepare one step; RefusedError."""
+        try:
+            await self._add(*pair)
+        except TideError as error:
+            if error.code in UNREACHABLE:
+                raise
+            raise RefusedError(pair[0], error.code, error.detail) from error
+
+    async def _add(self, step: Step, view: Frozen) -> None:
+        request, start, original = step.request, step.appended_from, view.original
+        assert isinstance(request, Publish)
+        if not (view.changed or original.verified or await self.containers.verify(original)):
+            raise TideError(Code.CORRUPT, "the cached data")
+        length = view.data.end if start is None else request.size
+        if length <= min(INLINE_MAX_BYTES, REINTEGRATED_BYTES_MAX - self._inline_bytes):
+            self._inline_bytes += length
+            if start is None:
+                data = bytes(await exactly(view, 0, length))
+            else:
+                theirs = self.remote[request.inode]
+                data = await self.transfers.read(theirs, 0, theirs.size)
+                data += await exactly(view, start, view.size)
+            self.prepared[request.inode] = request, data
+            return
+        if start is None:
+            beside = self.plan.existing_near(request.inode)
+            staged = await self.transfers.upload(view, beside, self.prefixes[step.source])
+            self.uploaded.append(view.inode)
+        else:
+            staged = await self.transfers.merge(view, start, self.remote[request.inode])
+        self._staged.append(staged)
+        self.prepared[request.inode] = replace(request, source=staged.inode), b""
+
+    async def close(self) -> None:
+        """Close the staging files."""
+        for staged in self._staged:
+            await self.transfers.drop(staged)
+
+
 class Uploads:
     """Sends containers through a separate client, ``core``."""
 
@@ -43,74 +105,76 @@ class Uploads:
         self._uploader = uploader
         self.containers = uploader.containers
         self._transfers = ResumingTransfers(core, uploader)
+        self._background: Background | None = None
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[Background]:
+        """Allow uploads in the background. They are interrupted at the exit."""
+        try:
+            async with trio.open_nursery() as nursery:
+                self._background = Background(self._uploader, nursery)
+                yield self._background
+                nursery.cancel_scope.cancel()
+        finally:
+            self._background = None
+            self._uploader.rounds.running.clear()
 
     @asynccontextmanager
     async def prepared(self, plan: Plan, remote: dict[int, Attributes]) -> AsyncIterator[Prepared]:
         """Upload the data of a plan to staging files, or read it if it is small. The caller must
-        not have yielded since it planned. ``remote``: the existing inodes that the plan changes."""
+        not have yielded since it planned. ``remote``: the existing inodes that the plan changes.
+        DeferredError: the large uploads continue in the background."""
         steps = [step for step in plan.steps if step.source]
         originals = [one for step in steps if (one := self.containers.newest(step.source))]
         prefixes = {step.source: self._prefix(step, remote) for step in steps}
-        prepared: Prepared = {}
-        uploaded: list[int] = []
-        inline_bytes = 0
-
-        async def prepare(step: Step, view: Frozen) -> None:
-            nonlocal inline_bytes
-            request = step.request
-            assert isinstance(request, Publish)
-            if not (
-                view.changed
-                or view.original.verified
-                or await self.containers.verify(view.original)
-            ):
-                raise TideError(Code.CORRUPT, "the cached data")
-            start = step.appended_from
-            length = view.data.end if start is None else request.size
-            if length <= min(INLINE_MAX_BYTES, REINTEGRATED_BYTES_MAX - inline_bytes):
-                inline_bytes += length
-                if start is None:
-                    data = bytes(await exactly(view, 0, length))
-                else:
-                    theirs = remote[request.inode]
-                    data = await self._transfers.read(theirs, 0, theirs.size)
-                    data += await exactly(view, start, view.size)
-                prepared[request.inode] = request, data
-                return
-            if start is None:
-                beside = plan.existing_near(request.inode)
-                staged = await self._transfers.upload(view, beside, prefixes[step.source])
-                uploaded.append(view.inode)
-            else:
-                staged = await self._transfers.merge(view, start, remote[request.inode])
-            stack.push_async_callback(self._transfers.drop, staged)
-            prepared[request.inode] = replace(request, source=staged.inode), b""
-
-        async def blaming(pair: tuple[Step, Frozen]) -> None:
-            try:
-                await prepare(*pair)
-            except TideError as error:
-                if error.code in UNREACHABLE:
-                    raise
-                raise RefusedError(pair[0], error.code, error.detail) from error
-
-        async with self._uploader.frozen_together(originals) as views, AsyncExitStack() as stack:
+        entries = {step.source: self._uploader.tree.entry(step.source) for step in steps}
+        rounds = self._rounds(plan, prefixes)
+        async with AsyncExitStack() as resources:
+            views = await resources.enter_async_context(self._uploader.frozen_together(originals))
+            data = _PlanData(self._transfers, self.containers, plan, remote, prefixes)
+            resources.push_async_callback(data.close)
             pairs = sorted(
                 zip(steps, views, strict=True), key=lambda one: one[1].size > INLINE_MAX_BYTES
             )
-            await each(blaming, pairs, UPLOADS_AT_ONCE)
-            yield prepared
-            for inode in uploaded:
+            large = [pair for pair in pairs if pair[0].source in rounds]
+            others = [pair for pair in pairs if pair[0].source not in rounds]
+            if large and self._background is not None:
+                job = Job(plan, list(rounds.values()), {step.change for step, _ in large})
+                upload = partial(each, data.add, large, UPLOADS_AT_ONCE)
+                try:
+                    await self._background.run(job, upload, resources, BACKGROUND_AFTER_MS)
+                except DeferredError:
+                    for _, view in others:
+                        view.detach()
+                    raise
+            await each(data.add, others, UPLOADS_AT_ONCE)
+            yield data.prepared
+            for inode in data.uploaded:
                 self._uploader.partial.forget(inode)
+            for inode, entry in entries.items():
+                self._uploader.rounds.forget(inode, entry)
+
+    def _rounds(self, plan: Plan, prefixes: dict[int, Attributes | None]) -> dict[int, Round]:
+        """The uploads that may continue in the background. They must be resumable, and belong to
+        logged changes."""
+        uploader, background, steps = self._uploader, self._background, plan.steps
+        if background is None or not all(step.change for step in steps):
+            return {}
+        background.join(plan)
+        found = {}
+        for step in () if background.is_full else steps:
+            if step.appended_from is None and (held := self.containers.newest(step.source)):
+                prefix = prefixes[step.source]
+                size_bytes = uploader.unsent_bytes(held, prefix.size if prefix else 0)
+                if one := uploader.rounds.next(step.source, size_bytes):
+                    found[step.source] = one
+        return found
 
     def _prefix(self, step: Step, remote: dict[int, Attributes]) -> Attributes | None:
         """The remote version that a Publish replaces, if the local writes have only extended it."""
         assert isinstance(step.request, Publish)
         now, held = remote.get(step.request.inode), self.containers.newest(step.source)
-        base = self._uploader.local.log.base(step.source)
-        if now is None or held is None or base is None or not self._uploader.is_append(held):
-            return None
-        return now if now.size == base.attributes.size <= held.size else None
+        return now if now and held and now.size == self._uploader.prefix_bytes(held) else None
 
     async def starts_alike(self, remote: Attributes, inode: int, length: int) -> bool:
         """Whether a remote and a local file have the same first ``length`` bytes."""

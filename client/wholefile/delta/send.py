@@ -68,15 +68,15 @@ class DeltaSender:
         self._cloner = Cloner(core.backend, core.writer)
         self._bases = bases
 
-    async def fill(self, container: Container, staging: File) -> list[Range]:
+    async def fill(self, container: Container, staging: File, basis: int = 0) -> list[Range]:
         """Fill an empty file with parts of the container, on stable storage. Returns the ranges
         that remain to be uploaded: after a failure, all that were not filled. The container must
-        not change meanwhile."""
+        not change meanwhile. ``basis``: a remote inode to try first."""
         remaining = IntervalSet(container.data)
         if not (fingerprints.IS_AVAILABLE and is_large(remaining.bytes)):
             return list(remaining)
         try:
-            plan = await self._plan(container)
+            plan = await self._plan(container, basis)
             if plan is not None:
                 fill = partial(self._assemble, plan, container)
                 await self._apply(plan, container, staging, remaining, fill)
@@ -115,8 +115,8 @@ class DeltaSender:
         await self._apply(plan, container, staging, remaining, fill)
         return list(remaining)
 
-    async def _plan(self, container: Container) -> _Plan | None:
-        candidates = await self._bases.on_servers(container)
+    async def _plan(self, container: Container, first: int) -> _Plan | None:
+        candidates = [first] * bool(first) + await self._bases.on_servers(container)
         if not candidates:
             return None
         seed = self._backend.clock.wall_ns() % SEED_END
