@@ -116,6 +116,8 @@ class SwitchingPublisher:
         except TideError as error:
             is_conflict = is_checked and error.code is Code.LAYOUT_CHANGED
             if await self._log(file, container, always=is_conflict or error.code in _NO_SERVERS):
+                if error.code in (Code.TIMED_OUT, Code.UNAVAILABLE):
+                    self._servers.connection.expect_no_progress()
                 return
             if error.code is not Code.STALE_HANDLE:
                 self._uploader.failed(container, error)

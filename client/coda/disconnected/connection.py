@@ -129,6 +129,11 @@ class Connection:
         """Delay no writer for the changes that are in the log now."""
         self._old_until = self._log.end
 
+    def expect_no_progress(self) -> None:
+        """Count the sender as stalled until it has sent a change: an upload has just timed out."""
+        self._sent = self._log.done_count
+        self._progress_ns = self._clock.monotonic_ns() - 2 * self._allowance_ns(STALLED_MS)
+
     def _left(self, first: int) -> Left:
         if not self._log and self._owner.is_ready():
             return Left.NOTHING
