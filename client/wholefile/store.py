@@ -18,6 +18,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import KIB, MIB
 from ...fs.ports.disk import Disk, File
 from ..cache_format import LOCAL_VERSIONS
+from ..servers.workers import each
 from ..takeover_record import StoreRecord
 from .ancestors import Ancestor, Ancestors
 from .container import Container, checksum_of, checksum_read, inherited_container
@@ -34,7 +35,6 @@ from .container_files import (
 from .delta.by_size import BySize
 from .idle import NO_HOARD, Hoarded, Idle
 from .tails import Tails
-from .workers import each
 
 log = logging.getLogger(__name__)
 

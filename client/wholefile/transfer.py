@@ -39,6 +39,7 @@ from ..file_io.backend import chunk_runs
 from ..file_io.file import File
 from ..servers.future import Future
 from ..servers.inflight import UnansweredError
+from ..servers.workers import each
 from ..vfs.core import Core
 from .container import (
     CHECKSUM_END,
@@ -53,7 +54,6 @@ from .delta.bases import Bases
 from .delta.matching import RemoteFile, find_version
 from .delta.receive import DeltaReceiver, without_holes
 from .delta.send import DeltaSender
-from .workers import each
 
 log = logging.getLogger(__name__)
 

@@ -25,7 +25,7 @@ from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state import keys
 from ....metaserver.state.tables.dentries import Dentry
 from ...servers.interface import MetaServers
-from ...wholefile.workers import each
+from ...servers.workers import each
 from .connectivity import Connectivity
 from .inode_numbers import InodeNumbers
 from .offline_log import OfflineLog

@@ -18,7 +18,7 @@ from ....fs.messages.meta import (
 )
 from ....fs.messages.names import GetNames
 from ...servers.interface import MetaServers
-from ...wholefile.workers import each
+from ...servers.workers import each
 from ..disconnected.tree import DEPTH_MAX
 
 GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})

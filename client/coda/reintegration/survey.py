@@ -8,7 +8,7 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.meta import ReadLink
-from ...wholefile.workers import each
+from ...servers.workers import each
 from ..disconnected.inode_numbers import InodeNumbers
 from ..planner.draft import Ask, Facts, Question
 from ..planner.plan import Plan

@@ -15,12 +15,12 @@ from ....fs.errors import Code, TideError
 from ....fs.limits import INLINE_MAX_BYTES, REINTEGRATED_BYTES_MAX
 from ....fs.messages.meta import Publish
 from ...file_io.file import File
+from ...servers.workers import each
 from ...vfs.core import Core
 from ...wholefile.container import Container, aligned, exactly, pieces
 from ...wholefile.delta.matching import find_version, starts_alike
 from ...wholefile.frozen import Frozen
 from ...wholefile.store import Containers
-from ...wholefile.workers import each
 from ..planner.draft import Step
 from ..planner.plan import Plan
 from .background import Background, DeferredError, Job

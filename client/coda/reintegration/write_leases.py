@@ -28,7 +28,7 @@ from ....fs.messages.meta import Change, Node
 from ...servers.future import then
 from ...servers.interface import MetaServers
 from ...servers.retry import request_until
-from ...wholefile.workers import each
+from ...servers.workers import each
 from .queries import AT_ONCE
 
 R = TypeVar("R", bound=Message)

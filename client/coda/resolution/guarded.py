@@ -23,11 +23,11 @@ from ....fs.messages.meta import (
 from ....fs.messages.mount import Located, NameChange
 from ....fs.ports.disk import Disk
 from ...servers.future import settled
+from ...servers.workers import each
 from ...vfs.vfs import Vfs
 from ...wholefile.container import Container, pieces
 from ...wholefile.store import Containers
 from ...wholefile.whole_files import WholeFiles
-from ...wholefile.workers import each
 from ..disconnected.conflicts import Action, Redo
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import Tree

@@ -36,8 +36,8 @@ from ....fs.messages.locations import ChunkLocation
 from ....fs.messages.meta import GetExtents
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.backend import Backend, fetch_layout
+from ...servers.workers import together
 from ..container import Container, exactly, is_zeros, pieces
-from ..workers import together
 
 
 class RemoteFile:
