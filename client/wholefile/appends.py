@@ -9,6 +9,7 @@ import trio
 from ...fs.errors import TideError
 from ...fs.limits import (
     APPEND_LOCK_HOLD_MS,
+    WRITE_BACK_MS,
 )
 from ..file_io.file import File
 from ..vfs.core import Core
@@ -50,10 +51,13 @@ class Appends:
         while True:
             await self.appended.wait()
             self.appended = trio.Event()
-            await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
+            delay_ms = APPEND_LOCK_HOLD_MS if self._publisher.sends_tails else WRITE_BACK_MS
+            await trio.sleep(delay_ms / 1000)
             for container in self._tails.all():
                 file = self._files.peek(container.inode)
                 if self._tails.of(container) is None or file is None:
                     self._tails.forget(container)
-                elif self._publisher.sends_tails and not self._metadata.is_unlinked(file.inode):
+                elif not self._publisher.is_tail_due(container):
+                    self.appended.set()
+                elif not self._metadata.is_unlinked(file.inode):
                     await self.send(file)

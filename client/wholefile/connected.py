@@ -221,6 +221,9 @@ class ConnectedPublisher:
 
     # --- The servers know every open file and lock, and the last close wins.
 
+    def is_tail_due(self, container: Container) -> bool:
+        return True
+
     def truncates_copy(self, inode: int, size: int) -> bool:
         return False
 

@@ -61,6 +61,9 @@ class Publisher(Protocol):
     def sends_tails(self) -> bool:
         """Whether a tail that is published now joins the appends of other clients."""
 
+    def is_tail_due(self, container: Container) -> bool:
+        """Whether a tail should be published although its file stays open."""
+
     def truncates_copy(self, inode: int, size: int) -> bool:
         """Whether truncating a closed file changes its container instead of the remote file."""
 

@@ -163,7 +163,9 @@ class Cache:
 
     async def _send(self, on_pause):
         local, queries, pauses = self.local, Queries(self.servers), Pauses(self.local)
-        channel = Channel(queries, local, Ledger(queries, local, self, self, self.corrected))
+        channel = Channel(
+            queries, local, Ledger(queries, local, self, self, self.corrected), trio.Lock()
+        )
         core = SimpleNamespace(meta=self.servers, clock=self.clock, files={}, metadata=self)
         sender = Sender(
             core, local, Setting("host", self.numbers, self.newest), self, channel, self, pauses

@@ -151,6 +151,23 @@ def test_a_mount_connects_beside_a_logger_and_a_database(round_trip_s):
     run(scene)
 
 
+def test_writes_under_a_lock_that_is_lost_while_draining_are_preserved():
+    async def scene(site):
+        site.link.round_trip_s = 0.15
+        site.parts.order(Order.DISCONNECT)
+        ours, theirs = [await one.open(names("d/n")) for one in (site.laptop, site.office)]
+        for process, file in enumerate((ours, theirs)):
+            await file.lock(process, WHOLE, wait=False, flock=True)
+        await ours.write(0, b"early")
+        site.parts.order(Order.NONE)
+        await site.stage.seen("laptop>", "SetLock")
+        await ours.write(0, b"later")
+        await site.reaches(Phase.CONNECTED)
+        assert await get(site.office, "d/n") == b"later"
+
+    run(scene)
+
+
 def test_a_stalled_sender_delays_no_writer_for_long():
     async def scene(site):
         await site.fill()
@@ -158,6 +175,8 @@ def test_a_stalled_sender_delays_no_writer_for_long():
         await put(site.laptop, "d/n", LARGE)
         await trio.sleep(20)
         with trio.fail_after(5):
+            await save(site.office, "d/lock", b"new")
+            assert await get(site.laptop, "d/lock") == b"new"
             for _ in range(10):
                 await put(site.laptop, "d/log", b"x", os.O_APPEND)
         site.stage.cluster.chunkservers[0].start()
@@ -214,6 +233,20 @@ def test_a_remote_removal_does_not_take_unsent_data(stays_open):
         site.parts.order(Order.NONE)
         await site.reaches(Phase.CONNECTED)
         assert await get(site.office, "d/n") == b"mine"
+
+    run(scene)
+
+
+@pytest.mark.parametrize("order", [Order.WEAK, Order.NONE])
+def test_the_offline_lines_of_an_open_log_arrive(order):
+    async def scene(site):
+        site.parts.order(Order.DISCONNECT)
+        file = await site.laptop.open(names("d/log"), os.O_WRONLY | os.O_APPEND)
+        await file.write(0, b"x")
+        await trio.sleep(3)
+        site.parts.order(order)
+        await trio.sleep(AGEING_MS / 1000 + 10)
+        assert await get(site.office, "d/log") == b"0x"
 
     run(scene)
 

@@ -16,6 +16,7 @@ from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
 from ....fs.limits import (
     BUFFERED_FILE_MAX_BYTES,
+    MERGED_MAX_BYTES,
 )
 from ...file_io.file import File
 from ...servers.future import settled
@@ -30,11 +31,14 @@ from ...wholefile.copies import Copies
 from ...wholefile.publish import reporting
 from ...wholefile.session import Session, has_copy
 from ...wholefile.upload import Replaced, Upload, Uploader
+from ..disconnected.phases import Phase
 from ..disconnected.servers import DisconnectableServers
 from .attempts import RecordedAttempts
 from .base_versions import BaseVersions
 from .offline import OfflinePublisher
 
+LOGGED_TAIL_MAX_BYTES = MERGED_MAX_BYTES // 4
+"""The limit of a merge counts both versions, and the remote one may be longer."""
 _NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})
 """Errors that mean that no metaserver or no chunkserver is reachable."""
 
@@ -237,6 +241,13 @@ class SwitchingPublisher:
     def sends_tails(self) -> bool:
         return not self._servers.emulates
 
+    def is_tail_due(self, container: Container) -> bool:
+        """A tail is logged in the phases that last although the servers answer, if reintegration
+        can merge it with the appends of other clients."""
+        if self._servers.connectivity.phase in (Phase.WEAK, Phase.BACKGROUND):
+            return container.size <= LOGGED_TAIL_MAX_BYTES
+        return self.sends_tails
+
     def truncates_copy(self, inode: int, size: int) -> bool:
         """A connected mount keeps a small copy current, because it may go offline before the next
         fetch."""
@@ -252,7 +263,7 @@ class SwitchingPublisher:
         return self._core.metadata.is_unlinked(file.inode)
 
     def may_have_diverged(self, container: Container) -> bool:
-        return self._servers.emulates or self.bases.is_checked(container)
+        return self._servers.connectivity.phase.locks_are_local or self.bases.is_checked(container)
 
     # --- life cycle
 

@@ -149,6 +149,13 @@ class LockTransfer:
             return not held and not self._remote_locks
         return agreed[:3] == (self._remote.session, held, self._numbers.to_servers(held))
 
+    @property
+    def refused(self) -> set[int]:
+        """The files whose locks will be lost when the mount connects."""
+        agreed = self._agreed
+        answers = () if agreed is None else zip(agreed.held, agreed.answers, strict=True)
+        return {request.inode for request, answer in answers if answer is None}
+
     async def agree(self) -> None:
         """If the log is empty, make the servers' locks those that programs hold. The caller must
         decide on the next phase immediately afterwards."""

@@ -259,6 +259,7 @@ class DisconnectableServers:
         else:
             enter()
             if before.may_be_stale and not after.may_be_stale:
+                self.mount().interrupted()
                 self._invalidate_all()
         if after.state is before.state:
             return
@@ -340,6 +341,11 @@ class DisconnectableServers:
                 await self._lock_transfer.share_held()
         except TideError as error:
             log.info("the locks on the servers cannot be updated yet: %s", error)
+
+    @property
+    def refused_locks(self) -> set[int]:
+        """See ``LockTransfer.refused``."""
+        return self._lock_transfer.refused
 
     @property
     def awaited_until(self) -> int:

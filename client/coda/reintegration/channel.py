@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
+import trio
 from msgspec.structs import replace
 
 from ....fs.attributes import Attributes, Kind
@@ -275,7 +276,9 @@ def _as_based(base: Attributes, now: Attributes | None, *, is_exact: bool) -> At
 class Channel:
     """The transactions of one session."""
 
-    def __init__(self, queries: Queries, local: Local, ledger: Ledger) -> None:
+    def __init__(self, queries: Queries, local: Local, ledger: Ledger, listing: trio.Lock) -> None:
+        """``listing``: see ``Revalidation.listing``."""
+        self._listing = listing
         self._queries = queries
         self._log, self._journal = local.log, local.journal
         self._ledger = ledger
@@ -321,7 +324,8 @@ class Channel:
         """Apply and record a plan, or raise RefusedError. After any other error, ``recover``."""
         self._batches.take_inodes(len(plan.progress.created))
         effects = [one.effects for one in plan.outcomes]
-        await self._ledger.record(effects, await self._send(plan, effects, prepared))
+        async with self._listing:
+            await self._ledger.record(effects, await self._send(plan, effects, prepared))
 
     async def _send(self, plan: Plan, effects: list[Effects], prepared: Prepared) -> Reintegrated:
         steps = plan.steps

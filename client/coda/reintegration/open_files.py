@@ -38,6 +38,8 @@ class OpenFileReview:
         if self._state is not self._servers.changed:
             self._state, self._reviewed = self._servers.changed, set()
         pending: dict[int, FileSet | None] = {}
+        # The loss of a lock would drop what was written since the last review.
+        self._reviewed -= set(filter(self._containers.changed, self._refused_locks()))
         for inode in set(self._servers.open_inodes()) - self._reviewed:
             known, dentry = self._tree.inode(inode), self._tree.entry(inode)
             if known is None or not known.links or dentry is None:
@@ -48,6 +50,9 @@ class OpenFileReview:
             elif self._containers.changed(inode):
                 pending[inode] = None
         return pending
+
+    def _refused_locks(self) -> set[int]:
+        return set(filter(self._servers.is_locked, self._servers.refused_locks))
 
     async def run(self, queries: Queries, sender: Sender) -> None:
         """Review the pending files. This may add changes to the log."""
@@ -69,5 +74,5 @@ class OpenFileReview:
                 and not self._servers.is_locked(inode)
             )
             if is_gone or not is_safe:
-                await log_writes(inode, appends=is_gone)
+                await log_writes(inode, appends=is_gone or inode in self._refused_locks())
         reviewed.update(pending)

@@ -143,7 +143,7 @@ class Reintegration:
     async def _run_session(self, core: Core) -> None:
         local, queries = self._local, Queries(core.meta)
         ledger = Ledger(queries, local, self._servers, self._containers, self._metadata.forget)
-        channel = Channel(queries, local, ledger)
+        channel = Channel(queries, local, ledger, self._servers.revalidation.listing)
         git = GitReferences(core, self._servers, self._containers, local, ledger, self._host)
         setting = Setting(self._host, self._servers.numbers, self._containers.newest)
         sender = Sender(
@@ -169,8 +169,7 @@ class Reintegration:
                 await self.pauses.retry_due(queries)
                 is_busy = False
                 if core.meta.cluster_version >= TRANSACTIONS_VERSION or not local.log:
-                    async with self._servers.revalidation.listing:
-                        is_busy = await sender.send(self._is_due)
+                    is_busy = await sender.send(self._is_due)
                     self._sent, self.failure = ledger.done, ""
                 elif self.failure != NO_TRANSACTIONS:
                     self.failure = NO_TRANSACTIONS
