@@ -27,6 +27,7 @@ from tidefs.fs.messages import meta
 from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.leases import Confirm, Nodes
 from tidefs.fs.messages.modlog import Reintegrate
+from tidefs.fs.round_trip import RoundTrip
 from tidefs.metaserver.state.entries import Entry
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
@@ -56,6 +57,7 @@ class Servers:
     def __init__(self, pairs, session):
         self.state, self.session = State(MemoryKeyValue(pairs)), session
         self.tables, self.clock = self.state.tables, Clock(2 * 10**18)
+        self.round_trip = RoundTrip
         self.batches = self.steps = 0
         self.kill_at = None
         """The batch at which the mount is killed, and whether that batch arrives."""

@@ -22,7 +22,6 @@ from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.limits import KIB, MIB
 from ....fs.messages.meta import DiscardUpload, KeepUpload
-from ....fs.ports.clock import Clock
 from ....metaserver.state import keys
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.file import File
@@ -48,23 +47,38 @@ GROWTH_MAX = 16
 
 
 class StepSize:
-    """A step size that starts small and adapts to the duration of the steps."""
+    """A step size that starts small, and adapts so that its data occupies the link for
+    ``target_ms``. A step also takes ``round_trips``, whatever its size. With ``is_bulk``, the data
+    gets at least twice that time, so that a long round trip does not leave the link idle."""
 
-    def __init__(self, clock: Clock, first_bytes: int, max_bytes: int, target_ms: int) -> None:
+    def __init__(
+        self,
+        core: Core,
+        first_bytes: int,
+        max_bytes: int,
+        target_ms: int,
+        *,
+        round_trips: int,
+        is_bulk: bool = False,
+    ) -> None:
         self.bytes = min(first_bytes, max_bytes)
-        self._clock = clock
+        self._core = core
         self._min_bytes = self.bytes // 4
         self._max_bytes = max_bytes
         self._target_ns = target_ms * NS_PER_MS
+        self._round_trips = round_trips
+        self._is_bulk = is_bulk
 
     @contextmanager
     def step(self, length: int) -> Iterator[None]:
-        """Measure a step of ``length`` bytes. A step that fails is not counted."""
-        began_ns = self._clock.monotonic_ns()
+        """Measure a step of ``length`` bytes. A step that fails or is empty is not counted."""
+        idle_ns = self._round_trips * self._core.meta.round_trip().estimate_ms * NS_PER_MS
+        target_ns = idle_ns + max(self._target_ns, 2 * idle_ns * self._is_bulk)
+        began_ns = self._core.clock.monotonic_ns()
         yield
-        took_ns = max(1, self._clock.monotonic_ns() - began_ns)
-        fitting = min(length * self._target_ns // took_ns, length * GROWTH_MAX)
-        if took_ns <= self._target_ns:
+        took_ns = max(1, self._core.clock.monotonic_ns() - began_ns)
+        fitting = min(length * target_ns // took_ns, length * GROWTH_MAX)
+        if took_ns <= target_ns or not length:
             fitting = max(fitting, self.bytes)
         self.bytes = max(self._min_bytes, min(fitting, self._max_bytes))
 
@@ -379,7 +393,9 @@ class ResumingTransfers(Transfers):
         self._partial = uploader.partial
         self._meta = core.meta
         self._clock = core.clock
-        self._step_size = StepSize(core.clock, STEP_FIRST_BYTES, STEP_MAX_BYTES, STEP_MS)
+        self._step_size = StepSize(
+            core, STEP_FIRST_BYTES, STEP_MAX_BYTES, STEP_MS, round_trips=3, is_bulk=True
+        )
         self._staging: dict[int, File | None] = {}
         """By inode, its staging file; None: it is being written. Two changes must not share one,
         because the first Publish empties it."""

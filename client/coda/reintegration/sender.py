@@ -31,6 +31,7 @@ from ....fs.messages.meta import Publish, SetXattr
 from ....fs.messages.modlog import CREATING_CHANGES
 from ....fs.replicated_limits import GUARDS_MAX
 from ...vfs.core import Core
+from ...wholefile.container import Container
 from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.records import LoggedChange, inodes_of
@@ -45,8 +46,9 @@ from .owners import limited_owner
 from .pauses import Pauses
 from .queries import UNREACHABLE, Queries
 from .resuming import StepSize
+from .rounds import LARGE_BYTES
 from .survey import Survey
-from .upload import RefusedError, Uploads
+from .upload import BACKGROUND_AFTER_MS, UPLOAD_ROUND_TRIPS, RefusedError, Uploads
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +58,8 @@ ANCESTORS_MAX = 3 * DEPTH_MAX
 """Those that one transaction states. One change can delete names in two directories."""
 UPLOADED_MAX_BYTES = 16 * MIB
 """The limit for the data of large files in a transaction of several units."""
+AWAITED_FIRST_BYTES = 4 * LARGE_BYTES
+"""The first limit for the files that are neither inline nor uploaded in the background."""
 INLINE_FIRST_BYTES = 64 * KIB
 INLINE_MS = 1_000
 """How long the inline data of one transaction may occupy the link, delaying keep-alives."""
@@ -65,6 +69,8 @@ PAUSE_MS = 5
 """The pause after a lost race; each further pause is twice as long."""
 APPEND_LOCK_TIMEOUT_MS = 5_000
 """How long a merge delays the rest of the log for the append lock."""
+APPEND_LOCK_ROUND_TRIPS = 8
+"""Those of the sender, and of a holder on an equally slow link that must flush its appends."""
 NO_SPACE = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
 OUTDATED = frozenset(
     {
@@ -96,7 +102,16 @@ class Sender:
         self._setting = setting
         self._uploads = uploads
         self._survey = Survey(Queries(core.meta), uploads, local, setting.numbers)
-        self._inline = StepSize(core.clock, INLINE_FIRST_BYTES, REINTEGRATED_BYTES_MAX, INLINE_MS)
+        self._inline = StepSize(
+            core, INLINE_FIRST_BYTES, REINTEGRATED_BYTES_MAX, INLINE_MS, round_trips=2
+        )
+        self._awaited = StepSize(
+            core,
+            AWAITED_FIRST_BYTES,
+            UPLOADED_MAX_BYTES,
+            BACKGROUND_AFTER_MS,
+            round_trips=UPLOAD_ROUND_TRIPS + 2,
+        )
         self._units_max, self._changes_max = UNITS_MAX, CHANGES_MAX
         self._attempts: Counter[int] = Counter()
         self._background: Background | None = None
@@ -125,13 +140,15 @@ class Sender:
             if git := self._git.at_risk(item.change):
                 await self._git.protect(git, item.change.time_ns)
                 return True
-        before = Progress(await self._channel.first_inode())
 
         def planner(facts: Facts) -> Plan:  # programs can change the log between the calls
             state = LocalState(self._local)
             return plan(self._setting, state, facts, self._units(state, window, is_due), before)
 
         inodes = {one for item in items for one in inodes_of(item.change, item.request)}
+        # The planner compares the directory of a written file, and would ask for it separately.
+        inodes.update(entry[0] for item in items for entry in state.entries_affected(item))
+        before = Progress(await self._channel.first_inode())
         async with AsyncExitStack() as held:
             if items[0].change.is_append and self._attempts[items[0].number]:
                 await self._stop_appends(items[0].subject, held)
@@ -161,8 +178,8 @@ class Sender:
         """Try to take the append lock for a merge, which would lose every race with a busy
         appender. The guards make the transaction safe without the lock too."""
         core, remote = self._core, self._setting.numbers.to_remote(inode)
-        timeout_s = core.meta.round_trip().timeout_s(APPEND_LOCK_TIMEOUT_MS, 3)
-        with trio.move_on_after(timeout_s), suppress(TideError):
+        wait_ms = core.meta.round_trip().timeout_ms(APPEND_LOCK_TIMEOUT_MS, APPEND_LOCK_ROUND_TRIPS)
+        with trio.move_on_after(wait_ms / 1000), suppress(TideError):
             file = core.files.get((await core.metadata.fetch(remote)).attributes)
             await held.enter_async_context(core.locks.appender.stopped(file))
 
@@ -184,7 +201,7 @@ class Sender:
     ) -> list[Unit]:
         """The first units that fit into one transaction."""
         units: list[Unit] = []
-        count = inline_bytes = uploaded_bytes = 0
+        count = inline_bytes = uploaded_bytes = awaited_bytes = 0
         for unit in units_of(
             state, list(filter(state.log.has, window)), self._changes_max, self._pauses.held
         ):
@@ -194,10 +211,12 @@ class Sender:
                 is_inline = held.data.end <= INLINE_MAX_BYTES
                 inline_bytes += held.data.end * is_inline
                 uploaded_bytes += held.data.bytes * (not is_inline)
+                awaited_bytes += _awaited_bytes(held)
             is_full = (
                 count > self._changes_max
                 or inline_bytes > self._inline.bytes
                 or uploaded_bytes > UPLOADED_MAX_BYTES
+                or awaited_bytes > self._awaited.bytes
             )
             if (
                 (units and is_full)
@@ -217,7 +236,8 @@ class Sender:
         if _is_too_large(plan):
             self._shrink(plan)
             return False
-        for held in filter(None, (self._containers.newest(step.source) for step in plan.steps)):
+        sources = [one for step in plan.steps if (one := self._containers.newest(step.source))]
+        for held in sources:
             if held.write_lock.locked():
                 async with held.write_lock:
                     return False
@@ -226,9 +246,10 @@ class Sender:
             one.inode: self._survey.facts.answers[Ask.ATTRIBUTES, one.inode] for one in plan.guards
         }
         try:
-            async with self._uploads.prepared(plan, seen) as prepared:
-                with self._inline.step(sum(len(data) for _, data in prepared.values())):
-                    await self._channel.send(plan, prepared)
+            with self._awaited.step(sum(map(_awaited_bytes, sources))):
+                async with self._uploads.prepared(plan, seen) as prepared:
+                    with self._inline.step(sum(len(data) for _, data in prepared.values())):
+                        await self._channel.send(plan, prepared)
         except DeferredError:
             self._update_holds()
             return False
@@ -300,6 +321,10 @@ class Sender:
                 setting.refusals[change] = error
         else:
             setting.refusals[change] = error
+
+
+def _awaited_bytes(held: Container) -> int:
+    return held.data.bytes if INLINE_MAX_BYTES < held.data.bytes <= LARGE_BYTES else 0
 
 
 def _near(plan: Plan, change: int) -> int:

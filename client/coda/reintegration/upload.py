@@ -30,6 +30,8 @@ from .rounds import Round
 
 UPLOADS_AT_ONCE = 8
 BACKGROUND_AFTER_MS = 3_000
+UPLOAD_ROUND_TRIPS = 5
+"""The creation of a staging file, the grant, the write, the sync, and the Commit."""
 
 Prepared = dict[int, tuple[Publish, bytes]]
 """By remote inode: its complete Publish, with the payload."""
@@ -141,8 +143,10 @@ class Uploads:
             if large and self._background is not None:
                 job = Job(plan, list(rounds.values()), {step.change for step, _ in large})
                 upload = partial(each, data.add, large, UPLOADS_AT_ONCE)
+                round_trip = self._core.meta.round_trip()
+                wait_ms = round_trip.timeout_ms(BACKGROUND_AFTER_MS, UPLOAD_ROUND_TRIPS)
                 try:
-                    await self._background.run(job, upload, resources, BACKGROUND_AFTER_MS)
+                    await self._background.run(job, upload, resources, wait_ms)
                 except DeferredError:
                     for _, view in others:
                         view.detach()
