@@ -95,6 +95,14 @@ async def power_loss_soon_offline(cluster: Cluster) -> None:
         client.stop(machine=True)
 
 
+async def outage_until_healed(cluster: Cluster) -> None:
+    """The only client fills its cache, and then reaches no server until the faults end."""
+    (client,) = cluster.clients
+    await trio.sleep(15.0)
+    with _muted(cluster, client, cluster.servers()):
+        await trio.sleep_forever()
+
+
 def expiring_before_the_sync(wait: Any) -> Any:
     """For ``Mailer._wait``: the first mount with an unsent name loses its session, and has a new
     one before the mailer continues."""

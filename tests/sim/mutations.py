@@ -35,6 +35,7 @@ from .mutation import (
 from .mutations_disconnection import BROKEN_DISCONNECTION
 from .mutations_locks import BROKEN_LOCKS, TWO
 from .mutations_mounts import BROKEN_MOUNTS
+from .mutations_progress import BROKEN_PROGRESS
 from .mutations_sessions import BROKEN_SESSIONS
 from .mutations_silence import BROKEN_SILENCE
 from .options import Timeout
@@ -198,6 +199,7 @@ MUTATIONS: dict[str, Mutation] = {
     **BROKEN_DISCONNECTION,
     **BROKEN_LOCKS,
     **BROKEN_MOUNTS,
+    **BROKEN_PROGRESS,
     **BROKEN_SESSIONS,
     **BROKEN_SILENCE,
 }

@@ -90,6 +90,10 @@ CAUGHT_BY = {
     "takes-all-bytes-for-equal": (1, "see different things"),
     "open-files-overwrite": (1, r"version \d+ is lost"),
     "knows-no-file-sets": (1, "is mixed with the main file"),
+    "never-drains": (1, "has not connected .* it is reintegrating"),
+    "never-revalidates": (1, "has not seen a colleague's changes .* it is weakly connected"),
+    "fixed-handshake-timeout": (1, "has not mounted"),
+    "ages-for-an-hour": (1, "has not sent its changes .* it is weakly connected"),
 }
 """The first seed, and a pattern for the violation."""
 
