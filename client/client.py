@@ -375,6 +375,7 @@ def mount_parts(
         log_writes=files.publisher.log_writes,
         must_review=lambda: bool(sender.review.pending()),
         must_stay_offline=must_stay_offline,
+        holds_ended=partial(persistent.holds_ended, core.files),
         held_changes=lambda: sender.pauses.held,
         written=lambda: {one.inode for one in core.files.all_open() if one.writers},
         forget_names=core.metadata.forget_names,

@@ -15,6 +15,7 @@ from .coda.resolution.guarded import Guarded
 from .coda.restart import open_cache, verify
 from .wholefile.connected import ConnectedPublisher
 from .wholefile.copies import Copies
+from .wholefile.fetch import holds_ended
 from .wholefile.opening import cluster_of, open_containers
 from .wholefile.publish import Publisher
 from .wholefile.store import Containers
@@ -42,6 +43,7 @@ __all__ = [
     "WholeFiles",
     "check_cluster",
     "cluster_of",
+    "holds_ended",
     "open_cache",
     "open_containers",
     "open_hoard",

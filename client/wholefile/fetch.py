@@ -1,53 +1,87 @@
 """Finds the container for an open(2), or fetches the file.
 
-The data of an interrupted fetch stays in the cache until its space is needed. The next fetch of the
-same version transfers only the rest.
+A fetch runs in *rounds*, and ends with the first round during which the file did not change. Each
+later round transfers only what differs (`catch_up.py`), so rounds get shorter. A short round is
+*held*: the mount delays recalls, so that writers wait. A hold only helps a round to succeed; the
+data version decides whether it has.
+
+The data of an interrupted fetch stays in the cache until its space is needed, and the next fetch
+continues with it.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
-from typing import NamedTuple
+from functools import partial
 from weakref import WeakValueDictionary
 
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.limits import KIB
+from ...fs.messages.meta import GetContent
 from ..cache.intervals import Range
 from ..file_io.file import File
+from ..file_io.file_table import FileTable
 from ..vfs.core import Core
+from .catch_up import CatchUp
 from .container import Container
 from .store import Containers
 from .transfer import Transfers
 
 log = logging.getLogger(__name__)
 
-ATTEMPTS = 4
-FREE_ATTEMPTS = 2
+HELD_ROUNDS_MAX = 3
 HOLD_UP_MS = 4_000
+HOLD_ROUND_TRIPS = 6
+"""A hold lasts for at most HOLD_UP_MS plus this many round trips."""
+SHORT_ROUND_BYTES = 64 * KIB
+LEASE_ATTEMPTS = 3
+
+_Transfer = Callable[[File, Container], Awaitable[int]]
+"""Fills a container, and returns its checksum."""
 
 
-@contextmanager
-def _held(file: File) -> Iterator[None]:
-    """Delay recalls of a file, so that no other client changes it."""
-    file.data.read_began()
-    try:
-        yield
-    finally:
-        file.data.read_ended()
+def holds_ended(files: FileTable, inodes: Iterable[int]) -> Awaitable[None] | None:
+    """What a recall must wait for if it does not reach the vfs; None: no file is held."""
+    held = [file for file in map(files.peek, inodes) if file is not None and file.data.reading]
+
+    async def wait() -> None:
+        for file in held:
+            await file.data.wait_reads()
+
+    return wait() if held else None
 
 
-class _Download(NamedTuple):
-    """A container that is being fetched. ``identity``: the remote inode and its data version;
-    after a conflict, a local inode number refers to another remote file.
-    ``sums``: see ``Transfers.fetch``."""
+class _Download:
+    """A container that is being fetched."""
 
-    container: Container
-    identity: tuple[int, int]
-    sums: dict[Range, int]
+    def __init__(self, container: Container) -> None:
+        self.container = container
+        self.identity: tuple[int, int] | None = None
+        """The remote inode and the data version of all data in the container, if there is one.
+        After a conflict, a local inode number refers to another remote file."""
+        self.sums: dict[Range, int] = {}
+        """See ``Transfers.fetch``."""
+
+
+class _Rounds:
+    """Decides which rounds of one fetch are held."""
+
+    def __init__(self) -> None:
+        self.held = 0
+        self._lacking_bytes = math.inf
+
+    def holds_next(self, lacking_bytes: int) -> bool:
+        """Whether the round will probably be short, or free rounds no longer gain on the writer.
+        ``lacking_bytes``: by how much the file is longer than the container."""
+        gains = SHORT_ROUND_BYTES < lacking_bytes <= self._lacking_bytes / 2
+        self._lacking_bytes = lacking_bytes
+        self.held += not gains
+        return not gains
 
 
 class Fetcher:
@@ -56,6 +90,8 @@ class Fetcher:
     def __init__(self, core: Core, containers: Containers, transfers: Transfers) -> None:
         self._containers = containers
         self._transfers = transfers
+        self._catch_up = CatchUp(core, containers, transfers)
+        self._backend = core.backend
         self._attributes = core.metadata.attributes
         self._leases = core.leases
         self._writer = core.writer
@@ -107,7 +143,6 @@ class Fetcher:
         async with self._in_progress.setdefault(file.inode, trio.Lock()):
             if file.modified:  # by appends
                 await self._writer.write_back(file)
-            attempt = 0
             while True:
                 if (newest := self._current(file)) is not None:
                     self._containers.enter(newest)
@@ -116,10 +151,9 @@ class Fetcher:
                         return newest
                     self._containers.leave(newest)
                     continue
-                made = await self._fetch(file, attempt)
+                made = await self._fetch(file)
                 if made is not None:
                     return made
-                attempt += 1
 
     def _current(self, file: File) -> Container | None:
         newest = self._containers.newest(file.inode)
@@ -127,53 +161,130 @@ class Fetcher:
             return newest
         return None
 
-    async def _fetch(self, file: File, attempt: int) -> Container | None:
-        """Fetch one version of the file; None: check for a container again.
-
-        A client in another mode may change the file constantly. Its recalls are then delayed for a
-        while. BUSY if even that is not enough.
-        """
-        self._emulation.check_reachable(file.inode)  # chunk requests are retried for a long time
-        await self._leases.hold(file)  # the data of a small file comes with the lease
-        if self._current(file) is not None:
+    async def _fetch(self, file: File) -> Container | None:
+        """Fetch one version of the file; None: check for a container again."""
+        if not await self._is_needed(file):
             return None
-        if attempt == ATTEMPTS:
-            log.warning("inode %d cannot be fetched: another client keeps changing it", file.inode)
-            raise TideError(Code.BUSY, f"another client keeps changing inode {file.inode}")
         download = self._download(file)
-        container = download.container
-        holds = attempt == FREE_ATTEMPTS
-        held = _held(file) if holds else nullcontext()
         try:
-            with trio.move_on_after(HOLD_UP_MS / 1000 if holds else math.inf), held:
-                checksum = await self._transfers.fetch(file, container, download.sums)
-                if not holds:  # else no client could change it, and one may be waiting
-                    await self._leases.hold(file)
-                if file.version == container.version and self._current(file) is None:
-                    self._containers.settle(container, file.version, checksum)
-                    self._containers.prefer(container)
-                    return container
+            if await self._run_rounds(file, download):
+                return download.container
         except BaseException:
             self._suspend(download)
             raise
-        self._containers.drop(container)
+        self._containers.drop(download.container)
         return None
 
-    def _download(self, file: File) -> _Download:
-        """The interrupted download of the file's current version, or a new one."""
+    async def _is_needed(self, file: File) -> bool:
+        """Acquire a lease, and return whether no container has the version that it covers."""
+        self._emulation.check_reachable(file.inode)  # chunk requests are retried for a long time
+        await self._leases.hold(file)  # the data of a small file comes with the lease
+        return self._current(file) is None
+
+    async def _run_rounds(self, file: File, download: _Download) -> bool:
+        """Return whether the download, and no other container, has become the current one. BUSY if
+        writers have outlasted all holds."""
+        container, rounds = download.container, _Rounds()
+        if not container.data:
+            await self._catch_up.copy_previous(file, container)
         identity = self._emulation.to_remote(file.inode), file.version
+        if not container.data or download.identity == identity:
+            download.identity = identity
+            transfer = partial(self._transfers.fetch, sums=download.sums)
+            if await self._round(file, container, transfer):
+                return True
+        download.identity = None
+        while await self._is_needed(file):
+            if rounds.held == HELD_ROUNDS_MAX:
+                detail = f"another client keeps changing inode {file.inode}"
+                log.warning("a file cannot be fetched: %s", detail)
+                raise TideError(Code.BUSY, detail)
+            is_held = rounds.holds_next(file.server_size - container.size)
+            with self._held(file) if is_held else nullcontext():
+                if is_held and self._emulation.is_active:
+                    await self._lease_remotely(file)
+                if await self._round(file, container, self._catch_up.run):
+                    return True
+        return False
+
+    @contextmanager
+    def _held(self, file: File) -> Iterator[None]:
+        """Delay the recalls of a file for a limited time. The body continues after that time."""
+        round_trip = self._backend.meta.round_trip()
+        hold = trio.move_on_after(round_trip.timeout_s(HOLD_UP_MS, HOLD_ROUND_TRIPS))
+
+        async def release() -> None:
+            with hold:
+                await trio.sleep_forever()
+            file.data.read_ended()
+
+        file.data.read_began()
+        self._backend.nursery.start_soon(release)
+        try:
+            yield
+        finally:
+            hold.cancel()
+
+    async def _round(self, file: File, container: Container, transfer: _Transfer) -> bool:
+        """Fill the container, and make it the current one unless the file changes meanwhile."""
+        container.version = file.version
+        try:
+            checksum = await transfer(file, container)
+        except TideError as error:
+            # A slow read has no time left for a retry when a new version has deleted its chunk.
+            cause = error.__cause__
+            lacks_chunk = isinstance(cause, TideError) and cause.code is Code.NO_CHUNK
+            if lacks_chunk and await self._is_outdated(file, container):
+                return False
+            raise
+        if await self._is_outdated(file, container) or self._current(file) is not None:
+            return False
+        self._containers.settle(container, file.version, checksum)
+        self._containers.prefer(container)
+        return True
+
+    async def _is_outdated(self, file: File, container: Container) -> bool:
+        """Whether the servers have another version now. A lease cannot be awaited while its recall
+        is delayed, and one from the emulator proves nothing."""
+        if file.version != container.version:
+            return True
+        if self._emulation.is_active:
+            if not file.inline:  # else one reply had the data and its version
+                await self._ask_servers(file)
+        elif not file.data.reading:
+            await self._leases.hold(file)
+        elif not self._attributes.is_leased(file.inode):
+            await self._ask_servers(file)
+        return file.version != container.version
+
+    async def _lease_remotely(self, file: File) -> None:
+        """Try to get a lease from the servers while the mount emulates. They grant none during a
+        change, which may be waiting for a lease that the mount has already."""
+        version = 0
+        for _ in range(LEASE_ATTEMPTS):
+            if await self._ask_servers(file) or file.version == version:
+                return
+            version = file.version
+
+    async def _ask_servers(self, file: File) -> bool:
+        """Update the file's version with a request that the emulator passes on. Return whether the
+        servers have granted a lease."""
+        reply, _ = await self._backend.meta.exchange(GetContent(file.inode, 0))
+        self._backend.absorb(reply.attributes)
+        return bool(reply.leased)
+
+    def _download(self, file: File) -> _Download:
+        """The interrupted download of the file, or a new one."""
         earlier = self._interrupted.pop(file.inode, None)
-        if earlier is not None:
-            earlier.container.on_deleted = None
-            if earlier.identity == identity:
-                self._containers.enter(earlier.container)
-                return earlier
-            self._containers.drop(earlier.container)
-        return _Download(self._containers.make(file.inode, file.version), identity, {})
+        if earlier is None:
+            return _Download(self._containers.make(file.inode, file.version))
+        earlier.container.on_deleted = None
+        self._containers.enter(earlier.container)
+        return earlier
 
     def _suspend(self, download: _Download) -> None:
         container = download.container
-        if not download.sums:
+        if not container.data:
             self._containers.drop(container)
             return
 

@@ -1,7 +1,7 @@
 """Transfers whole files between containers and servers.
 
 A file is fetched in pieces, several at a time, and all must be of one version: if the file changes
-meanwhile, it is fetched again. A changed container is *published*. Its data is written to an
+meanwhile, `fetch.py` catches up. A changed container is *published*. Its data is written to an
 unnamed staging file through the ordinary write path; then one entry of the operation log moves the
 data to the target file, replacing its contents. Data that fits into the inode is sent with that
 entry.

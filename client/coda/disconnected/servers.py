@@ -113,6 +113,8 @@ class MountParts(NamedTuple):
     """Called when the mount goes offline, reconnects or loses its session."""
     changed_elsewhere: Callable[[list[int]], None]
     """Called with inodes that other clients are about to change."""
+    holds_ended: Callable[[list[int]], Awaitable[None] | None]
+    """Waits until no fetch delays the recall of these inodes."""
     sync_with_log: Callable[[int], None]
     """Called with the other files of a set when one of them is created or stored offline."""
     log_writes: LogWrites
@@ -846,7 +848,7 @@ class DisconnectableServers:
         self.revalidation.recalled(local)
         if not self.connectivity.phase.may_be_stale:
             self.corrected(local)
-        return None
+        return self.mount().holds_ended(local)
 
     def _refreshed(self, inodes: list[int]) -> None:
         """Pass on what ``Revalidation`` has changed in the tree."""

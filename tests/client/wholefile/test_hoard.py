@@ -9,7 +9,7 @@ from tidefs.client.coda.disconnected.records import HoardCheck
 from tidefs.client.coda.hoard import refresh
 from tidefs.client.coda.hoard.hoard import open_hoard
 from tidefs.client.wholefile import store
-from tidefs.client.wholefile.transfer import Transfers
+from tidefs.client.wholefile.fetch import Fetcher
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import HOARD_WALK_MS, KIB, MIB, OFFLINE_PREFETCH_DELAY_MS
 from tidefs.tests.client.disconnected import cut_link
@@ -331,13 +331,13 @@ async def test_an_older_version_stays_until_the_newer_one_is_cached(
         mount.containers.capacity_bytes = 12 * len(LARGE)
         mount.chunks.are_down = why == "no chunkserver"
         if why == "always changing":
-            fetch = Transfers.fetch
+            is_outdated = Fetcher._is_outdated
 
-            async def overtaken(self, file, container, sums):
+            async def overtaken(self, file, container):
                 container.version -= 1
-                return await fetch(self, file, container, sums)
+                return await is_outdated(self, file, container)
 
-            monkeypatch.setattr(Transfers, "fetch", overtaken)
+            monkeypatch.setattr(Fetcher, "_is_outdated", overtaken)
         walked = await mount.hoard.walk()
         assert [line.split(":")[0] for line in walked.missing] == ["/kept/0"]
         mount.containers.clear()
