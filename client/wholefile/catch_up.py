@@ -23,6 +23,7 @@ from ...fs.limits import (
 from ..cache.intervals import IntervalSet, Range
 from ..file_io.file import File
 from ..file_io.layout import PLACEMENT_ERRORS
+from ..servers.workers import each
 from ..vfs.core import Core
 from .container import Container, checksum_read, exactly, pieces
 from .delta.bases import MountBases
@@ -30,7 +31,6 @@ from .delta.matching import PROBE_BYTES, LocalFile, RemoteFile, find_remote
 from .delta.receive import DeltaReceiver
 from .store import Containers
 from .transfer import Transfers
-from .workers import each
 
 log = logging.getLogger(__name__)
 
