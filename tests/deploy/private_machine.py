@@ -31,12 +31,20 @@ FIRST = """if True:
 class Machine:
     """A private machine. ``directory`` is owned by USER and used only by this test."""
 
-    def __init__(self):
+    def __init__(self, host=""):
+        """With a ``host`` name, the machine also has its own network and home directory."""
         self.directory = Path(tempfile.mkdtemp(prefix="tidefs-machine-"))
         os.chown(self.directory, USER.pw_uid, USER.pw_gid)
+        self._network = ["--net", "--uts"] if host else []
+        homes = ("HOME", "XDG_CONFIG_HOME", "XDG_CACHE_HOME") if host else ()
+        self._environment = {
+            "LC_ALL": "C.UTF-8",
+            "XDG_RUNTIME_DIR": f"{self.directory}/run",
+            **{name: f"{self.directory}/{name.lower()}" for name in homes},
+        }
         namespaces = ["--mount", "--propagation", "private", "--pid", "--fork", "--kill-child"]
         self._holder = subprocess.Popen(
-            ["unshare", *namespaces, "--mount-proc", sys.executable, "-c", FIRST],
+            ["unshare", *namespaces, *self._network, "--mount-proc", sys.executable, "-c", FIRST],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -44,8 +52,11 @@ class Machine:
         try:
             assert self._holder.stdout.readline() == "ready\n"
             pid = self._holder.pid
-            self._first = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[0]
+            self.pid = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[0]
             self._furnish()
+            if host:
+                self.root("hostname", host)
+                self.root("ip", "link", "set", "lo", "up")
         except BaseException:
             self.close()
             raise
@@ -66,14 +77,16 @@ class Machine:
         return self._run(identity, words, check, **options)
 
     def _run(self, identity, words, check, **options):
-        into = ["nsenter", "--target", self._first, "--mount", "--pid", f"--wd={self.directory}"]
+        into = ["nsenter", "--target", self.pid, "--mount", "--pid"]
+        # With --wd, nsenter(1) opens the directory outside, where relative paths see no mount.
+        command = ["env", "-C", self.directory, *map(str, words)]
         done = subprocess.run(
-            [*into, *identity, "--", *map(str, words)],
+            [*into, *self._network, *identity, "--", *command],
             capture_output=True,
             text=True,
             timeout=COMMAND_TIMEOUT_S,
             check=False,
-            env={**os.environ, "LC_ALL": "C.UTF-8", "XDG_RUNTIME_DIR": f"{self.directory}/run"},
+            env={**os.environ, **self._environment},
             **options,
         )
         said = done.stdout + done.stderr
