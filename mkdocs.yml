@@ -107,6 +107,7 @@ nav:
       - design/outages.md
       - design/kernel-caches.md
       - design/failover.md
+      - design/timeouts.md
       - design/offline-operation.md
       - design/hoard.md
       - design/inotify.md
