@@ -22,10 +22,12 @@ import msgspec
 import trio
 
 from ..errors import Code, TideError
+from ..limits import CONNECT_TIMEOUT_MS
 from ..messages.access import OWNER, Enrolled
 from ..messages.known_members import FILE, decode
 from ..ports import Ports
 from ..ports.network import Listener, Stream
+from ..ports.resolver import not_counted
 from ..tls.certificates import load_cryptography
 from ..tls.network import NEW_IDENTITY, Credentials
 from .identity_files import IdentityFiles
@@ -172,7 +174,8 @@ class ClientNetwork:
             directory = Path(found.certificate).parent
             self._is_enrolled = self._keyring.is_of_access(directory)
             files = IdentityFiles(directory, directory)
-            self._secure = IdentityNetwork(self._ports, files, is_fixed=self._is_enrolled)
+            with not_counted(CONNECT_TIMEOUT_MS):  # this may import the cryptography library
+                self._secure = IdentityNetwork(self._ports, files, is_fixed=self._is_enrolled)
             self._secured.set()
         return await (self._secure or self._inner).connect(address)
 
