@@ -1,10 +1,13 @@
 """Appends from the offline log send their own bytes, and the chunkservers copy the rest."""
 
 import os
+from collections import Counter
 
 import pytest
 from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.servers.chunkserver import ChunkClient
+from tidefs.client.servers.counters import Counters
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES, KIB, MIB
 from tidefs.tests.tiers import full
@@ -70,6 +73,27 @@ def test_an_append_near_the_end_of_a_chunk(run: Run, size: int) -> None:
         await append(laptop.user, LINE)
         assert await cost_of_return(laptop) < OVERHEAD_BYTES
         assert await file.read(size - len(OLD), MIB) == OLD + LINE
+
+    run(scene)
+
+
+def test_an_append_takes_few_requests(run: Run, monkeypatch) -> None:
+    send, requests = Sender.send, []
+
+    async def counted(*arguments):
+        with monkeypatch.context() as patch:
+            patch.setattr(Counters, "count_request", lambda _, one: requests.append(one))
+            return await send(*arguments)
+
+    async def scene(laptop: Laptop) -> None:
+        await leave_with(laptop, OLD)
+        await append(laptop.user, LINE)
+        monkeypatch.setattr(Sender, "send", counted)
+        await cost_of_return(laptop)
+        assert Counter(type(one).__name__ for one in requests) == Counter(
+            ["BeginLog", "CreateUnnamed", "AssembleChunk", "WriteChunk", "Commit", "Reintegrate"]
+            + 2 * ["Confirm", "GetLayout"]
+        )
 
     run(scene)
 
