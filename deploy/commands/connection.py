@@ -30,6 +30,8 @@ from .common import json_option, print_json
 from .mount_argument import mount_argument
 
 ROWS_SHOWN = 50
+PLAN_TIMEOUT_MS = 90_000
+"""Longer than the mount's own limit for a page of the plan, on the worst supported link."""
 
 
 @click.command()
@@ -182,7 +184,7 @@ def _table(point: str, listed: list[ConflictEntry]) -> list[str]:
 async def _plan(mount: MountClient) -> list[PlannedChange]:
     planned: list[PlannedChange] = []
     while True:
-        part = await mount.call(GetPlan(len(planned)))
+        part = await mount.call(GetPlan(len(planned)), timeout_ms=PLAN_TIMEOUT_MS)
         planned += part.changes
         if part.end:
             return planned
