@@ -88,6 +88,7 @@ def site(round_trip_ms):
         for machine in (office, laptop):
             machine.user("mkdir", "m")
         office.tidefs("mount", "fs", "m")
+        shell(office, f"seq {OLD_LINES} >m/log; echo old >m/theirs")
         added = office.tidefs("access", "add", "fs", "laptop").stdout
         laptop.tidefs("mount", "--mode", "coda", re.search(rf"\S+@{address}\S*", added)[0], "m")
         yield office, laptop, link
@@ -114,7 +115,6 @@ def test_a_busy_mount_recovers_from_an_outage(site, round_trip_ms, wait_until):
     def has_arrived(steps):
         return all(got[: len(sent)] == sent for got, sent in zip(arrived(), steps, strict=True))
 
-    shell(office, f"seq {OLD_LINES} >m/log; echo old >m/theirs")
     assert shell(laptop, "ls m >/dev/null; tail -qn 1 m/log m/theirs") == f"{OLD_LINES}\nold\n"
     writers = [Writer(laptop, "logger"), Writer(laptop, "database")]
     continue_for(2)
