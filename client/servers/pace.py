@@ -83,7 +83,9 @@ class Pace:
     def _piece_bytes(self) -> int:
         """The piece size: a power of two, so that pieces align with the checksum blocks of a
         chunk."""
-        share = self.window_bytes // PIECES_PER_WINDOW
+        # On a long link, one piece must not occupy the link for longer than QUEUE_MS.
+        pieces = max(PIECES_PER_WINDOW, self._shortest_ns // (QUEUE_MS * NS_PER_MS))
+        share = self.window_bytes // pieces
         return max(PIECE_MIN_BYTES, 1 << share.bit_length() >> 1)
 
     def _may_pass(self, length: int) -> bool:
@@ -118,6 +120,9 @@ class Pace:
         fitting = delivered_bytes * (self._shortest_ns + QUEUE_MS * NS_PER_MS) // took_ns
         if took_ns <= self._shortest_ns + QUEUE_MS * NS_PER_MS:
             fitting = max(fitting, self.window_bytes)  # a small request does not measure the rate
+            if self._shortest_ns > PIECES_PER_WINDOW * QUEUE_MS * NS_PER_MS:
+                # QUEUE_MS is too small a part of this round trip to make space for another piece.
+                fitting = max(fitting, delivered_bytes + 2 * length)
         widest = min(self.window_bytes + GROWTH * length, WINDOW_MAX_BYTES)
         self.window_bytes = max(PIECES_PER_WINDOW * PIECE_MIN_BYTES, min(fitting, widest))
 
