@@ -25,7 +25,7 @@ from ...fs.log import WarningLimiter
 from ...fs.messages.feed import EventKind
 from ...fs.ports.randomness import Randomness
 from ..client import Client
-from ..coda.disconnected.connectivity import State
+from ..coda.disconnected.phases import State
 from ..fuse.kernel_driver import KernelDriver
 from ..fuse.mountinfo import Mount
 from ..options import MountOptions

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING
 import click
 import trio
 
-from ...client.coda.disconnected.connectivity import Order, State
+from ...client.coda.disconnected.connectivity import Order
+from ...client.coda.disconnected.phases import State
 from ...client.fuse.mountinfo import find, mount_at
 from ...client.modes import DEFAULT_MODE, MODES, mode_named
 from ...client.mount.access_log import AccessFile

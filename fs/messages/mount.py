@@ -15,7 +15,7 @@ class ConnectionStatus(Message):
     """The connection state of a mount, and a summary of its offline log."""
 
     state: str
-    """See ``State`` in `client/coda/disconnected/connectivity.py`."""
+    """See ``State`` in `client/coda/disconnected/phases.py`."""
     order: str
     """The state that the user has forced, or "by itself" if the state follows the network."""
     state_ms: int

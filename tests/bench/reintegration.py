@@ -18,7 +18,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 import trio
-from tidefs.client.coda.disconnected.connectivity import Order, State
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.fs.limits import INLINE_MAX_BYTES
 from tidefs.fs.process.process import COLLECT_AFTER
 from tidefs.tests.client.reintegration.conftest import Laptop, laptops

@@ -12,7 +12,7 @@ from math import inf
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
-from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError

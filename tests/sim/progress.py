@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 
 import trio
 from tidefs.client.client import Disconnection
-from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.vfs.interface import FileSystem, LockRange
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import LOCK_END, MIB

@@ -4,7 +4,7 @@ import random
 from math import inf
 
 import pytest
-from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.tests.sim.options import OFFLINE_FEATURES, Options
 from tidefs.tests.sim.test_simulator import run
 from tidefs.tests.sim.updates import Updates

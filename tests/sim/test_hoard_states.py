@@ -8,7 +8,8 @@ from itertools import count
 import pytest
 import trio
 from tidefs.client.client import Disconnection
-from tidefs.client.coda.disconnected.connectivity import Order, State
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.client.wholefile.store import HOARD_MARK
 from tidefs.fs.attributes import Kind

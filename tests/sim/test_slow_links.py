@@ -6,7 +6,8 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 import trio
-from tidefs.client.coda.disconnected.connectivity import Order, State
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.coda.disconnected.servers import DisconnectableServers
 from tidefs.client.wholefile import frozen
 from tidefs.fs.errors import TideError

@@ -1,7 +1,7 @@
 """The rules of ``versions.py`` accept right outcomes and reject wrong ones."""
 
 import pytest
-from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseLedger
 
 from .conditions import Period, Periods

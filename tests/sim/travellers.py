@@ -10,7 +10,7 @@ from functools import partial
 from typing import TypeVar
 
 import trio
-from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import RenameFlags

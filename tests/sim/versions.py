@@ -24,7 +24,7 @@ from math import inf
 from typing import NamedTuple
 
 from tidefs.client.coda.disconnected.conflicts import Kind
-from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.deploy.fstest.stress.checkers.excused import LOST_CHANGE, UNLOCKED_EDIT
 from tidefs.deploy.fstest.stress.checkers.excuses import Excuse, ExcuseLedger, Scope
 from tidefs.deploy.fstest.stress.checkers.survival import Loss, lost_versions

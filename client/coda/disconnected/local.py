@@ -22,13 +22,14 @@ from ...cache_format import LOCAL_VERSIONS, QUARANTINE
 from ...servers.metaserver import MetaClient
 from . import records
 from .conflicts import Conflict, Conflicts, Kind, RemoteEntry
-from .connectivity import Connectivity, Order, State
+from .connectivity import Connectivity, Order
 from .emulator import Emulator
 from .forked_sets import ForkedSets
 from .frames import Writes
 from .inode_numbers import InodeNumbers
 from .journal import Contents, Journal, Verifier, always
 from .offline_log import OfflineLog
+from .phases import State
 from .records import HISTORY, ORDER, HoardEntry, entry_given_by
 from .salvage import described, unused_changes
 from .servers import DisconnectableServers, MountParts

@@ -8,8 +8,9 @@ from ....fs.attributes import Kind
 from ....fs.messages.mount import ConnectionStatus
 from ....fs.ports.clock import Clock
 from .backlog import Backlog
-from .connectivity import NS_PER_MS, State
+from .connectivity import NS_PER_MS
 from .local import Local
+from .phases import State
 from .salvage import backlog_of
 from .servers import DisconnectableServers
 

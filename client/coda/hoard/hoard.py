@@ -28,8 +28,8 @@ from ...vfs.vfs import Vfs
 from ...wholefile.container import Container
 from ...wholefile.store import Containers
 from ..disconnected import records
-from ..disconnected.connectivity import State
 from ..disconnected.local import Local, hoard_entries, put_hoard_entries
+from ..disconnected.phases import State
 from ..disconnected.records import HoardCheck, HoardEntry
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import decoded

@@ -32,7 +32,7 @@ from ....fs.messages.meta import GetXattr, ListXattrs, ReadLink
 from ....fs.messages.volumes import ListVolumes
 from ...servers.future import settled, then
 from ...vfs.vfs import Vfs
-from ..disconnected.connectivity import State
+from ..disconnected.phases import State
 from ..disconnected.revalidation import BATCH
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import KnownInode, Tree, Wanted

@@ -29,9 +29,10 @@ from ....fs.messages.modlog import TRANSACTIONS_VERSION
 from ....fs.round_trip import LINK_ROUND_TRIPS
 from ...vfs.core import Core
 from ...wholefile.store import Containers
-from ..disconnected.connectivity import AGEING_MS, NS_PER_MS, State
+from ..disconnected.connectivity import AGEING_MS, NS_PER_MS
 from ..disconnected.local import Local
 from ..disconnected.offline_log import Barrier
+from ..disconnected.phases import State
 from ..disconnected.records import LoggedChange, request_of
 from ..disconnected.servers import DisconnectableServers
 from ..planner.plan import Setting

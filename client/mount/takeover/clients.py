@@ -8,7 +8,7 @@ from ....fs.errors import TideError
 from ....fs.limits import FILE_CACHE_BYTES
 from ....fs.ports import Ports
 from ...client import Client, Foundation, assemble, hold_tasks, new_meta
-from ...coda.disconnected.connectivity import State
+from ...coda.disconnected.phases import State
 from ...coda.restart import inherit_cache
 from ...fuse.served_mode import ServedMode
 from ...options import MountOptions

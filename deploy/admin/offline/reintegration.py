@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import trio
 
-from ....client.coda.disconnected.connectivity import State
+from ....client.coda.disconnected.phases import State
 from ....client.mount.caches import first_names
 from ....fs.limits import ROUND_TRIP_MAX_MS
 from ....fs.messages.mount import (

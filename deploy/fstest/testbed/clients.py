@@ -7,7 +7,8 @@ from collections.abc import Iterable
 
 import trio
 
-from ....client.coda.disconnected.connectivity import Order, State
+from ....client.coda.disconnected.connectivity import Order
+from ....client.coda.disconnected.phases import State
 from ....fs.messages.mount import OrderConnection
 from ...admin.mounts.client import MountClient, with_mount
 from ...admin.offline.reintegration import POLL_S, send_all

@@ -14,7 +14,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
-from ....client.coda.disconnected.connectivity import State
+from ....client.coda.disconnected.phases import State
 from ....client.fuse import mountinfo
 from ....client.fuse.mountinfo import Mount
 from ....client.mount import status_file

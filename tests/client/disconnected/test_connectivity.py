@@ -12,9 +12,8 @@ from tidefs.client.coda.disconnected.connectivity import (
     STEADY_MAX_MS,
     Connectivity,
     Order,
-    State,
 )
-from tidefs.client.coda.disconnected.phases import Left, next_phase
+from tidefs.client.coda.disconnected.phases import Left, State, next_phase
 
 CONNECTED, WEAK, DISCONNECTED = State.CONNECTED, State.WEAK, State.DISCONNECTED
 PROBE_MS = 1_000

@@ -10,7 +10,8 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 import trio
 from tidefs.client.client import REINTEGRATION_MODE
-from tidefs.client.coda.disconnected.connectivity import Order, State
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.coda.reintegration.reintegration import Reintegration
 from tidefs.client.coda.restart import open_cache, verify
 from tidefs.client.modes import MODES

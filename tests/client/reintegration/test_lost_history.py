@@ -1,7 +1,7 @@
 """A mount preserves the cached files that a restore has removed from the servers."""
 
 import trio
-from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.coda.reintegration.lost_history import LostHistory
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError

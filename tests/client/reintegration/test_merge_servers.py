@@ -1,7 +1,8 @@
 """Merging against real metaservers, which grant and recall the leases that a merge needs."""
 
 import trio
-from tidefs.client.coda.disconnected.connectivity import Order, State
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.tests.sim.stage import play
 
 KEPT, WRITTEN, REPLACED, NEW = (b"kept",), (b"written",), (b"replaced",), (b"new",)

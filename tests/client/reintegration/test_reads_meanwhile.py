@@ -1,7 +1,8 @@
 """Reads while changes wait to be reintegrated."""
 
 import trio
-from tidefs.client.coda.disconnected.connectivity import Order, State
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.messages.meta import GetLayout

@@ -3,7 +3,8 @@ kills."""
 
 import pytest
 import trio
-from tidefs.client.coda.disconnected.connectivity import Order, State
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.coda.disconnected.records import request_of
 from tidefs.client.coda.planner.placement import CHANGED_TOO, RECREATED
 from tidefs.client.coda.reintegration import sender

@@ -2,7 +2,8 @@
 
 import pytest
 import trio
-from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order, State
+from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.coda.reintegration import sender
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 from tidefs.client.client import Disconnection
-from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order, State
+from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order
 from tidefs.client.coda.disconnected.overview import Overview
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.mount.control import Control
 from tidefs.client.mount.flush import send_before_exit

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import trio
-from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.client.coda.disconnected.phases import State
 from tidefs.deploy.fstest.testbed.clients import reconnect_fully
 from trio.testing import MockClock
 

@@ -4,7 +4,8 @@ import errno
 from threading import Event
 from typing import TypeVar
 
-from ......client.coda.disconnected.connectivity import Order, State
+from ......client.coda.disconnected.connectivity import Order
+from ......client.coda.disconnected.phases import State
 from ......client.fuse import mountinfo
 from ......client.mount import status_file
 from ......fs.errors import Code, TideError
