@@ -193,6 +193,7 @@ class MemberLinks:
         with connect_timeout(MEMBER_CONNECT_TIMEOUT_MS):
             self._nursery.start_soon(self._open, address, attempt)
             await attempt.done.wait()
+        if attempt.done.is_set():
             return
         # This attempt or an earlier one may have measured the round trip by now.
         added_ms = self._round_trips[address].timeout_ms(0, HANDSHAKE_ROUND_TRIPS)

@@ -101,7 +101,8 @@ class RemoteReads:
             return None
         if isinstance(request, ReadDirectory) and self._log.touches(request.inode):
             return self._merged_listing(request)
-        return then(self._remote.start(self._numbers.to_servers(request)), self._learner(request))
+        asked: Awaitable[Message] = self._remote.start(self._numbers.to_servers(request))
+        return then(asked, self._learner(request))
 
     async def _merged_listing(self, request: Any) -> Any:
         """List an incompletely cached directory that has local changes, by merging the remote

@@ -561,7 +561,7 @@ class DisconnectableServers:
     ) -> tuple[R, memoryview]:
         if self.emulates:
             await self._wait(request)
-            if not self.emulates and session not in (None, self.session):
+            if self.state is State.CONNECTED and session not in (None, self.session):
                 raise TideError(Code.SESSION_EXPIRED, "the mount has connected")
         was_sent, doubt = not (self.emulates or self._orphans.concern(request)), None
         is_write_back = isinstance(request, BeginLog | Reintegrate | ReserveBudgets)

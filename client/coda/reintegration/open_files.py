@@ -39,7 +39,7 @@ class OpenFileReview:
             self._state, self._reviewed = self._servers.changed, set()
         pending: dict[int, FileSet | None] = {}
         # The loss of a lock would drop what was written since the last review.
-        self._reviewed -= set(filter(self._containers.changed, self._refused_locks()))
+        self._reviewed -= {one for one in self._refused_locks() if self._containers.changed(one)}
         for inode in set(self._servers.open_inodes()) - self._reviewed:
             known, dentry = self._tree.inode(inode), self._tree.entry(inode)
             if known is None or not known.links or dentry is None:
