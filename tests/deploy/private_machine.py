@@ -76,7 +76,7 @@ class Machine:
         identity = ["--setuid", str(USER.pw_uid), "--setgid", str(USER.pw_gid)]
         return self._run(identity, words, check, **options)
 
-    def _run(self, identity, words, check, **options):
+    def _run(self, identity, words, check, timeout=COMMAND_TIMEOUT_S, **options):
         into = ["nsenter", "--target", self.pid, "--mount", "--pid"]
         # With --wd, nsenter(1) opens the directory outside, where relative paths see no mount.
         command = ["env", "-C", self.directory, *map(str, words)]
@@ -84,7 +84,7 @@ class Machine:
             [*into, *self._network, *identity, "--", *command],
             capture_output=True,
             text=True,
-            timeout=COMMAND_TIMEOUT_S,
+            timeout=timeout,
             check=False,
             env={**os.environ, **self._environment},
             **options,
@@ -122,9 +122,9 @@ class Machine:
 
     # --- commands
 
-    def tidefs(self, *words, by=None, check=True):
+    def tidefs(self, *words, by=None, **options):
         """Run ``tidefs``, as USER unless ``by`` is given."""
-        return (by or self.user)(sys.executable, "-m", "tidefs.deploy", *words, check=check)
+        return (by or self.user)(sys.executable, "-m", "tidefs.deploy", *words, **options)
 
     def kill(self, pid):
         """Send SIGKILL, and wait until the process has exited."""

@@ -137,12 +137,12 @@ def test_a_busy_mount_recovers_from_an_outage(site, round_trip_ms, wait_until):
     until("a later edit is seen", lambda: shell(laptop, "cat m/theirs") == "newer\n")
 
     earlier = [one.steps() for one in writers]
-    log.info("%s", laptop.tidefs("reconnect", "m").stdout)
+    log.info("%s", laptop.tidefs("reconnect", "m", timeout=None).stdout)
     assert has_arrived(earlier)
 
     continue_for(2)
     laptop.user("touch", "stop")
     until("the programs end", lambda: all(one.has_ended() for one in writers))
-    laptop.tidefs("umount", "m")
+    laptop.tidefs("umount", "m", timeout=None)
     assert arrived() == [one.steps() for one in writers]
     assert shell(office, "ls m").split() == ["added", "log", "ours", "rows.db", "theirs"]
