@@ -6,9 +6,10 @@ from collections.abc import Awaitable, Callable
 import pytest
 import trio
 from tidefs.client.options import OFFLINE_AFTER_MS
-from tidefs.client.servers.chunkserver import ChunkClient
+from tidefs.client.servers.counters import Counters
 from tidefs.client.servers.metaserver import MetaClient
 from tidefs.fs.limits import KIB, ROUND_TRIP_MAX_MS, SESSION_LEASE_MS
+from tidefs.fs.messages.chunk import ReadChunk
 from tidefs.fs.ports.measuring import one_round_trip
 
 from . import compose
@@ -45,7 +46,7 @@ class Site:
 
 async def send(writer: User, reader: User, name: bytes) -> None:
     """Write a file that needs a chunk, and wait until the reader sees it."""
-    content = random.Random(name).randbytes(100 * KIB)
+    content = random.Random(name).randbytes(32 * KIB)  # its bytes take less than READ_HEDGE_MS
     file = await writer.create((b"new " + name,), 0o644)
     await file.write(0, content)
     await file.fsync()
@@ -90,16 +91,22 @@ def links(monkeypatch):
 
 
 @pytest.fixture
-def suspects(monkeypatch):
-    """The chunkservers that a client has found too slow."""
-    found = []
-    monkeypatch.setattr(ChunkClient, "_suspect", lambda _, replica: found.append(replica))
+def reads(monkeypatch):
+    """The chunk and the offset of each request to read."""
+    found, count = [], Counters.count_request
+
+    def note(counters, request):
+        if isinstance(request, ReadChunk):
+            found.append((request.handle, request.offset))
+        count(counters, request)
+
+    monkeypatch.setattr(Counters, "count_request", note)
     return found
 
 
 @pytest.mark.parametrize("first_s", [WORST_S, 0], ids=["from the start", "suddenly"])
 @pytest.mark.parametrize("mode", MODES)
-def test_a_slow_link_causes_no_timeout(mode, first_s, links, suspects, caplog, monkeypatch):
+def test_a_slow_link_causes_no_timeout(mode, first_s, links, reads, caplog, monkeypatch):
     monkeypatch.setattr(compose, "TIMEOUT_MS", OFFLINE_AFTER_MS)
 
     async def scene(site):
@@ -110,7 +117,7 @@ def test_a_slow_link_causes_no_timeout(mode, first_s, links, suspects, caplog, m
         await site.exchange(b"slow")
         assert len(links) == len(set(links)) > 0
         assert "expired" not in caplog.text
-        assert not suspects
+        assert len(reads) == len(set(reads)) > 0, "a read was hedged"
 
     run(scene, members=3 if mode == "strict" else 1)
 
