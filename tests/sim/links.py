@@ -1,6 +1,7 @@
 """Draws the round trip and the bandwidth of each client's link, and changes them during a run."""
 
 import random
+from collections.abc import Callable
 from math import exp, log
 from typing import NamedTuple
 
@@ -75,21 +76,24 @@ class Links:
         round_trips, rates = zip(Quality(), *map(self.quality, self._links), strict=True)
         return Quality(max(round_trips), min(rates))
 
-    def vary(self, nursery: trio.Nursery) -> None:
-        """Change some of the links until the nursery is cancelled."""
+    def vary(self, nursery: trio.Nursery, must_stay: Callable[[str], bool]) -> None:
+        """Change some of the links until the nursery is cancelled. ``must_stay``: whether a host
+        needs its present link to survive another fault."""
         for host, chance in self._chances.items():
             if chance.random() < CHANGES_IN:
-                nursery.start_soon(self._vary, host, chance)
+                nursery.start_soon(self._vary, host, must_stay)
 
     def make_fast(self) -> None:
         """Move the clients to the servers' network, where every mount must become connected."""
         for host in self._chances:
             self._set(host, Quality())
 
-    async def _vary(self, host: str, chance: random.Random) -> None:
+    async def _vary(self, host: str, must_stay: Callable[[str], bool]) -> None:
+        chance = self._chances[host]
         while True:
             await trio.sleep(chance.uniform(*STEADY_S))
-            self._set(host, draw_quality(chance))
+            if not must_stay(host):
+                self._set(host, draw_quality(chance))
 
     def _set(self, host: str, quality: Quality) -> None:
         link = self._links[host]

@@ -5,7 +5,8 @@ The faults, and why each is survivable:
 - ``weather``: packets are delayed, lost or duplicated (at once, or late). Callers time out and
   retry; request numbers and (session, slot, sequence) make a repetition harmless. Messages between
   members may be lost, duplicated and delayed, which Raft tolerates (section 5.1).
-- ``reset``: all connections of one process break at once. They are re-established.
+- ``reset``: all connections of one process break at once. They are re-established. On a random
+  link that takes time, so such a client loses its metaservers at most once per session lease.
 - ``partition``: two hosts cannot reach each other, in one direction or both, for less than a
   session lease, and the same client at most once per session lease. A longer partition ends the
   session, which a mount may expose to its applications.
@@ -144,7 +145,9 @@ class Nemesis(OutageFaults):
 
     def _reset(self) -> None:
         process = self._random.choice(self._cluster.processes())
-        if process.port is not None:
+        affected = self._clients() if process in self._cluster.metaservers else [process]
+        distant = [one.host for one in affected if self._round_trip_s(one.host)]
+        if process.port is not None and self._may_cut(distant, 0.0):
             self._note(f"reset {process.host}")
             process.port.reset_all()
 

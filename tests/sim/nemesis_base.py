@@ -6,7 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
-from tidefs.fs.limits import SESSION_LEASE_MS
+from tidefs.fs.limits import SESSION_KEEPALIVE_MS, SESSION_LEASE_MS
 
 if TYPE_CHECKING:
     from .cluster import Cluster, Process
@@ -14,6 +14,10 @@ if TYPE_CHECKING:
 PARTITION_MAX_S = SESSION_LEASE_MS / 1000 / 3
 LOOK_AGAIN_S = 0.5
 QUIET_AFTER_PARTITION_S = SESSION_LEASE_MS / 1000
+SURVIVED_S = (SESSION_LEASE_MS - SESSION_KEEPALIVE_MS) / 1000
+"""The longest silence that a session survives, whenever it begins."""
+RESUME_ROUND_TRIPS = 5
+"""A lost renewal, TCP, Hello, the status query, and ResumeSession."""
 
 
 class Faults:
@@ -109,12 +113,21 @@ class Faults:
         """The processes that have sessions."""
         return [*self._cluster.clients, *self._cluster.callers]
 
+    def is_recovering(self, host: str) -> bool:
+        """Whether a client has just had a fault that its session must survive."""
+        return self._cut_after_s.get(host, 0.0) > trio.current_time()
+
+    def _round_trip_s(self, host: str) -> float:
+        link = self._cluster.network.slow_links.get(host)
+        return 0.0 if link is None else link.round_trip_s
+
     def _may_cut(self, hosts: Sequence[str], most_s: float) -> bool:
         """Whether the clients among ``hosts`` may be partitioned for ``most_s``. Their sessions
         must survive this fault, and also two such faults in a row."""
         now_s = trio.current_time()
         clients = [each.host for each in self._clients() if each.host in hosts]
-        if any(self._cut_after_s.get(host, 0.0) > now_s for host in clients):
+        resume_s = RESUME_ROUND_TRIPS * max(map(self._round_trip_s, clients), default=0.0)
+        if most_s + resume_s > SURVIVED_S or any(map(self.is_recovering, clients)):
             return False
         for host in clients:
             self._cut_after_s[host] = now_s + most_s + QUIET_AFTER_PARTITION_S

@@ -326,7 +326,7 @@ class Scenario:
         with trio.move_on_after(SAFETY_MAX_S):
             async with trio.open_nursery() as faults:
                 faults.start_soon(nemesis.run_forever)
-                links.vary(faults)
+                links.vary(faults, nemesis.is_recovering)
                 await self._all_done(cluster)
                 faults.cancel_scope.cancel()
         return nemesis
