@@ -50,9 +50,12 @@ class Appends:
         """Send appended data promptly, as in other modes, even if the file stays open."""
         while True:
             await self.appended.wait()
+            with trio.move_on_after(WRITE_BACK_MS / 1000):  # the offline log is in no hurry
+                while not self._publisher.sends_tails:
+                    self.appended = trio.Event()
+                    await self.appended.wait()
             self.appended = trio.Event()
-            delay_ms = APPEND_LOCK_HOLD_MS if self._publisher.sends_tails else WRITE_BACK_MS
-            await trio.sleep(delay_ms / 1000)
+            await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
             for container in self._tails.all():
                 file = self._files.peek(container.inode)
                 if self._tails.of(container) is None or file is None:
