@@ -1,6 +1,5 @@
 """A reply that a weakly connected mount receives after it has logged new contents for the file."""
 
-import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.vfs.interface import LockRange
@@ -15,7 +14,6 @@ PATH = (b"document",)
 OLD, NEW = b"old", b"new contents"
 
 
-@pytest.mark.xfail(strict=True, reason="the reply resets the size and version of the logged file")
 def test_a_late_reply_with_old_contents_does_not_replace_logged_ones():
     async def scene(stage):
         office = await stage.mount("office", "uncached")

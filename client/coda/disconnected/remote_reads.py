@@ -156,6 +156,8 @@ class RemoteReads:
     async def fetch(self, request: Any) -> tuple[Any, memoryview]:
         remote = GetContent(self._numbers.to_remote(request.inode), request.known_data_version)
         reply, content = await self._remote.exchange(remote)
+        if self._log.stores(request.inode):  # logged meanwhile, so the reply is outdated
+            return self._emulator.answer(request), memoryview(b"")
         reply = self._numbers.from_servers(reply)
         return replace(reply, attributes=self._emulator.fetched(reply.attributes)), content
 
