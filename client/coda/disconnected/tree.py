@@ -153,15 +153,22 @@ class Tree:
             if self.tables.names.resolve(*entry_key) == inode:
                 return entry_key
             former = entry_key
-        if former is None and (packed := self.kv.get(keys.numbered(records.REFUSED_ENTRY, inode))):
-            refused: Any = unpack(packed)
-            return refused[0], refused[1]
+        if former is None and (packed := self.kv.get(keys.numbered(records.FORMER_ENTRY, inode))):
+            last: Any = unpack(packed)
+            return (last[0], last[1]) if self._has_place(last[0]) else None
         return former
 
-    def set_refused_entry(self, inode: int, directory: int, name: bytes) -> None:
-        """Record the entry of an inode whose creation was refused. The next listing removes the
-        entry itself, but the offline log may still have data that belongs there."""
-        self.kv.put(keys.numbered(records.REFUSED_ENTRY, inode), pack((directory, name)))
+    def _has_place(self, directory: int) -> bool:
+        return (
+            directory in (ROOT, self.mounted)
+            or any(self._entries(directory))
+            or self.kv.get(keys.numbered(records.FORMER_ENTRY, directory)) is not None
+        )
+
+    def set_former_entry(self, inode: int, directory: int, name: bytes) -> None:
+        """Record an entry that the servers do not have: its creation was refused, or another client
+        removed it. The offline log or an open file may still have data that belongs there."""
+        self.kv.put(keys.numbered(records.FORMER_ENTRY, inode), pack((directory, name)))
 
     def names_of(self, inode: int) -> list[tuple[int, bytes]]:
         """The cached directory entries of an inode."""
@@ -327,7 +334,7 @@ class Tree:
 
     def _adopt(self, known: Inode | None, attributes: Attributes) -> None:
         self._seen.pop(attributes.inode, None)
-        self.kv.delete(keys.numbered(records.REFUSED_ENTRY, attributes.inode))
+        self.kv.delete(keys.numbered(records.FORMER_ENTRY, attributes.inode))
         if known is not None:
             if known.data_version > LOCAL_VERSIONS:
                 versions = [known.data_version, attributes.data_version]
@@ -410,7 +417,7 @@ class Tree:
         for directory, differences in found:
             for name, (before, _) in differences.items():
                 if before is not None:
-                    self._leave(directory.inode, name, before.inode)
+                    self._removed_elsewhere(directory.inode, name, before.inode)
         for directory, differences in found:
             for name, (before, now) in differences.items():
                 if now is not None:  # a replaced entry keeps its position
@@ -497,7 +504,7 @@ class Tree:
         for listed in list(self.tables.names.listing(number, 0)):
             remote = names.get(listed.name)
             if remote is None or remote.inode != listed.inode:
-                self._leave(number, listed.name, listed.inode)
+                self._removed_elsewhere(number, listed.name, listed.inode)
             elif remote.cookie != listed.cookie:
                 self.kv.delete(keys.paired(keys.LISTING, number, listed.cookie))
                 reordered.append(listed.name)
@@ -558,6 +565,12 @@ class Tree:
             self.kv.delete(key)
             self.kv.delete(keys.paired(keys.LISTING, directory, dentry.cookie))
         self.check_name(inode)
+
+    def _removed_elsewhere(self, directory: int, name: bytes, inode: int) -> None:
+        self._leave(directory, name, inode)
+        known = self.inode(inode)
+        if known and known.links and known.kind is Kind.FILE:
+            self.set_former_entry(inode, directory, name)
 
     def check_name(self, inode: int) -> None:
         """Schedule an inode for eviction if it has no cached entry."""
@@ -655,7 +668,7 @@ class Tree:
         self.count -= was_known and _is_remote_number(number)
         for prefix in (keys.INLINE, keys.ORPHAN, records.XATTRS, records.WANTED, records.SENT):
             self.kv.delete(keys.numbered(prefix, number))
-        self.kv.delete(keys.numbered(records.REFUSED_ENTRY, number))
+        self.kv.delete(keys.numbered(records.FORMER_ENTRY, number))
         self.replaced.pop(number, None)
         self._seen.pop(number, None)
 

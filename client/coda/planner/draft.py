@@ -73,7 +73,7 @@ class Effects(msgspec.Struct, array_like=True):
     forked: list[tuple[int, bytes]] = []
     """The entries of a file set that now has a conflict name."""
     refused_entries: list[tuple[int, int, bytes]] = []
-    """See ``Tree.set_refused_entry``."""
+    """See ``Tree.set_former_entry``."""
 
 
 class Outcome(NamedTuple):

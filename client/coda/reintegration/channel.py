@@ -156,7 +156,7 @@ class Ledger:
         for directory in effects.diverged:
             self._tree.mark_incomplete(directory)
         for refused in effects.refused_entries:
-            self._tree.set_refused_entry(*refused)
+            self._tree.set_former_entry(*refused)
 
     def _rebase(self, base: Base, now: Attributes | None) -> dict[int, Base | None]:
         """Store a base, or return it if the log has no change of its inode."""
