@@ -6,6 +6,7 @@ therefore queries the leader. The replies also show that the process itself is n
 """
 
 from collections.abc import Awaitable, Callable
+from typing import NamedTuple
 
 import trio
 
@@ -35,6 +36,11 @@ _Wait = trio.CancelScope | tuple[Peer, int]
 """An attempt to connect, or a connection with the number of its oldest call."""
 
 
+class _Leader(NamedTuple):
+    call: CallLeader
+    round_trip: Callable[[], RoundTrip]
+
+
 class StallWatch:
     """Opens and watches the connections of one process, at most one to each chunkserver."""
 
@@ -43,8 +49,8 @@ class StallWatch:
         self._hello = hello
         self._host = host
         self._nursery = nursery
-        self._call_leader: CallLeader | None = None
-        self._round_trip: Callable[[], RoundTrip] = RoundTrip
+        self._leader: _Leader | None = None
+        """Exists while the watch runs."""
         self._links: dict[int, trio.CancelScope | Peer] = {}
         self._suspects: set[int] = set()
         """The servers that were down or suspect since their last connection was opened."""
@@ -74,7 +80,7 @@ class StallWatch:
 
     def expect_call(self) -> None:
         """Must precede each call, because an idle watch has no timer."""
-        if self._checked_ns is None and self._call_leader is not None:
+        if self._checked_ns is None and self._leader is not None:
             self._checked_ns = self._ports.clock.monotonic_ns()
             self._wakeup.trigger()
 
@@ -97,8 +103,7 @@ class StallWatch:
         self, call_leader: CallLeader, round_trip: Callable[[], RoundTrip] = RoundTrip
     ) -> None:
         """Watch until cancelled. ``round_trip`` returns the estimate for the leader."""
-        self._round_trip = round_trip
-        self._call_leader = call_leader
+        self._leader = _Leader(call_leader, round_trip)
         before: dict[int, _Wait] = {}
         while True:
             waits = self._waits()
@@ -109,6 +114,9 @@ class StallWatch:
                 await self._wakeup.wait()
             before = self._waits()
             await trio.sleep(CHECK_MS / 1000)
+
+    def _round_trip(self) -> RoundTrip:
+        return RoundTrip() if self._leader is None else self._leader.round_trip()
 
     def _waits(self) -> dict[int, _Wait]:
         return {
@@ -136,11 +144,11 @@ class StallWatch:
 
     async def _query(self, servers: list[int]) -> list[int] | None:
         """Those of the servers that are down. None if no leader responds."""
-        if self._call_leader is None:
+        if self._leader is None:
             return []
         with trio.move_on_after(self._round_trip().timeout_s(CUT_OFF_MS)):
             try:
-                return (await self._call_leader(CheckChunkservers(servers))).servers
+                return (await self._leader.call(CheckChunkservers(servers))).servers
             except TideError as error:
                 if not TABLE[error.code].retryable:  # such as UNKNOWN_METHOD from release 0.4
                     return []
