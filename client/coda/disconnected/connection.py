@@ -9,6 +9,7 @@ from typing import Protocol
 import trio
 
 from ....fs.errors import TideError
+from ....fs.limits import KIB
 from ....fs.ports.clock import Clock
 from ...servers.metaserver import MetaClient
 from .connectivity import NS_PER_MS, PROBE_MS, SILENT_WEAK_MS, Connectivity
@@ -21,6 +22,8 @@ DELAY_MS = 2_000
 """With ROUND_TRIPS, the longest delay of a call while the log drains."""
 STALLED_MS = 8_000
 """With ROUND_TRIPS, the time without progress after which no call waits for the sender."""
+LARGE_BYTES = 256 * KIB
+"""The sender always waits for an upload of up to this size."""
 ROUND_TRIPS = 20
 """Enough for two transactions, and for the transfer of the locks."""
 

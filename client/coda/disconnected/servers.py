@@ -52,7 +52,7 @@ from ...servers.interface import HeldLocks, SessionEvents, UnsentChanges
 from ...servers.metaserver import MetaClient
 from ...servers.session import opened_inode, opens
 from ...takeover_record import OfflineRecord
-from .connection import Connection
+from .connection import LARGE_BYTES, Connection
 from .connectivity import Connectivity
 from .doubts import Doubts
 from .emulator import Emulator, Storage
@@ -200,6 +200,8 @@ class DisconnectableServers:
         )
         self._working: set[trio.CancelScope] = set()
         """Work that needs servers."""
+        self._long_uploads: dict[int, int] = {}
+        """The logged change of each large file whose upload was given up. No call waits again."""
         self._publishing: set[trio.CancelScope] = set()
         """The part of that work that also ends with the session, or when emulation starts."""
         self._nursery: trio.Nursery | None = None
@@ -674,6 +676,8 @@ class DisconnectableServers:
             self.doubts.logged(number, doubt)
         if always:
             self.connection.expect_long_work()
+            if stored_bytes - (base.size if is_append else 0) > LARGE_BYTES:
+                self._long_uploads[inode] = number
         self.connection.wake_sender()
         return reply
 
@@ -691,6 +695,9 @@ class DisconnectableServers:
         """Wait for the logged data of a file, if other clients expect it at its close or fsync.
         Nobody expects a file whose name has not arrived."""
         changes = self._emulator.log
+        if changes.has(self._long_uploads.get(inode, 0)):
+            return
+        self._long_uploads.pop(inode, None)
         if changes.touches(inode) and (sync or not self.numbers.is_local_only(inode)):
             await self.connection.wait_sent(changes.barrier())
 

@@ -12,10 +12,11 @@ import trio
 
 from ....fs.errors import TideError
 from ....fs.messages.meta import Publish
+from ..disconnected.connection import LARGE_BYTES
 from ..planner.plan import Plan
 from ..planner.units import Item
 from .resuming import Uploader
-from .rounds import LARGE_BYTES, Round
+from .rounds import Round
 
 JOBS_MAX = 3
 """While this many jobs are in the background, further large files wait."""

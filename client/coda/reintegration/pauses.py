@@ -24,6 +24,7 @@ from ..disconnected.local import Local
 from ..disconnected.records import directories_of
 from ..disconnected.volumes import volume_root
 from ..planner.units import Item, LocalState, Unit
+from .background import Background
 from .queries import Queries
 
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 30
@@ -57,7 +58,7 @@ class Pauses:
         self._examined = self._skipped = 0
         """All changes up to these numbers are classified, and are held or sent."""
         self._is_resumed = False
-        self._is_uploading: Callable[[Item], bool] | None = None
+        self._uploads: Background | None = None
         self._first = 0
         """The first held change."""
         self._above: dict[int, int] = {}
@@ -81,12 +82,12 @@ class Pauses:
     @property
     def hold_all(self) -> bool:
         """Whether only paused changes remain, and no attempt is due."""
-        is_idle = not self._is_resumed and self._is_uploading is None
+        is_idle = not self._is_resumed and self._uploads is None
         return is_idle and self.holds_all and bool(self.description)
 
-    def hold_for_uploads(self, is_uploading: Callable[[Item], bool] | None) -> None:
-        """State which changes now wait for uploads; None: there is no upload."""
-        self._is_uploading = is_uploading
+    def hold_for_uploads(self, uploads: Background | None) -> None:
+        """Classify the changes again, because the uploads have changed. None: there is none."""
+        self._uploads = uploads
         self._reset()
 
     def pause(self, change: int, near: int, error: TideError, began_s: float) -> None:
@@ -178,7 +179,7 @@ class Pauses:
 
     @property
     def _has_cause(self) -> bool:
-        return self._is_uploading is not None or bool(self._full_volumes)
+        return self._uploads is not None or bool(self._full_volumes)
 
     @property
     def _full_volumes(self) -> set[int]:
@@ -205,7 +206,7 @@ class Pauses:
             return True
         found, todo = {item.number}, [item]
         for one in todo:
-            if self._is_uploading is not None and self._is_uploading(one):
+            if self._uploads is not None and self._uploads.delays(one):
                 return True
             if one.number in self.held or (
                 0 < self._first < one.number and self._follows(state, one)

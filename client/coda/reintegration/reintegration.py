@@ -224,13 +224,13 @@ class Reintegration:
         if self.is_suspended or state not in (State.REINTEGRATING, State.WEAK):
             return False
         first = next(self._local.log.all(), None)
-        return state is State.REINTEGRATING if first is None else self._is_due(first[1])
+        return state is State.REINTEGRATING if first is None else self._is_due(*first)
 
-    def _is_due(self, change: LoggedChange) -> bool:
+    def _is_due(self, number: int, change: LoggedChange) -> bool:
         """Whether a change is old enough to send. It also is if the clock was set back."""
         if self._servers.state is not State.WEAK or self._servers.connectivity.is_flushing:
             return True
-        if self._first_sendable() < max(self._servers.awaited_until, self._overdue_until()):
+        if number < max(self._servers.awaited_until, self._overdue_until()):
             return True
         age_ns = self._servers.clock.wall_ns() - (change.since_ns or change.time_ns)
         return not 0 <= age_ns < AGEING_MS * NS_PER_MS

@@ -34,6 +34,7 @@ from ...wholefile.delta.send import SHORT_TAIL_BYTES
 from ...wholefile.frozen import Frozen, frozen
 from ...wholefile.store import Containers
 from ...wholefile.transfer import Transfers
+from ..disconnected.connection import LARGE_BYTES
 from ..disconnected.connectivity import NS_PER_MS
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
@@ -41,7 +42,7 @@ from ..disconnected.records import PARTIAL_UPLOAD, Base, PartialUpload
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import decoded
 from .queries import UNREACHABLE
-from .rounds import LARGE_BYTES, Rounds
+from .rounds import Rounds
 
 GROWTH_MAX = 16
 

@@ -7,12 +7,10 @@ which that began. A file is followed by its inode and by its name, because a sav
 
 from typing import NamedTuple
 
-from ....fs.limits import KIB
+from ..disconnected.connection import LARGE_BYTES
 from ..disconnected.offline_log import OfflineLog
 from ..disconnected.records import EntryKey
 
-LARGE_BYTES = 256 * KIB
-"""The sender always waits for an upload of up to this size."""
 SHRINKS_TO = 0.75
 
 

@@ -32,6 +32,7 @@ from ....fs.messages.modlog import CREATING_CHANGES
 from ....fs.replicated_limits import GUARDS_MAX
 from ...vfs.core import Core
 from ...wholefile.container import Container
+from ..disconnected.connection import LARGE_BYTES
 from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.records import LoggedChange, inodes_of
@@ -46,7 +47,6 @@ from .owners import limited_owner
 from .pauses import Pauses
 from .queries import UNREACHABLE, Queries
 from .resuming import StepSize
-from .rounds import LARGE_BYTES
 from .survey import Survey
 from .upload import BACKGROUND_AFTER_MS, UPLOAD_ROUND_TRIPS, RefusedError, Uploads
 
@@ -127,7 +127,7 @@ class Sender:
                 self._pauses.hold_for_uploads(None)
             self._background = None
 
-    async def send(self, is_due: Callable[[LoggedChange], bool]) -> bool:
+    async def send(self, is_due: Callable[[int, LoggedChange], bool]) -> bool:
         """Attempt one transaction. Return False if no change can be sent now."""
         await self._end_jobs()
         self._local.log.skip_superseded()
@@ -172,7 +172,7 @@ class Sender:
                 raise job.error
 
     def _update_holds(self) -> None:
-        self._pauses.hold_for_uploads(self._background.delays if self._background else None)
+        self._pauses.hold_for_uploads(self._background or None)
 
     async def _stop_appends(self, inode: int, held: AsyncExitStack) -> None:
         """Try to take the append lock for a merge, which would lose every race with a busy
@@ -197,7 +197,7 @@ class Sender:
         return plan_open_set(self._setting, LocalState(self._local), facts, files, before, now_ns)
 
     def _units(
-        self, state: LocalState, window: list[int], is_due: Callable[[LoggedChange], bool]
+        self, state: LocalState, window: list[int], is_due: Callable[[int, LoggedChange], bool]
     ) -> list[Unit]:
         """The first units that fit into one transaction."""
         units: list[Unit] = []
@@ -220,7 +220,7 @@ class Sender:
             )
             if (
                 (units and is_full)
-                or not is_due(unit[0].change)
+                or not is_due(unit[0].number, unit[0].change)
                 or any(item.change.is_in_doubt for item in unit)
                 or self._pauses.holds(state, unit)
             ):
