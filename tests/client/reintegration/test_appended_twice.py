@@ -88,10 +88,14 @@ def test_the_mount_is_killed_while_it_sends_what_was_appended_offline(arrives):
         order = stage.cluster.mounts["laptop"].disconnection.order
         order(Order.DISCONNECT)
         file = await written(laptop, b"3")
-        order(Order.NONE)
-        await met_servers(stage.cluster, "laptop")
         await write(office, b"2")
-        async with unanswered(stage, file.close, "Commit", arrives=arrives, is_killed=True):
+
+        async def connect():
+            order(Order.NONE)
+            await met_servers(stage.cluster, "laptop")
+            await file.close()
+
+        async with unanswered(stage, connect, "Commit", arrives=arrives, is_killed=True):
             await write(office, b"4")
         await check(stage, office, b"old234" if arrives else b"old243")
 
