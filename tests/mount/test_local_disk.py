@@ -1,11 +1,14 @@
 """Mounts give the results of a local disk."""
 
+import random
 from itertools import product
 
 import pytest
 from tidefs.client.modes import MODES
+from tidefs.deploy.fstest.stress.workloads.reference.generation import random_events, random_program
 from tidefs.deploy.fstest.stress.workloads.reference.syntax import EVENTS
 from tidefs.tests.deploy.stress.reference_sites import (
+    BATCH,
     DiffersError,
     all_sequences,
     open_sites,
@@ -51,6 +54,14 @@ def sites(_clean_machine):
 )
 def test_random_programs(sites, site):
     sites.check(site, random_programs(deep(60)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(deep(2)))
+def test_random_programs_with_disconnections(sites, seed):
+    rng = random.Random(seed)
+    events = random_events(rng)
+    sites.check("traveller", [random_program(rng, events) for _ in range(BATCH)])
 
 
 @pytest.mark.parametrize("mode", MODES)
