@@ -60,7 +60,9 @@ def test_random_programs(sites, site):
 @pytest.mark.parametrize("seed", range(deep(2)))
 def test_random_programs_with_disconnections(sites, seed):
     rng = random.Random(seed)
-    events = random_events(rng)
+    events = ()
+    while "disconnect" not in events:
+        events = random_events(rng)
     sites.check("traveller", [random_program(rng, events) for _ in range(BATCH)])
 
 
