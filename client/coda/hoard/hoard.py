@@ -155,7 +155,7 @@ class Hoard:
 
     async def walk(self, on_progress: Callable[[Walked], None] = _ignore) -> Walked:
         """Fetch what is missing or stale, reporting progress to ``on_progress``. DISCONNECTED
-        unless the mount is connected."""
+        unless the mount is connected, or has only held changes."""
         fetched = fetched_bytes = 0
         for _ in range(ATTEMPTS):
             walked, behind = await self._fetch(on_progress, hurries=True)
@@ -196,12 +196,12 @@ class Hoard:
     async def status(self, on_progress: Callable[[Walked], None] = _ignore) -> Walked:
         """Report what would be missing if the mount went offline. A connected mount compares names
         and versions with the servers, and leaves fetching to the next walk."""
-        if self._servers.state is State.CONNECTED:
+        if self._is_current:
             walk = self._new_walk(self.refresher, on_progress)
             walked, behind = await self._compare(walk, hurries=False)
             if walked.missing:
                 self._changed.set()
-            if not self._servers.emulates:
+            if self._is_current:
                 return _with_behind(walked, behind)
         walked = await self._new_walk(None, on_progress).run(self.all())
         behind = self._states.behind(self.all())
@@ -259,9 +259,13 @@ class Hoard:
         age_ns = self._servers.clock.wall_ns() - check.time_ns
         return age_ns // 1_000_000 if check.time_ns and age_ns >= 0 else None
 
+    @property
+    def _is_current(self) -> bool:
+        return not self._servers.connectivity.phase.may_be_stale
+
     def _check_connected(self) -> None:
         state = self._servers.state
-        if state is not State.CONNECTED:
+        if not self._is_current:
             raise TideError(
                 Code.DISCONNECTED,
                 f"the mount is {state.value}: files are fetched when it is connected again",
