@@ -368,3 +368,60 @@ def test_a_wait_on_the_servers_leaves_no_lock_behind(end):
         await site.make_space()
 
     run(scene)
+
+
+# --- removals and the hoard beside held changes
+
+
+async def remote_names(site, path):
+    """The names in a directory, once the laptop has sent all that it can."""
+    await until(lambda: site.parts.reintegration.pauses.holds_all)
+    return await listed(site.office, path)
+
+
+@pytest.mark.parametrize("held_write", [None, "small/large", "small/new"])
+@pytest.mark.parametrize("is_directory", [False, True])
+def test_a_lock_file_stays_only_for_what_was_written_under_it(is_directory, held_write):
+    async def scene(site):
+        laptop, lock = site.laptop, names("d/busy")
+        await site.fill()
+        await (laptop.mkdir(lock, 0o755) if is_directory else put(laptop, "d/busy", b"1"))
+        assert "busy" in await remote_names(site, "d")
+        if held_write:
+            await put(laptop, held_write, LARGE)
+        await (laptop.rmdir if is_directory else laptop.unlink)(lock)
+        assert ("busy" in await remote_names(site, "d")) == bool(held_write)
+        await site.make_space()
+        assert "busy" not in await listed(site.office, "d")
+
+    run(scene)
+
+
+def test_a_lock_of_git_does_not_wait_for_another_volume():
+    async def scene(site):
+        for directory in ("d/objects", "d/refs"):
+            await site.laptop.mkdir(names(directory), 0o755)
+        await put(site.laptop, "d/HEAD", b"ref: refs/heads/main\n")
+        await put(site.laptop, "d/HEAD.lock", b"")
+        await site.fill()
+        assert "HEAD.lock" in await remote_names(site, "d")
+        await site.laptop.unlink(names("d/HEAD.lock"))
+        assert "HEAD.lock" not in await remote_names(site, "d")
+
+    run(scene)
+
+
+def test_a_path_can_be_hoarded_beside_a_full_volume():
+    async def scene(site):
+        await site.office.mkdir(names("far"), 0o777)
+        await put(site.office, "small/new", b"new")
+        await site.fill()
+        await put(site.office, "far/new", b"new")
+        hoard = site.parts.hoard
+        hoard.add("/", 10, recursive=True)
+        assert (await hoard.walk()).missing == []
+        assert (await hoard.status()).is_current
+        site.parts.order(Order.DISCONNECT)
+        assert await get(site.laptop, "far/new") == await get(site.laptop, "small/new") == b"new"
+
+    run(scene)

@@ -142,6 +142,7 @@ class OfflineLog:
         """The first change that the current optimisation has replaced or removed."""
         self.in_doubt: set[int] = set()
         """The changes with ``is_in_doubt``."""
+        self._rewritten: set[int] = set()
         self._deleted: set[int] = set()
         """Inodes that may have been deleted since ``skip_superseded``."""
         for number, change in self.all():
@@ -381,6 +382,12 @@ class OfflineLog:
         if self.has(number):
             self.remove(number)
         self._write(number, change)
+        self._rewritten.add(number)
+
+    def take_rewritten(self) -> set[int]:
+        """Return and reset the changes that ``put`` has stored."""
+        rewritten, self._rewritten = self._rewritten, set()
+        return rewritten
 
     def remove(self, number: int) -> None:
         """Remove a change."""
@@ -408,6 +415,7 @@ class OfflineLog:
         """Delete a change. Return the inodes that it affected."""
         self._kv.delete(keys.numbered(records.LOGGED, number))
         self._frozen.discard(number)
+        self._rewritten.discard(number)
         self.in_doubt.discard(number)
         del self._written_in[number]
         self._count -= 1

@@ -4,7 +4,8 @@ A hold has one of two causes: the volume is *paused*, because it lacks space or 
 is being uploaded in the background (`background.py`). These changes are held too:
 
 - those that need a held change, or have one as a prerequisite (`planner/units.py`);
-- later removals: mv(1) between volumes and gzip(1) remove a file whose copy may be waiting;
+- later removals: mv(1) between volumes and gzip(1) remove a file whose copy may be waiting
+  (`transients.py` has the exceptions);
 - later changes in the same Git directory, whose references must not precede their objects;
 - later moves and attribute changes of the directories above a held change.
 """
@@ -26,6 +27,7 @@ from ..disconnected.volumes import volume_root
 from ..planner.units import Item, LocalState, Unit
 from .background import Background
 from .queries import Queries
+from .transients import Transients
 
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 30
 HOPELESS_RETRY_S = 600
@@ -59,6 +61,7 @@ class Pauses:
         """All changes up to these numbers are classified, and are held or sent."""
         self._is_resumed = False
         self._uploads: Background | None = None
+        self._transients = Transients()
         self._first = 0
         """The first held change."""
         self._above: dict[int, int] = {}
@@ -160,6 +163,7 @@ class Pauses:
         ):
             state = LocalState(self._local)
             for item in map(state.item, some):
+                self._transients.examined(item)
                 if item.number not in self.held and self._must_wait(state, item):
                     self._hold(state, item)
             self._examined = some[-1]
@@ -188,6 +192,7 @@ class Pauses:
     def _hold(self, state: LocalState, item: Item) -> None:
         number = item.number
         self.held.add(number)
+        self._transients.held(item)
         if isinstance(item.request, Publish) and _may_end_a_move(state, item):
             self._emptied.append(number)
         self._first = min(self._first or number, number)
@@ -220,7 +225,7 @@ class Pauses:
     def _follows(self, state: LocalState, item: Item) -> bool:
         """Whether a change must not overtake the held ones."""
         number = item.number
-        if _may_end_a_move(state, item) and (self._full_volumes or not self._is_spare(state, item)):
+        if _may_end_a_move(state, item) and not self._is_spare(state, item):
             return True
         if any(
             self._above.get(one, number) < number for one in (item.subject, item.change.displaced)
@@ -234,9 +239,11 @@ class Pauses:
         return any(one.subject == item.subject or not _sets_times(state, one) for one in earlier)
 
     def _is_spare(self, state: LocalState, item: Item) -> bool:
-        """Whether a change removes a further name of a file, or the backup of a complete save. The
-        next save needs that name again."""
-        if not isinstance(item.request, Unlink):
+        """Whether a change removes a transient inode or, beside an upload, a further name of a file
+        or the backup of a complete save. The next save needs that name again."""
+        if self._transients.is_removed_by(state, item, self.held):
+            return True
+        if self._full_volumes or not isinstance(item.request, Unlink):
             return False
         return state.is_linked(item.subject) or any(
             isinstance(one.request, Rename)
