@@ -51,9 +51,9 @@ class HandOver:
             for record in records:
                 if record.file is not None:
                     self._deferred_writes.hand_over(record.file, stopped)
-        touched = {seen.inode for record in records for seen in record.after}
+        written = {record.after[0].inode for record in records if _has_bytes(record)}
         for container in self._containers.unsent():
-            if container.inode not in touched:
+            if container.inode not in written:
                 self._containers.sent(container)
             elif not container.changed:  # an older version that is still open
                 self._containers.settle(container, 0, None)

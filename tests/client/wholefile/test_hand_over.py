@@ -295,3 +295,17 @@ async def test_going_offline_at_each_turn_of_a_batch(autojump_clock, cluster, la
         mount.servers.connectivity.order = Order.NONE
         await mount.come_back()
         assert contents(cluster) == expected(large)
+
+
+async def test_sent_data_stays_cached_although_a_chmod_is_unsent(cluster, autojump_clock):
+    async with writing_back(cluster) as mount:
+        write_back = mount.vfs.core.write_back
+        inode = await mount.write_file(ROOT, b"new", b"data")
+        await write_back.flush()
+        await mount.setattr(inode, NewAttributes(mode=0o600), None)
+        assert write_back.touches(inode)
+        mount.servers.connectivity.order = Order.DISCONNECT
+        mount.servers.decide()
+        opened = await mount.open(inode, os.O_RDONLY)
+        assert bytes(await mount.read(opened.handle, 0, 9)) == b"data"
+        await mount.release(opened.handle)
