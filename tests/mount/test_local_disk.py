@@ -112,6 +112,7 @@ def test_a_mapping_follows_the_writes_of_another_mount(sites, flags, size):
     [
         "p0 put c B*5; p0 rename c a; p0 put b C*8",
         "p0 unlink a; p0 append a B*3; p0 truncate b 300000",
+        "p0 put c B*5; p0 rename c a; p0 rename b a",
     ],
 )
 def test_an_offline_change_of_a_hard_link_arrives(sites, offline):

@@ -401,7 +401,13 @@ def skip_superseded(log: Log, number: int) -> None:
         log.put(min(later), replace(deletion, displaced=change.displaced))
     else:
         return
-    log.put(at, with_request(replace(change, displaced=0), Unlink(rename.parent, rename.name)))
+    log.put(at, _as_unlink(change, rename)[0])
+
+
+def _as_unlink(change: LoggedChange, rename: Rename) -> tuple[LoggedChange, Unlink]:
+    """The removal of the old name of a rename."""
+    request = Unlink(rename.parent, rename.name)
+    return with_request(replace(change, displaced=0), request), request
 
 
 def _is_exchange(request: Change[Any]) -> bool:
@@ -421,6 +427,10 @@ def _rename(log: Log, change: LoggedChange, request: Rename) -> None:
         return  # POSIX rename: two names of one file both stay
     if change.displaced and not _is_exchange(request) and not _exists(log, change.displaced):
         remote = _forget(log, change.displaced, request.new_parent, request.new_name)
+        if remote == change.target:  # the servers have both names, and a rename would leave them
+            _append_entry_change(log, *_as_unlink(change, request))
+            _keep_time(log, request.new_parent)
+            return
         if remote is not None:
             change = replace(change, displaced=remote)
     if not _moved_on(log, change, request):
