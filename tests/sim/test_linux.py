@@ -1,6 +1,7 @@
 """The client keeps the caches of the modelled kernel coherent, and the model detects defects."""
 
 import os
+from contextlib import nullcontext
 from functools import partial
 from mmap import PAGESIZE
 
@@ -102,6 +103,27 @@ def _impatient(wait):
     return impatient
 
 
+@pytest.mark.parametrize("is_impatient", [False, True])
+def test_a_lookup_waits_for_a_slow_expiry_of_its_name(is_impatient):
+    """A barrier that opens after a timeout is a defect that few random programs show."""
+
+    async def scene(stage):
+        async def notify_late(notification):
+            await trio.sleep(0.2)
+            await notify(notification)
+
+        here, there = await mount_kernels(stage, 1, dict.fromkeys(TWO_HOSTS, Sight.IDS))
+        await here.resolve(LOG)
+        notify, here.connection.notify = here.connection.notify, notify_late
+        await there.unlink(LOG)
+        with nullcontext() if is_impatient else pytest.raises(FileNotFoundError):
+            await here.resolve(LOG)
+
+    defect = patching(KernelCoherence, "_wait_for_expiry", _impatient)
+    with defect() if is_impatient else nullcontext():
+        play(scene)
+
+
 MUTATIONS = {
     "a recall gives up on pages": (
         patching(notifications.PageLocks, "wait_dropped", _impatient),
@@ -114,10 +136,6 @@ MUTATIONS = {
     "stat does not raise the size": (
         patching(FileSizes, "has_grown", nothing),
         ("sizes", Sight.STACKS, "after (stat|open), the last page"),
-    ),
-    "a barrier opens after a timeout": (
-        patching(KernelCoherence, "_wait_for_expiry", _impatient),
-        ("names", Sight.IDS, "a name is stale"),
     ),
     "a reply counts as processed": (
         patching(Replies, "wait_processed", nothing_soon),
