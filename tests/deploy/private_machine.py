@@ -76,7 +76,8 @@ class Machine:
         identity = ["--setuid", str(USER.pw_uid), "--setgid", str(USER.pw_gid)]
         return self._run(identity, words, check, **options)
 
-    def _run(self, identity, words, check, timeout=COMMAND_TIMEOUT_S, **options):
+    def _run(self, identity, words, check, **options):
+        options.setdefault("timeout", COMMAND_TIMEOUT_S)
         into = ["nsenter", "--target", self.pid, "--mount", "--pid"]
         # With --wd, nsenter(1) opens the directory outside, where relative paths see no mount.
         command = ["env", "-C", self.directory, *map(str, words)]
@@ -84,7 +85,6 @@ class Machine:
             [*into, *self._network, *identity, "--", *command],
             capture_output=True,
             text=True,
-            timeout=timeout,
             check=False,
             env={**os.environ, **self._environment},
             **options,
