@@ -143,8 +143,10 @@ def test_a_write_retains_a_change_through_the_name(sites, call):
         "p0 open f a O_RDWR; p0 write f B*1; p0 times a; takeover",
         "disconnect; p0 put a B*1; p0 times a; reconnect",
         "disconnect; p0 utime a 7; p0 put a B*1; reconnect",
+        "disconnect; p0 put a B*1; p0 open f a O_WRONLY|O_APPEND; p0 write f C*9; p0 times a;"
+        " reconnect; p0 close f",
     ],
-    ids=["takeover", "reintegration", "after utime"],
+    ids=["takeover", "reintegration", "after utime", "open appender"],
 )
 def test_the_ctime_remains_the_time_of_the_write(sites, text):
     sites.check("traveller", repeated(f"p0 put a A*3; {text}; p0 times a"))

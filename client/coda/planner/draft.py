@@ -150,6 +150,7 @@ class Contents(Protocol):
     changed: bool
     is_append: bool
     mtime_ns: int | None
+    written_ns: int | None
 
 
 @dataclass
@@ -531,9 +532,11 @@ class Draft:
             mtime_ns = held.mtime_ns
         start = self.base(inode).attributes.size if appends else None
         size = held.size if start is None else now.size + held.size - start
-        written_ns = self.last(inode)[0].ctime_ns
+        unlogged_ns = (held.written_ns or 0) if held.changed else 0
+        written_ns = max(self.last(inode)[0].ctime_ns, unlogged_ns)
+        time_ns = max(self.time_ns, unlogged_ns)
         request = Publish(now.inode, 0, size, mtime_ns, now.data_version, written_ns)
-        self._steps.append(Step(self.change, self.time_ns, request, 0, inode, start))
+        self._steps.append(Step(self.change, time_ns, request, 0, inode, start))
         values = {"size": size, "mtime_ns": mtime_ns, "data_version": now.data_version + 1}
         self.rebase(inode, **({"size": held.size} if appends else values))
         self._update_remote(now, **values)
