@@ -176,7 +176,7 @@ class Cache:
             await channel.recover()
             if not local.log:
                 return
-            if not await sender.send(lambda change: True):
+            if not await sender.send(lambda number, change: True):
                 assert pauses.description, "the sender is stuck"
                 on_pause()
                 pauses.resume()
