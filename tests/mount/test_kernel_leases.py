@@ -83,6 +83,7 @@ def test_a_path_is_cached_again_after_another_mount_has_used_it(mounts):
 
 def test_a_concurrently_changed_listing_needs_no_request_per_entry(mounts):
     one, other = mounts
+    other.stat()  # its first use can recall the parent, at the cost that the previous test limits
     for number in range(1_000):
         (one / f"file-{number}").touch()
     for number in range(5):
