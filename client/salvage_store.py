@@ -3,7 +3,7 @@
 import logging
 import os
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from itertools import takewhile
 from pathlib import PurePosixPath
 
@@ -57,7 +57,8 @@ class SalvageStore:
         self._caches.append(names)
 
     def add(self, tasks: trio.Nursery, change: LostChange) -> None:
-        """Implements ``Salvage``. The save runs in ``tasks``, even if they are cancelled."""
+        """Implements ``Salvage``. The save runs in ``tasks``, even if they are cancelled, or in
+        ``wait_saved`` if they have ended."""
         pieces = []
         for offset, data in change.pieces:
             pieces.append(Piece(offset, len(data), self._data_bytes, checksum(data)))
@@ -83,6 +84,9 @@ class SalvageStore:
         """Wait until each change is on stable storage, or counted in ``failure``."""
         while self._saved is not None:
             await self._saved.wait()
+        if self._changes:
+            self._saved = trio.Event()
+            await self._save_all(self._saved)
 
     def _described(
         self, inode: int, what: str, cause: str, entry: tuple[int, bytes] | None
@@ -103,8 +107,9 @@ class SalvageStore:
     def _queue(self, tasks: trio.Nursery, change: SavedChange) -> None:
         self._changes.append(change)
         if self._saved is None:
-            self._saved = trio.Event()
-            tasks.start_soon(self._save_all, self._saved)
+            with suppress(RuntimeError):  # a forced unmount has closed the nursery
+                tasks.start_soon(self._save_all, saved := trio.Event())
+                self._saved = saved
 
     async def _save_all(self, saved: trio.Event) -> None:
         try:
