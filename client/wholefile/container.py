@@ -247,7 +247,8 @@ class Container:
         """The attributes that the file will have when the container is published."""
         if not self.changed:
             return attributes
-        has_arrived = self.write_lock.locked() and attributes.data_version > self.version
+        has_write = attributes.data_version > self.version or attributes.ctime_ns == self.written_ns
+        has_arrived = self.write_lock.locked() and has_write  # a tail is first buffered in its file
         mtime_ns = attributes.mtime_ns if self.mtime_ns is None else self.mtime_ns
         return msgspec.structs.replace(
             attributes,

@@ -18,7 +18,7 @@ from tidefs.tests.sim.test_lost_replies import (
     laptop_and_office,
     unanswered,
 )
-from tidefs.tests.sim.user import User
+from tidefs.tests.sim.user import User, settled
 
 APPEND = os.O_WRONLY | os.O_APPEND
 
@@ -181,3 +181,14 @@ async def test_the_write_back_log_states_whether_it_appends(autojump_clock, clus
         servers.connectivity.order = Order.DISCONNECT
         servers.decide()
         assert [one.is_append for _, one in servers._emulator.log.all()] == [flags == APPEND]
+
+
+def test_the_ctime_is_that_of_the_write_while_its_tail_is_sent():
+    async def scene(stage):
+        laptop, _ = await laptop_and_office(stage)
+        file = await written(laptop, b"3" * 20_000)
+        await stage.seen("laptop>s1", "WriteChunk#")
+        known = (await settled(laptop.vfs.getattr(file.inode, None))).attributes
+        assert known.ctime_ns == known.mtime_ns
+
+    play(scene)
