@@ -49,6 +49,7 @@ async def test_a_local_clone_is_durable_and_writable(open_house):
         await client.call(clone(9 * MIB + 7))
         await server.kill()
         await server.start()
+        await house.metaserver.until(lambda: house.metaserver.complete)
         client = await house.client(server)
         found = await read(client, 8, 4 * MIB, V + 5)
         assert found == bytes(100) + data[: 4 * MIB - 100]
