@@ -73,7 +73,7 @@ def lines(found: Statistics) -> list[str]:
         trips.append([name, f"{count:,}"])
     return [
         f"mode {found['mode']}; {found['open_files']:,} files are open,"
-        f" {found['dirty_bytes']:,} bytes are buffered in memory, {found['recalls']:,} recalls",
+        f" {found['dirty_bytes']:,} bytes are buffered, {found['recalls']:,} recalls",
         *connection_lines(found.get("connection")),
         *_delta_lines(found),
         *_access_log_lines(found),

@@ -27,7 +27,7 @@ STATS = {
 
 def test_statistics_as_text():
     text = "\n".join(lines(STATS))
-    assert "mode nfs; 3 files are open, 4,096 bytes are buffered in memory, 1 recalls" in text
+    assert "mode nfs; 3 files are open, 4,096 bytes are buffered, 1 recalls" in text
     assert "lookup            1,000  99.5 %" in text
     assert "read              10     100.0 %" in text
     assert text.index("Lookup  ") < text.index("GetAttributes")
