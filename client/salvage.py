@@ -1,9 +1,10 @@
 """The changes that a mount has acknowledged and cannot send, for `tidefs salvage`."""
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ..fs.errors import TideError
+from ..fs.messages.meta import Change, MakeSymlink, Rename, SetAttributes
 
 
 class LostChange(NamedTuple):
@@ -19,9 +20,45 @@ class LostChange(NamedTuple):
     """The size of the file after a change of its contents."""
     entry: tuple[int, bytes] | None = None
     """The directory and the name that the change gives the inode, or removes."""
-    old_name: bytes = b""
-    """The name that a rename removes."""
+    arguments: str = ""
+    """A sentence with what else a user needs to repeat the change."""
+    is_link: bool = False
+    """``entry`` is a further name of the inode."""
 
 
 Salvage = Callable[[LostChange], None]
 """Receives a lost change, before the caches forget its names. It does not wait."""
+
+
+def arguments_of(request: Change[Any]) -> str:
+    """The value of ``LostChange.arguments``."""
+    match request:
+        case Rename():
+            return f"The old name is {quoted(request.name)}"
+        case MakeSymlink():
+            return f"The target is {quoted(request.target)}"
+        case SetAttributes() if values := new_attributes(request):
+            return f"It sets {', '.join(values)}"
+    return ""
+
+
+def new_attributes(request: SetAttributes) -> list[str]:
+    """Each attribute that a request sets, with a value for chmod(1), touch(1) and the like."""
+    values = {
+        "mode": None if request.mode is None else f"{request.mode:o}",
+        "uid": request.uid,
+        "gid": request.gid,
+        "size": request.size,
+        "atime": "now" if request.atime_now else _time(request.atime_ns),
+        "mtime": "now" if request.mtime_now else _time(request.mtime_ns),
+    }
+    return [f"{name} {value}" for name, value in values.items() if value is not None]
+
+
+def quoted(name: bytes) -> str:
+    """A name or a path within a sentence."""
+    return repr(name.decode(errors="backslashreplace"))
+
+
+def _time(time_ns: int | None) -> str | None:
+    return None if time_ns is None else f"@{time_ns // 10**9}"

@@ -17,7 +17,7 @@ from ..fs.ids import ROOT
 from ..fs.limits import NAMES_CACHED_MAX
 from ..fs.ports import Ports
 from .cache.dentries import DentryCache, Places, path_in
-from .salvage import LostChange
+from .salvage import LostChange, quoted
 from .salvage_format import Batch, Piece, SavedChange, encode_index
 from .wholefile.cache_dir import LOST_PREFIX
 
@@ -82,8 +82,10 @@ class SalvageStore:
             self._data_bytes += len(data)
         error = change.cause  # the general text of STALE_VERSION is about chunks
         cause = error.detail if error.code is Code.STALE_VERSION else str(error)
-        if change.old_name:
-            cause += f". The old name is {change.old_name.decode(errors='backslashreplace')!r}"
+        if change.arguments:
+            cause += f". {change.arguments}"
+        if change.is_link:
+            cause += f". It is another name of {self._linked(change.inode)}"
         saved = self._described(change.inode, change.what, cause, change.entry)
         self._queue(tasks, replace(saved, size=change.size, pieces=pieces))
 
@@ -103,6 +105,14 @@ class SalvageStore:
         if self._changes:
             self._saved = trio.Event()
             await self._save_all(self._saved)
+
+    def _linked(self, inode: int) -> str:
+        """The file of a lost link. The caches may have only its new name."""
+        if inode not in self._lost_places:
+            return f"inode-{inode}"
+        earlier = self._described(inode, "", "", self._lost_places[inode])
+        top = b"inode-%d" % earlier.top if earlier.top else b""
+        return quoted(b"/".join([top, *earlier.names]))
 
     def _described(
         self, inode: int, what: str, cause: str, entry: tuple[int, bytes] | None

@@ -45,7 +45,7 @@ from ...fs.messages.meta import (
     Unlink,
 )
 from ...fs.messages.modlog import CREATING_CHANGES, Ancestor, BatchedChange, BatchedClose
-from ..salvage import LostChange
+from ..salvage import LostChange, arguments_of
 from ..servers.interface import LockOwner
 
 
@@ -248,7 +248,10 @@ class Record(msgspec.Struct, eq=False):
     def for_salvage(self, cause: TideError) -> LostChange:
         """The lost change, which must have a request."""
         request, after = self.request, self.after[0]
-        change = LostChange(after.inode, _CALLS[type(request)], cause)
+        assert request is not None
+        change = LostChange(
+            after.inode, _CALLS[type(request)], cause, arguments=arguments_of(request)
+        )
         if isinstance(request, Publish):
             return change._replace(pieces=[(0, self.payload)], size=after.size)
         if isinstance(request, Commit):
@@ -258,10 +261,11 @@ class Record(msgspec.Struct, eq=False):
         if isinstance(request, SetAttributes):
             return change._replace(size=request.size)
         if isinstance(request, Rename):
-            entry = request.new_parent, request.new_name
-            return change._replace(entry=entry, old_name=request.name)
+            return change._replace(entry=(request.new_parent, request.new_name))
         assert isinstance(request, (*CREATING_CHANGES, Link, Unlink, RemoveDirectory))
-        return change._replace(entry=(request.parent, request.name))
+        return change._replace(
+            entry=(request.parent, request.name), is_link=isinstance(request, Link)
+        )
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
         """Translate the inode numbers of the record."""

@@ -17,6 +17,7 @@ from ....fs.messages.meta import (
     Unlink,
 )
 from ....fs.process.quantities import format_size
+from ...salvage import new_attributes
 from .records import LoggedChange, request_of
 from .tree import Tree, path_of
 
@@ -77,7 +78,5 @@ def in_full(tree: Tree, change: LoggedChange) -> str:
         case RemoveXattr():
             what = f"remove the attribute {what.removeprefix('set ')}"
         case SetAttributes():
-            mode = None if request.mode is None else f"{request.mode:o}"
-            values = {"mode": mode, "uid": request.uid, "gid": request.gid}
-            what += "".join(f", {k} {value}" for k, value in values.items() if value is not None)
+            what = ", ".join([what, *new_attributes(request)])
     return what

@@ -7,13 +7,16 @@ from pathlib import Path
 import pytest
 import trio
 from tidefs.client.cache.dentries import DentryCache
+from tidefs.client.modlog.log import Record
 from tidefs.client.salvage import LostChange
 from tidefs.client.salvage_store import SalvageStore
 from tidefs.client.wholefile.cache_dir import default_directory, directory_of, salvage_directory
 from tidefs.deploy.admin.offline.unsent_work import caches, notices
 from tidefs.deploy.exits import Exit
+from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
+from tidefs.fs.messages.meta import Link, MakeSymlink, Rename, SetAttributes
 from tidefs.fs.ports.real import real_ports
 from tidefs.tests.deploy.commands.test_salvage import LATIN, POINT, files_in, salvage
 from tidefs.tests.sim.crash_disk import CrashDisk
@@ -72,9 +75,26 @@ def test_whole_files_and_fragments_are_exported_apart(tmp_path):
     assert f"remove /stays: {CAUSE}" in text
 
 
-def test_a_lost_rename_is_listed_with_both_names(tmp_path):
-    save([lost(11, what="rename", entry=(ROOT, b"report"))._replace(old_name=b".tmp")])
-    assert f"rename /report: {CAUSE}. The old name is '.tmp'" in export(tmp_path / "out")[1]
+def logged(request):
+    after = Attributes(getattr(request, "inode", 11), Kind.FILE, 0o644, 1, *[0] * 8, 1, 1)
+    return Record(request, b"", 0, None, (after,)).for_salvage(CAUSE)
+
+
+@pytest.mark.parametrize(
+    ("request_", "call", "arguments"),
+    [
+        (Rename(ROOT, b"a", ROOT, b"b", 0), "rename /b", "The old name is 'a'"),
+        (MakeSymlink(ROOT, b"b", b"../c", 0, 0), "symlink /b", "The target is '../c'"),
+        (SetAttributes(11, mode=0o750, uid=0), "setattr /a", "It sets mode 750, uid 0"),
+        (SetAttributes(11, size=0, mtime_now=True), "setattr /a", "It sets size 0, mtime now"),
+        (SetAttributes(11, atime_ns=7 * 10**9), "setattr /a", "It sets atime @7"),
+        (Link(inode=11, parent=ROOT, name=b"b"), "link /b", "It is another name of '/a'"),
+        (Link(inode=OLD, parent=ROOT, name=b"b"), "link /b", f"It is another name of inode-{OLD}"),
+    ],
+)
+def test_a_lost_change_is_listed_with_its_arguments(tmp_path, request_, call, arguments):
+    save([lost(11, what="create", entry=(ROOT, b"a")), logged(request_)])
+    assert f"{call}: {CAUSE}. {arguments}\n" in export(tmp_path / "out")[1]
 
 
 def test_a_later_loss_hides_no_earlier_one(tmp_path):
