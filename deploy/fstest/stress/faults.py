@@ -64,6 +64,7 @@ class Injection(NamedTuple):
 Variant = Callable[[random.Random], Awaitable[Injection | None]]
 """Prepares a fault without injecting it. None: the fault is impossible at the moment."""
 
+KILL_CLIENT = "kill-client"
 LEADER, FOLLOWER = "leader", "follower"
 _fault = partial(Fault, "", began_s=0)
 
@@ -82,7 +83,7 @@ class ClientChoices:
         """The variants of each kind; a repeated variant is more frequent."""
         short, long = partial(self._pause, 0), partial(self._pause, ISOLATION_S)
         return {
-            "kill-client": [self._kill],
+            KILL_CLIENT: [self._kill],
             "pause-client": [short, short, long],
             TAKEOVER: [self._take_over],
         }
@@ -281,7 +282,7 @@ FAULTS: dict[str, str] = {
     "kill-leader": "kill -9 and restart the leader",
     "kill-follower": "kill -9 and restart another metaserver",
     "kill-chunkserver": "kill -9 and restart a chunkserver",
-    "kill-client": "kill -9 the client of a mount, and mount again",
+    KILL_CLIENT: "kill -9 the client of a mount, and mount again",
     "kill-servers": "kill -9 and restart all servers at once",
     "pause-leader": "pause the leader (SIGSTOP)",
     "pause-follower": "pause another metaserver",

@@ -39,7 +39,7 @@ from .cluster_checks import ClusterChecks, repeated_if_unknown
 from .command_fault import CommandFault
 from .fault_log import FaultLog
 from .fault_schedule import Schedule
-from .faults import NEED_DISKS, NEED_RELAY, ClientChoices, ServerChoices
+from .faults import KILL_CLIENT, NEED_DISKS, NEED_RELAY, ClientChoices, ServerChoices
 from .model import (
     CLUSTER,
     COMMAND,
@@ -222,13 +222,14 @@ class Testbed:
         variants = of_clients.variants()
         if self._servers is not None:
             variants |= ServerChoices(self._servers, self._health, of_clients).variants()
+        checks_only_a_command = bool(self._plan.check) and self._plan.workloads == [RUN]
         return Schedule(
             {kind: variants[kind] for kind in self._plan.faults},
             recover=partial(self._health.wait_until_up, RECOVERY_MAX_S, self._absent_before),
             is_broken=lambda: any(process.crash() for process in self._processes()),
             must_repair=not self._plan.is_temporary,
             assess=self._assess if self._plan.is_temporary else None,
-            repeats_stalls=bool(self._plan.check) and self._plan.workloads == [RUN],
+            repeats_stalls=checks_only_a_command or self._plan.faults == [KILL_CLIENT],
         )
 
     async def _assess(self, outage: Fault) -> Harm:
