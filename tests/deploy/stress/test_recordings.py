@@ -82,8 +82,8 @@ async def test_the_log_of_a_client_that_a_workload_starts_is_checked():
 @pytest.mark.full
 @pytest.mark.mount
 def test_the_events_explain_a_lost_update(tmp_path):
-    right = "            self.forget_layout()\n            self.drop_clean()\n        size ="
-    build = changed_build(tmp_path, ("client/file_io/file.py", right, "        size ="))
+    right = "self.drop_clean()\n        size ="
+    build = changed_build(tmp_path, ("client/file_io/file.py", right, "pass\n        size ="))
     options = "--workload", "counters", "--fault", "none", "--duration", "3s"
     _, result = stress(tmp_path, *options, build=build)
     violation = violations(result)[0]
