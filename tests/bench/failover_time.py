@@ -1,15 +1,14 @@
-"""How long a mount stalls when the leader is killed: the distribution over many kills.
+"""How long a busy mount waits when the leader fails: the distribution over many failures.
 
     python tests/bench/failover_time.py [--kills 50] [--silent]
 
 Uses three metaservers and a real mount. One thread creates and removes a file continuously, while
-another kills the leader (kill -9) and restarts it. The outage is the longest gap between two
-replies that the first thread observes after the kill. With --silent the leader is stopped first,
-so that its connections stay open, as when its machine fails.
+another kills the leader (kill -9), and then creates and syncs a file. The outage lasts until that
+fsync returns: buffered changes would hide a part of it. With --silent the leader is stopped
+instead, so that its connections stay open, as when its machine loses power.
 """
 
 import argparse
-import itertools
 import json
 import os
 import random
@@ -24,15 +23,13 @@ from pathlib import Path
 
 TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
 SETTLE_S = 1.5
-LOOK_S = 2.5
 
 
 class Prober(threading.Thread):
-    """Creates and removes a file continuously, and records when each call returns."""
+    """Creates and removes a file continuously."""
 
     def __init__(self, point: Path) -> None:
         super().__init__()
-        self.answers: list[float] = []
         self.failure = ""
         self._path = point / "probe"
         self._stop_asked = threading.Event()
@@ -41,9 +38,7 @@ class Prober(threading.Thread):
         try:
             while not self._stop_asked.is_set():
                 os.close(os.open(self._path, os.O_CREAT | os.O_EXCL | os.O_WRONLY))
-                self.answers.append(time.monotonic())
                 os.unlink(self._path)
-                self.answers.append(time.monotonic())
         except OSError as error:
             self.failure = f"an application saw {error}"
 
@@ -51,13 +46,6 @@ class Prober(threading.Thread):
         """Stop the thread and wait for it."""
         self._stop_asked.set()
         self.join()
-
-    def longest_gap(self, since: float, until: float) -> float:
-        """The longest gap between two replies that ends within the given interval."""
-        answers = [at for at in list(self.answers) if at <= until]
-        first = next((n for n, at in enumerate(answers) if at >= since), len(answers))
-        near = answers[max(0, first - 1) :]
-        return max((b - a for a, b in itertools.pairwise(near)), default=until - since)
 
 
 def leader(directory: Path) -> tuple[str, int]:
@@ -90,8 +78,9 @@ def measure(directory: Path, point: Path, kills: int, *, is_silent: bool) -> lis
             rest(SETTLE_S + random.random() / 10)
             killed = time.monotonic()
             os.kill(pid, signal.SIGSTOP if is_silent else signal.SIGKILL)
-            rest(LOOK_S * (1 + is_silent))
-            gap = prober.longest_gap(killed, time.monotonic())
+            with (point / str(number)).open("xb") as file:
+                os.fsync(file)
+            gap = time.monotonic() - killed
             if is_silent:
                 os.kill(pid, signal.SIGKILL)
             if prober.failure:
