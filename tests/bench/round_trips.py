@@ -69,7 +69,7 @@ def main() -> None:
     parser.add_argument("--replicas", type=int, default=1)
     parser.add_argument("--only", type=lambda names: names.split(","), default=[*CASES])
     parser.add_argument("-o", help="mount options")
-    parser.add_argument("--json", action="store_true")
+    parser.add_argument("--json", action="store_true", help="JSON, with the requests by type")
     asked = parser.parse_args()
     if not CASES.keys() >= set(asked.only):
         parser.error(f"--only takes some of {','.join(CASES)}")
@@ -78,10 +78,10 @@ def main() -> None:
     if asked.json:
         json.dump(dict(measure(asked)), sys.stdout)
         return
-    sys.stdout.write("| case | serial | seconds | MiB | requests |\n|---|---:|---:|---:|---|\n")
+    sys.stdout.write("| case | serial | seconds | MiB | requests |\n|---|---:|---:|---:|---:|\n")
     for name, found in measure(asked):
-        requests = ", ".join(f"{count} {kind}" for kind, count in found["requests"].items())
-        figures = f"{found['serial']} | {found['seconds']:.1f} | {found['bytes'] / MIB:.1f}"
+        requests = sum(found["requests"].values())
+        figures = f"{found['serial']} | {found['seconds']:.2f} | {found['bytes'] / MIB:.1f}"
         sys.stdout.write(f"| {name} | {figures} | {requests} |\n")
         sys.stdout.flush()
 
