@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tidefs.client.modes import MODES
-from tidefs.tests.bench.served import cpu_ns, median
+from tidefs.tests.bench.measuring import cpu_ns, median
 from tidefs.tests.campaign.stage import Stage, stage
 
 OUR_TREE = Path(__file__).resolve().parents[2]

@@ -36,7 +36,7 @@ from tidefs.client.modes import MODES
 from tidefs.tests.bench.archive import library_archive
 from tidefs.tests.bench.counts_site import Cost, Mount, Site
 from tidefs.tests.bench.counts_tree import OWNER, TOP, Tree
-from tidefs.tests.bench.served import median
+from tidefs.tests.bench.measuring import median
 from tidefs.tests.campaign.stage import CampaignError, run
 
 OUR_TREE = Path(__file__).resolve().parents[2]

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tidefs.tests.bench.crowd import in_shares, operations_per_s
-from tidefs.tests.bench.served import MIB, cpu_ns, median
+from tidefs.tests.bench.measuring import MIB, cpu_ns, median
 from tidefs.tests.campaign.stage import Stage, stage
 
 DRIVERS = ("kernel", "pyfuse3")

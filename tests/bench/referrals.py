@@ -25,7 +25,7 @@ from tidefs.fs.messages.raft import GetMember
 from tidefs.fs.ports.real import real_ports
 from tidefs.tests.api.linking import create_volume, link
 from tidefs.tests.api.urls import address_of
-from tidefs.tests.bench.served import cpu_ns
+from tidefs.tests.bench.measuring import cpu_ns
 from tidefs.tests.conftest import LiveCluster, Stage
 
 LIMITS = {1: 1.0, 2: 0.6, 4: 0.35}

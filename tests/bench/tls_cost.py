@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from tidefs.tests.bench.served import MIB, read_mib_per_s
+from tidefs.tests.bench.measuring import MIB, read_mib_per_s
 from tidefs.tests.campaign.stage import TIDEFS, Stage, run, stage, tidefs
 
 AS_ANOTHER = ("unshare", "--uts", "sh", "-c", 'hostname laptop && exec "$@"', "sh")
