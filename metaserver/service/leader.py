@@ -83,7 +83,10 @@ class Leader:
         self.sessions = SessionManager(state, driver, clock, config.session_lease)
         leases, grace_period = self.sessions.leases, self.sessions.grace_period
         arbiter = Arbiter(
-            leases, grace_period, lambda inode: state.tables.inodes.get(inode) is not None
+            leases,
+            grace_period,
+            exists=lambda inode: state.tables.inodes.get(inode) is not None,
+            leads=lambda: driver.term == term and driver.leads(),
         )
         self.recalls = Recalls(state, self.sessions, arbiter, self.connections, clock, view.recalls)
         self.coherence = Coherence(state, leases, grace_period, arbiter, self.recalls)

@@ -95,11 +95,23 @@ class Obstacle(Enum):
     """Another request must finish."""
 
 
+def _always() -> bool:
+    return True
+
+
 class Arbiter:
-    """The rules of one leader. ``exists`` tests an inode."""
+    """The rules of one leader. ``exists`` tests an inode. ``leads``: whether the term continues.
+
+    No lease is granted after the term. Its end fails the logged changes, which wakes the requests
+    that wait for them. Yet the next leader may apply these changes, without a recall.
+    """
 
     def __init__(
-        self, leases: Leases, grace_period: GracePeriod, exists: Callable[[int], bool]
+        self,
+        leases: Leases,
+        grace_period: GracePeriod,
+        exists: Callable[[int], bool],
+        leads: Callable[[], bool] = _always,
     ) -> None:
         self.reading = CountedMarks[int]()
         """The inodes for which reads await the end of a write lease."""
@@ -108,6 +120,7 @@ class Arbiter:
         self._leases = leases
         self._grace_period = grace_period
         self._exists = exists
+        self._leads = leads
 
     def for_read(self, session: int, inodes: Collection[int]) -> Obstacle | None:
         """A read waits for the sessions that may have unsent changes of its inodes. A read that
@@ -146,6 +159,7 @@ class Arbiter:
             return Obstacle.LEASES
         if (
             self.barriers
+            or not self._leads()
             or leases.changing.by_others(session, inode)
             or self.reading.by_others(session, inode)
         ):
@@ -154,8 +168,10 @@ class Arbiter:
 
     def lease(self, session: int, inodes: Collection[int], has_waited: bool = False) -> bool:
         """Grant shared leases on all of these inodes, if that needs no waiting."""
-        return not self._may_be_held_by_missing(session, inodes) and self._leases.lease(
-            session, inodes, has_waited
+        return (
+            self._leads()
+            and not self._may_be_held_by_missing(session, inodes)
+            and self._leases.lease(session, inodes, has_waited)
         )
 
     def recall(
