@@ -95,10 +95,6 @@ class Obstacle(Enum):
     """Another request must finish."""
 
 
-def _always() -> bool:
-    return True
-
-
 class Arbiter:
     """The rules of one leader. ``exists`` tests an inode. ``leads``: whether the term continues.
 
@@ -111,7 +107,7 @@ class Arbiter:
         leases: Leases,
         grace_period: GracePeriod,
         exists: Callable[[int], bool],
-        leads: Callable[[], bool] = _always,
+        leads: Callable[[], bool],
     ) -> None:
         self.reading = CountedMarks[int]()
         """The inodes for which reads await the end of a write lease."""
