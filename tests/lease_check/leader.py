@@ -71,7 +71,7 @@ class Leader(Process):
         self.leases = Leases()
         records = [SimpleNamespace(session=session, leases=True) for session in missing]
         self.grace_period = GracePeriod(records, missing, self.leases, max(self.versions) + 1)
-        self.arbiter = Arbiter(self.leases, self.grace_period, bool)
+        self.arbiter = Arbiter(self.leases, self.grace_period, bool, _leads)
         self.connections = SessionConnections()
         self.expiring = set()
         self.waiting, self.log = [], []
@@ -299,3 +299,8 @@ class Leader(Process):
         for peer in self.peers.values():
             peer.close("the term has ended")
         self._begin_term(sorted(self.sessions))
+
+
+def _leads():
+    """A failover of the model replaces the arbiter in one step."""
+    return True

@@ -39,7 +39,7 @@ def leases():
 @pytest.fixture
 def coherence(cluster, files, leases):
     grace_period = GracePeriod()
-    arbiter = Arbiter(leases, grace_period, lambda inode: True)
+    arbiter = Arbiter(leases, grace_period, lambda inode: True, leads=lambda: True)
     return Coherence(cluster.state, leases, grace_period, arbiter, FakeRecalls())
 
 
