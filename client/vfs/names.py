@@ -204,10 +204,15 @@ class Names:
     def _lookup(self, parent: int, name: bytes, *, pin: bool = False) -> MaybeAwaitable[Known]:
         version = self._names.version(parent)
 
-        def learn(reply: Entry) -> Known:
+        def learn(reply: Entry) -> MaybeAwaitable[Known]:
+            directory_has_changed = self._names.version(parent) != version
             self._metadata.absorb(reply.parent, leased=reply.leased)
             self._prefetch.looked_up(parent)
-            return self._metadata.known(reply.attributes, self._enter(parent, name, reply))
+            known = self._metadata.known(reply.attributes, self._enter(parent, name, reply))
+            has_lost_link = known.attributes.links < reply.attributes.links
+            if directory_has_changed and has_lost_link and not pin:
+                return self._lookup(parent, name)  # the reply to a removal has overtaken this one
+            return known
 
         def failed(error: TideError) -> None:
             if error.code is Code.NO_ENTRY and name not in HIDDEN:

@@ -9,7 +9,7 @@ from tidefs.client.modes import MODES, ValidityBasis
 from tidefs.client.vfs.interface import Caller, NewAttributes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import RenameFlags
+from tidefs.fs.messages.meta import Lookup, RenameFlags
 
 ME = Caller(1000, 1000, 1, 0o022)
 
@@ -394,3 +394,25 @@ async def test_a_directory_that_is_removed_elsewhere_while_it_is_open(
         believed = MODES[mode].entries.basis is ValidityBasis.UNTIL  # the name may have a new inode
         expected = Code.STALE_HANDLE if believed else Code.NO_ENTRY
         assert await refused(first.lookup(directory, b"name")) is expected
+
+
+@pytest.mark.parametrize("mode", ["uncached", "nfs"])
+async def test_a_lookup_that_a_rename_overtakes_finds_the_new_file(
+    autojump_clock, cluster, on, mode
+):
+    async with on(mode) as mount:
+        await touch(mount, 1, b"name")
+        new = await touch(mount, 1, b"new")
+        (servers,) = cluster.metas.values()
+
+        async def overtaken(request, payload=()):
+            reply = await servers.call(request, payload)
+            if isinstance(request, Lookup):
+                del servers.start
+                await mount.rename(1, b"new", 1, b"name", RenameFlags(0))
+            return reply
+
+        await trio.sleep(100)  # the cached names expire
+        servers.start = overtaken
+        found = (await mount.lookup(1, b"name")).attributes
+        assert (found.inode, found.links) == (new, 1)
