@@ -172,6 +172,8 @@ class Replay:
         """The last directory whose appearance was replayed, and when."""
         self._reached = 0
         """The node that the current change has reached by its name."""
+        self.raised = 0
+        """The number of calls that have raised events."""
 
     async def replay(self, change: Change) -> None:
         """Raise the events of a change. Raises MissedError, or a TideError of the servers."""
@@ -398,6 +400,8 @@ class Replay:
         finally:
             self._gate.script = Script()
             script.over.set()
+            if script.reached:
+                self.raised += 1
         if failure in (errno.ETIMEDOUT, errno.ESRCH) and script.reached:
             failure = 0  # the replayer has ended after its call
         if failure and script.looked_up:

@@ -198,7 +198,9 @@ class _Service:
         self._feeds = Feeds(
             client, inodes, report, self._receive, self._wait_for_space, self._earlier
         )
-        self._is_replaying = False
+        self._current: Change | None = None
+        """The change that is being replayed, or that waits for the servers."""
+        self._raised_before_current = 0
         self._inherited = [Change(*one, trio.current_time()) for one in position.queue]
         """The queue of an earlier service, until the first scan has found the watches."""
         report.counters.trouble = report.counters.trouble or position.trouble
@@ -221,11 +223,14 @@ class _Service:
             waiting = [*self._inherited, *self._backlog.queue]
             self._backlog.queue.clear()
             with trio.move_on_after(_LAST_REPLAY_S):
-                while self._is_replaying:  # noqa: ASYNC110
+                while self._current is not None:  # noqa: ASYNC110
                     await trio.sleep(INOTIFY_NEW_DIRECTORY_PAUSE_MS / 1000)
-            if self._is_replaying:
-                self._report.missed("a takeover could not wait for the replay", "one change")
             replaying.cancel_scope.cancel()
+        if (change := self._current) is not None:
+            if self._replay.raised == self._raised_before_current:
+                waiting.insert(0, change)
+            else:  # another replay would raise some events twice
+                self._report.missed("a takeover could not wait for the replay", _describe(change))
         queue = [(one.event, one.path, one.old_path) for one in waiting]
         return InotifyRecord(cursors, self._gate.stand_ins, queue, self._report.counters.trouble)
 
@@ -352,9 +357,9 @@ class _Service:
                     await self._queued.wait()
                 while queue:
                     if self._backlog.concerns_watch(change := queue.popleft()):
-                        self._is_replaying = True
+                        self._current, self._raised_before_current = change, self._replay.raised
                         await self._replay_one(change)
-                        self._is_replaying = False
+                        self._current = None
                     counters.queued = len(queue)
                 self._queued = trio.Event()
         finally:

@@ -23,7 +23,9 @@ from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.tests.conftest import TIDEFS, LiveCluster
 from tidefs.tests.inherited_mounts import without_foreign_mounts
+from tidefs.tests.mount import watching
 from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.mount.test_inotify import replayers
 from tidefs.tests.mount.test_locks import new_locker  # noqa: F401 - a fixture
 from tidefs.tests.mount.watching import Watcher, until_reported
 from tidefs.tests.released.source import LAST_RELEASE, unpack
@@ -359,6 +361,24 @@ def test_inotify_reports_the_changes_during_the_pause(mounted, both):
         process.send_signal(signal.SIGCONT)
         assert mounted.report_of(process, reader)[1][:1] == b"\0"
         wait_until(lambda: watcher.has_seen("meanwhile"))
+
+
+def test_inotify_reports_a_change_whose_replay_had_stalled(mounted, both):
+    here, there = both
+    mounted.mount("--mode", "nfs")
+    with Watcher(here) as watcher:
+        until_reported(there, watcher.has_seen)
+        (there / "last").mkdir()
+        wait_until(lambda: watcher.has_seen("last"))
+        (replayer,) = replayers(mounted.point)
+        wait_until(lambda: "pipe_read" in Path(f"/proc/{replayer}/wchan").read_text())
+        os.kill(replayer, signal.SIGSTOP)
+        for name in "stalled", "queued":
+            (there / name).mkdir()
+        wait_until(lambda: watching.status(mounted.point)["queued"])
+        mounted.take_over()
+        names = [event.rpartition("/")[2] for event in watcher.take(there)]
+        assert names == ["last", "stalled", "queued"]
 
 
 def test_the_command_replaces_the_process_and_its_services(mounted, tmp_path):
