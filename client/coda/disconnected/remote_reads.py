@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -31,6 +31,7 @@ from .connectivity import Connectivity
 from .emulator import READ, Emulator
 from .inode_numbers import InodeNumbers
 from .phases import State
+from .records import EntryKey
 from .revalidation import Revalidation
 
 VALIDATIONS_MAX = 3
@@ -95,7 +96,12 @@ class RemoteReads:
             if error.code not in (Code.NOT_CACHED, Code.NO_ENTRY):
                 return None
             # Another client may have created the name since the last listing.
-            coming = self._remote.start(self._numbers.to_servers(request))
+            remote = self._numbers.to_servers(request)
+            coming: Awaitable[Any]
+            if mains := self._main_files([(request.parent, request.name)]):
+                coming = then(self._read_companion(remote, mains), lambda both: both[0])
+            else:
+                coming = self._remote.start(remote)
             return then(coming, self._learner_of_name(request), _instead_of_none(error))
         if error.code is not Code.NOT_CACHED:
             return None
@@ -155,15 +161,41 @@ class RemoteReads:
 
     async def fetch(self, request: Any) -> tuple[Any, memoryview]:
         remote = GetContent(self._numbers.to_remote(request.inode), request.known_data_version)
-        reply, content = await self._remote.exchange(remote)
+        if mains := self._main_files(self._tree.names_of(request.inode)):
+            reply, content = await self._read_companion(remote, mains)
+        else:
+            reply, content = await self._remote.exchange(remote)
         if self._log.stores(request.inode):  # logged meanwhile, so the reply is outdated
             return self._emulator.answer(request), memoryview(b"")
         reply = self._numbers.from_servers(reply)
         return replace(reply, attributes=self._emulator.fetched(reply.attributes)), content
 
+    # --- file sets
+
+    def _main_files(self, entries: Iterable[EntryKey]) -> list[int]:
+        """The main files of those entries that are companions, unless the servers' locks protect
+        the sets."""
+        if not self._connectivity.phase.locks_are_local:
+            return []
+        sets = (files for one in entries if (files := self._log.sets.of(one)) and files.main != one)
+        return [inode for files in sets if (inode := self._tree.find(*files.main))]
+
+    async def _read_companion(
+        self, request: Request[Any], mains: list[int]
+    ) -> tuple[Any, memoryview]:
+        """Raises NOT_CACHED if the companion belongs to another version of its main file. SQLite
+        would roll it back into the local version (https://www.sqlite.org/howtocorrupt.html,
+        "Mispairing database files and hot journals")."""
+        await self._revalidation.refresh(mains)
+        answer = await self._remote.exchange(request)
+        is_paired = all(map(self._revalidation.has_remote_data, mains))
+        if not is_paired and self._connectivity.state.emulates:
+            raise TideError(Code.NOT_CACHED, "the servers have another version of the file set")
+        return answer
+
 
 def _instead_of_none(known: TideError) -> Callable[[TideError], None]:
-    """An error handler that raises the local error if the servers have become unreachable."""
+    """An error handler that raises the local error if the servers have no usable answer."""
 
     def failed(error: TideError) -> None:
         if error.code is Code.NOT_CACHED:

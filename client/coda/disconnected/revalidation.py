@@ -131,6 +131,10 @@ class Revalidation:
             return True
         return known.kind is not Kind.DIRECTORY and self._log.touches(inode)
 
+    def has_remote_data(self, inode: int) -> bool:
+        """Whether the tree's version of a file is known to be that of the servers."""
+        return self.is_current(inode) and inode not in self._pinned and not self._log.stores(inode)
+
     def recalled(self, inodes: Collection[int]) -> None:
         """Record the end of leases. Those of logged inodes are mostly recalled by the sender."""
         for leased in (self._current, *self._compared.values()):

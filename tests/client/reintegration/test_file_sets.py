@@ -3,8 +3,10 @@
 import itertools
 
 import pytest
+from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.reintegration import survey
 from tidefs.client.vfs.interface import LockRange
+from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import Change
 from tidefs.tests.client.conftest import FakeMeta
 from tidefs.tests.client.reintegration.test_merge_refused import LARGE
@@ -215,3 +217,35 @@ async def test_a_companion_that_the_servers_already_have_is_no_conflict(autojump
         await anna.come_back()
         assert await bert.tree() == await anna.tree() == {DB: b"base", WAL: b"same"}
         assert anna.conflicts() == []
+
+
+@pytest.mark.parametrize("name_is_cached", [False, True])
+@pytest.mark.parametrize("changed_by", ["nobody", "anna", "bert"])
+async def test_a_remote_companion_is_read_only_beside_the_remote_main_file(
+    autojump_clock, two, changed_by, name_is_cached
+):
+    async with two() as (anna, bert):
+        await anna.put(DB, b"base")
+        await anna.tree()
+        if name_is_cached:
+            await bert.put(WAL, LARGE)
+            await anna.look(WAL)
+        anna.servers.connectivity.order = Order.WEAK
+        anna.servers.decide()
+        anna.reintegration.is_suspended = True
+        main = await anna.user.open((b"app.db",))
+        await main.lock(1, WHOLE, wait=False, flock=False)
+        if changed_by != "nobody":
+            await {"anna": anna, "bert": bert}[changed_by].put(DB, b"next")
+        await bert.put(WAL, b"bert")
+        anna.vfs.core.metadata.forget([(await anna.look("/")).inode])  # as if evicted
+        if changed_by == "nobody":
+            assert (await anna.get(WAL)).startswith(b"bert")
+        else:
+            with pytest.raises(TideError) as refusal:
+                await anna.get(WAL)
+            assert refusal.value.code is (Code.NOT_CACHED if name_is_cached else Code.NO_ENTRY)
+        await main.close()
+        anna.reintegration.is_suspended = False
+        await anna.come_back()
+        assert (await anna.get(WAL)).startswith(b"bert")
