@@ -107,8 +107,8 @@ def main(count):
             measure("mount", cluster, point)
             sys.stdout.write(beside_workload(directory, point))
         finally:
-            subprocess.run([*TIDEFS, "umount", point], check=False)
-            subprocess.run([*TIDEFS, "down", cluster, "--force"], check=False)
+            subprocess.run([*TIDEFS, "umount", point], stdout=sys.stderr, check=False)
+            subprocess.run([*TIDEFS, "down", cluster, "--force"], stdout=sys.stderr, check=False)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """PostgreSQL's benchmark, pgbench (TPC-B), with the database in each given directory.
 
-    python tests/bench/postgresql.py DIRECTORY... [--seconds 20] [--clients 4] [--rounds 2]
+    python tests/bench/postgresql.py DIRECTORY... [--seconds 20] [--clients 4] [--rounds 3]
 
 Prints a Markdown table of durable transactions per second. The directories are measured
 alternately, so that variations in machine speed affect all of them. PostgreSQL does not run as
@@ -89,7 +89,7 @@ def main() -> int:
     parser.add_argument("directories", nargs="+", type=Path, metavar="DIRECTORY")
     parser.add_argument("--seconds", type=int, default=20)
     parser.add_argument("--clients", type=int, default=4)
-    parser.add_argument("--rounds", type=int, default=2)
+    parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     head = " | ".join(str(directory) for directory in options.directories)
     sys.stdout.write(f"| round | {head} |\n|---|{'---:|' * len(options.directories)}\n")
