@@ -7,29 +7,55 @@ import os
 import signal
 import tempfile
 import time
+from dataclasses import dataclass
 from pathlib import Path
 
 import trio
 from group import group
 from growth_state import own_bytes
-from leases import LeaseHolder, give_up, open_lease_holder
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
-from tidefs.fs.messages.leases import Claim
-from tidefs.fs.messages.meta import MakeDirectory, ResumeSession, SetAttributes
+from tidefs.fs.messages.leases import Claim, Recall, Returned
+from tidefs.fs.messages.meta import (
+    KeepAlive,
+    MakeDirectory,
+    OpenSession,
+    ResumeSession,
+    SetAttributes,
+)
 from tidefs.fs.messages.raft import GetMember
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.rpc.handshake import Identity
-from tidefs.fs.rpc.peer import Mutation, connect
+from tidefs.fs.rpc.peer import Incoming, Mutation, Peer, connect
 
 ROOT = 1
+KEEP_ALIVE_S = 3.0
 AGAIN_S = 0.02
 SETTLED_S = 1.0
 """The time after which all members know the sessions."""
+
+
+@dataclass
+class LeaseHolder:
+    peer: Peer
+    session: int
+
+
+def give_up(incoming: Incoming) -> None:
+    """Acknowledge a recall."""
+    assert isinstance(incoming.request, Recall)
+    incoming.reply(Returned(incoming.request.generation))
+
+
+async def open_lease_holder(ports: Ports, address: str, nursery: trio.Nursery) -> LeaseHolder:
+    hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
+    peer = await connect(ports, address, hello, give_up, nursery)
+    opened = await peer.call(OpenSession(ports.randomness.bytes(16), "bench", 1, leases=True))
+    return LeaseHolder(peer, opened.session)
 
 
 def measure(sessions: int, mounts: int) -> list[str]:
@@ -60,7 +86,9 @@ async def _open(leader: str, count: int, nursery: trio.Nursery) -> list[LeaseHol
 async def _keep_alive(session: LeaseHolder) -> None:
     """Renew the session until its connection closes."""
     try:
-        await session.keep_alive()
+        while True:
+            await session.peer.call(KeepAlive(session.session))
+            await trio.sleep(KEEP_ALIVE_S)
     except TideError as error:
         if error.code is not Code.DISCONNECTED:
             raise
