@@ -18,7 +18,7 @@ from statistics import median
 import click
 import tidefs
 import trio
-from leases import open_lease_holder
+from growth_sessions import open_lease_holder
 from tidefs.fs.limits import LEADER_REFRESH_MS, SESSION_KEEPALIVE_MS
 from tidefs.fs.messages.meta import KeepAlive
 from tidefs.fs.messages.raft import GetMember
