@@ -133,7 +133,7 @@ class Revalidation:
 
     def has_remote_data(self, inode: int) -> bool:
         """Whether the tree's version of a file is known to be that of the servers."""
-        return self.is_current(inode) and inode not in self._pinned and not self._log.stores(inode)
+        return self.is_current(inode) and inode not in self._pinned and not self._log.touches(inode)
 
     def recalled(self, inodes: Collection[int]) -> None:
         """Record the end of leases. Those of logged inodes are mostly recalled by the sender."""

@@ -220,7 +220,7 @@ async def test_a_companion_that_the_servers_already_have_is_no_conflict(autojump
 
 
 @pytest.mark.parametrize("name_is_cached", [False, True])
-@pytest.mark.parametrize("changed_by", ["nobody", "anna", "bert"])
+@pytest.mark.parametrize("changed_by", ["nobody", "anna", "bert", "both"])
 async def test_a_remote_companion_is_read_only_beside_the_remote_main_file(
     autojump_clock, two, changed_by, name_is_cached
 ):
@@ -235,8 +235,10 @@ async def test_a_remote_companion_is_read_only_beside_the_remote_main_file(
         anna.reintegration.is_suspended = True
         main = await anna.user.open((b"app.db",))
         await main.lock(1, WHOLE, wait=False, flock=False)
+        if changed_by == "both":  # a file in the offline log is not compared with the servers
+            await anna.chmod(DB, 0o640)
         if changed_by != "nobody":
-            await {"anna": anna, "bert": bert}[changed_by].put(DB, b"next")
+            await (anna if changed_by == "anna" else bert).put(DB, b"next")
         await bert.put(WAL, b"bert")
         anna.vfs.core.metadata.forget([(await anna.look("/")).inode])  # as if evicted
         if changed_by == "nobody":
