@@ -86,6 +86,7 @@ def test_remote_servers(guest, servers):
     assert sent_bytes < len(points) * len(DATA) / 2, "the reboot must meet buffered writes"
 
 
+@pytest.mark.timeout(2_400)  # the emulated processor also runs two clusters
 def test_local_servers(guest):
     """Ann owns the servers of the unit, and her last mount has servers in her login session."""
     points = "/srv/local", "/srv/auto", "/srv/shared", "/home/ann/hand", "/home/ann/own"
