@@ -7,10 +7,12 @@ directory. Memory is anonymous memory: the kernel can reclaim the mapped pages o
 """
 
 import argparse
+import json
 import os
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +21,6 @@ from pathlib import Path
 
 import click
 import tidefs.admin
-from tidefs.tests.bench.cpu_per_operation import cpu_s, processes
 from tidefs.tests.conftest import LiveCluster, Stage
 
 CONTENTS = os.urandom(2_000)
@@ -34,6 +35,29 @@ def new_cluster():
         cluster = LiveCluster(Path(top) / "cluster")
         cluster.up("--chunkservers", 1)
         yield cluster
+
+
+def processes(cluster: str) -> dict[str, list[int]]:
+    """Process ids by role."""
+    told = subprocess.run(
+        [sys.executable, "-m", "tidefs.deploy", "status", cluster, "--json"],
+        stdout=subprocess.PIPE,
+        check=False,
+    )
+    status = json.loads(told.stdout)
+    found: dict[str, list[int]] = {"client": [mount["pid"] for mount in status["mounts"]]}
+    for server in status["servers"]:
+        found.setdefault(server["role"], []).append(server["pid"])
+    return found
+
+
+def cpu_s(pids: list[int]) -> float:
+    """CPU seconds that the processes have used."""
+    used = 0
+    for pid in pids:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        used += int(fields[11]) + int(fields[12])
+    return used / os.sysconf("SC_CLK_TCK")
 
 
 def memory_mib(pid):
