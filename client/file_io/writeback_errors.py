@@ -2,12 +2,14 @@
 
 The rules are those of Linux's errseq_t (Documentation/filesystems/vfs.rst, "Handling errors during
 writeback"). Each open file or directory reports an error once, at its next write(2), fsync(2) or
-close(2). An error that has never been reported is also reported by a file that is opened later.
-Linux numbers the errors, and each open file stores the last number that it reported. Here errors
-are few and open files many, so each error stores the open files that must still report it.
+close(2). Linux numbers the errors, and each open file stores the last number that it reported.
+Here errors are few and open files many, so each error stores the open files that must still report
+it.
 
-A close(2) does not report errors from before the open, as in nfs(5) for files that are open for
-reading. Errors that were never reported are reported at unmount.
+An error that has never been reported is also reported by the fsync(2) of a later open, unless the
+file has been emptied since. It never fails the write(2) or close(2) of a later open: a program that
+saves the file would stop after its truncation. Errors that were never reported are reported at
+unmount.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -18,12 +20,13 @@ from ...fs.errors import TideError
 class _Loss:
     """One error, shared by all affected inodes. ``waiting`` has the open files yet to report it."""
 
-    __slots__ = ("error", "is_reported", "waiting")
+    __slots__ = ("emptied", "error", "is_reported", "waiting")
 
     def __init__(self, error: TideError, waiting: Iterable[object]) -> None:
         self.error = error
         self.waiting = set(waiting)
         self.is_reported = False
+        self.emptied: set[int] = set()
 
 
 class WritebackErrors:
@@ -43,10 +46,18 @@ class WritebackErrors:
         for inode in inodes:
             self._last[inode] = loss
 
-    def raise_unreported(self, inode: int, opened: object, *, closes: bool = False) -> None:
+    def emptied(self, inode: int) -> None:
+        """Record a truncation to 0, after which the contents do not depend on the lost change."""
+        if (loss := self._last.get(inode)) is not None:
+            loss.emptied.add(inode)
+
+    def raise_unreported(self, inode: int, opened: object, *, syncs: bool = False) -> None:
         """Raise the error of an inode, if ``opened`` must still report it."""
         loss = self._last.get(inode)
-        if loss is not None and (opened in loss.waiting or not (loss.is_reported or closes)):
+        if loss is None:
+            return
+        is_news = syncs and not (loss.is_reported or inode in loss.emptied)
+        if is_news or opened in loss.waiting:
             self.reported(inode, opened, loss.error)
             raise loss.error.copy()
 

@@ -73,6 +73,8 @@ class InodeAttributes:
         request = self._request_for(inode, new)
         if request.atime_ns is not None or request.atime_now:
             self._metadata.atime_updates.drop(inode)
+        if new.size == 0:
+            self._files.errors.emptied(inode)
         learn = partial(self._learn, request)
         file = self._file_to_set(request)
         if file is None:

@@ -291,7 +291,7 @@ class Directories:
         caller, errors = object(), self._errors
         return then(
             self._sync(inode),
-            lambda _: errors.raise_unreported(inode, caller),
+            lambda _: errors.raise_unreported(inode, caller, syncs=True),
             lambda error: errors.reported(inode, caller, error),
         )
 

@@ -121,6 +121,8 @@ class FileOperations:
         another version is dropped."""
         if flags & (os.O_ACCMODE | os.O_TRUNC) and is_in_snapshot(inode):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
+        if flags & os.O_TRUNC:
+            self._errors.emptied(inode)
         file = self._open_files.open_leased(inode)
         if file is not None:
             return self._contents.open(file, flags, kill_privileges=kill_privileges)
@@ -282,7 +284,7 @@ class FileOperations:
         if opened.lost:
             if owner is not None:
                 self._open_files.processes.closed(handle, owner)
-            self._errors.raise_unreported(opened.file.inode, opened, closes=True)
+            self._errors.raise_unreported(opened.file.inode, opened)
             raise opened.loss()
         holders = self._file_locks.at_close(opened.file, owner)
         if holders:

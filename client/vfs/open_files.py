@@ -345,7 +345,7 @@ class OpenFiles:
             return None
         return then(
             flushing,
-            lambda _: errors.raise_unreported(what.inode, opened, closes=closes),
+            lambda _: errors.raise_unreported(what.inode, opened, syncs=not closes),
             lambda error: errors.reported(what.inode, opened, error),
         )
 

@@ -127,6 +127,8 @@ class WholeFiles:
             return self._with_time(inode, new, self._pages.setattr(inode, new, handle))
         if new.size > FILE_MAX_BYTES:
             raise TideError(Code.FILE_TOO_LARGE, f"a size of {new.size} bytes")
+        if not new.size:
+            self._files.errors.emptied(inode)
         if not has_copy(opened):
             return self._truncate_by_name(inode, new, new.size)
         if opened.append and not self._metadata.is_unlinked(inode):

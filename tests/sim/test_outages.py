@@ -352,6 +352,31 @@ def test_a_waiting_write_does_not_follow_a_lost_truncation(size, delay_s):
     play(scene)
 
 
+@pytest.mark.parametrize("flags", [os.O_TRUNC, 0])
+@pytest.mark.parametrize("mode", ["strict", "afs"])
+def test_a_file_can_be_saved_after_a_lost_change(mode, flags, lost):
+    """As with cp(1), and with vim(1), which truncates after the open."""
+
+    async def scene(stage):
+        user, other = await buffering(stage, mode), await stage.mount("c1")
+        async with outage(stage):
+            mine = await user.open(A)
+            await mine.write(1, b"mine")
+            await mine.close()
+            await (await other.open(A)).write(0, b"theirs")
+        await user.vfs.core.write_back.flush()
+        assert lost
+        merged = await user.open(A, os.O_WRONLY | flags)
+        if not flags:
+            await merged.truncate(0)
+        await merged.write(0, b"merged")
+        await merged.fsync()
+        await merged.close()
+        assert await contents(other, A) == b"merged"
+
+    play(scene)
+
+
 def test_a_process_is_fenced_if_a_change_under_its_lock_is_lost():
     async def scene(stage):
         user, other = await buffering(stage), await stage.mount("c1")

@@ -49,10 +49,18 @@ class TestErrors:
     def test_a_later_open_receives_an_unreported_error(self):
         errors = self.make()
         errors.add([FILE], FULL)
-        assert not self.is_told(errors, "later", closes=True)
-        assert self.is_told(errors, "later")
-        assert not self.is_told(errors, "later still")
-        assert self.is_told(errors, "one", closes=True)
+        assert not self.is_told(errors, "later")
+        assert self.is_told(errors, "later", syncs=True)
+        assert not self.is_told(errors, "later still", syncs=True)
+        assert self.is_told(errors, "one")
+
+    def test_an_emptied_file_reports_only_to_the_earlier_opens_and_the_unmount(self):
+        errors = self.make()
+        errors.add([FILE], FULL)
+        errors.emptied(FILE)
+        assert not self.is_told(errors, "later", syncs=True)
+        assert errors.take_unreported() == [FULL]
+        assert self.is_told(errors, "one")
 
     def test_an_error_reported_in_another_way_is_not_repeated(self):
         errors = self.make()
