@@ -51,21 +51,24 @@ class DeferredWrites:
         written_ns: int | None = None,
         *,
         holds_append_lock: bool = False,
+        appends: bool = False,
     ) -> bool:
         """Defer a write if possible, and return whether it was deferred.
 
         ``mtime_ns`` and ``written_ns`` are the times of a write that needs chunks, if not now.
         ``holds_append_lock`` means that the caller holds ``file.writes.appending``. Otherwise that
         lock must be free, because an append is committed or discarded together with all other
-        changes.
+        changes. ``appends``: the write was made with O_APPEND.
         """
         end = offset + len(data)
         if not file.may_defer(end, holds_append_lock=holds_append_lock):
             return False
         is_small = max(end, file.size) <= INLINE_MAX_BYTES
         if is_small and self._write_inline(file, offset, data):
+            if appends:
+                self._write_back.note_append()
             return True
-        return self._write_to_chunks(file, offset, data, mtime_ns, written_ns)
+        return self._write_to_chunks(file, offset, data, mtime_ns, written_ns, appends=appends)
 
     def _write_inline(self, file: File, offset: int, data: Buffer) -> bool:
         """Put a write to a small file into the write-back log, as a Commit with its data."""
@@ -81,7 +84,14 @@ class DeferredWrites:
         return True
 
     def _write_to_chunks(
-        self, file: File, offset: int, data: Buffer, mtime_ns: int | None, written_ns: int | None
+        self,
+        file: File,
+        offset: int,
+        data: Buffer,
+        mtime_ns: int | None,
+        written_ns: int | None,
+        *,
+        appends: bool,
     ) -> bool:
         """Defer a write to a file that is too large for its inode and so needs chunks."""
         write_back, now_ns = self._write_back, self._backend.clock.wall_ns()
@@ -108,7 +118,7 @@ class DeferredWrites:
             cost_bytes = -(-len(data) * WRITE_BACK_LOG_MAX_BYTES // write_back.window.backlog_bytes)
         else:
             cost_bytes = 0 if is_sequential else SCATTERED_COST_BYTES
-        written = write_back.wrote(file, known, cost_bytes, now_ns, mtime_ns)
+        written = write_back.wrote(file, known, cost_bytes, now_ns, mtime_ns, appends=appends)
         self._backend.absorb(written, own=1)
         if not is_new:
             self._writer.written(file, offset)

@@ -331,6 +331,14 @@ class Writer:
         if file.writes.changes.redone == before:
             await self.committer.commit(file)
 
+    async def push_synced(self, file: File) -> None:
+        """Put all changes of a file that no other task uses on stable storage, uncommitted."""
+        before = None
+        while before != file.writes.changes.redone:
+            before = file.writes.changes.redone
+            await self.push_all(file)
+            await self._syncer.sync(file)
+
     async def push_all(self, file: File) -> None:
         """Push all dirty data, several requests at a time."""
         if not file.writes.changes.dirty:

@@ -29,6 +29,7 @@ class Guards:
         """The inodes that other clients have changed."""
         self._rewritten: set[int] = set()
         """Those of them that have other contents, or no longer exist."""
+        self._gone: set[int] = set()
         self._moved: dict[int, TideError] = {}
         self._created: set[int] = set()
         self._incomplete: dict[int, TideError] = {}
@@ -50,6 +51,8 @@ class Guards:
     def observe(self, inode: int, now: Attributes | None) -> None:
         """Record the current attributes of an inode. None: it does not exist."""
         seen = self._seen[inode]
+        if now is None or not now.links:
+            self._gone.add(inode)
         if now is None or (now.kind is not Kind.DIRECTORY and was_rewritten(seen, now)):
             self._rewritten.add(inode)
             self._changed.add(inode)
@@ -103,7 +106,12 @@ class Guards:
             return record.subjects[-1].inode in self._changed
         if isinstance(record.request, SetAttributes):
             return inode in self._changed
-        return record.writes and inode in self._rewritten
+        return record.writes and inode in self._rewritten and not self.moves(record)
+
+    def moves(self, record: Record) -> bool:
+        """Whether the change is an append to a file that may have another end."""
+        inode = record.after[0].inode
+        return record.is_append and inode in self._rewritten and inode not in self._gone
 
     def _follows_loss(self, record: Record) -> TideError | None:
         """The error of an earlier change on which this one may depend."""

@@ -17,9 +17,11 @@ import msgspec
 from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
+from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
     FEED_CLOSES_MAX,
+    FILE_MAX_BYTES,
     REINTEGRATED_AT_ONCE_MAX,
     REINTEGRATED_BYTES_MAX,
     WRITE_BACK_LOG_MAX_BYTES,
@@ -29,6 +31,7 @@ from ...fs.messages.base import Message, to_wire
 from ...fs.messages.meta import (
     Change,
     Commit,
+    Content,
     Create,
     Entry,
     Link,
@@ -109,6 +112,9 @@ class LoggedCloses:
 
 T = TypeVar("T")
 
+Pieces = list[tuple[int, bytes]]
+"""Written data, each piece with its offset."""
+
 _CALLS: dict[type, str] = {
     Create: "create",
     MakeDirectory: "mkdir",
@@ -164,7 +170,21 @@ class Record(msgspec.Struct, eq=False):
     ancestors: tuple[Ancestor, ...] = ()
     """The directories above a deleted name, whose names and permissions the trash records."""
     is_append: bool = False
-    """Whether this publishes a container whose writes were all made with O_APPEND."""
+    """Whether all writes of the change were made with O_APPEND."""
+    detached: Pieces | None = None
+    """The data of a write to ``file``, once it has left the cache of that file."""
+
+    @property
+    def pieces(self) -> Pieces:
+        """The data that the record itself has. Of an append, only the appended part."""
+        request = self.request
+        if isinstance(request, Commit):
+            data = BytesIO(self.payload)
+            return [(patch.offset, data.read(patch.length)) for patch in request.patches]
+        if isinstance(request, Publish):
+            start = self.before.size if self.is_append and self.before is not None else 0
+            return [(start, self.payload[start:])] if self.payload[start:] else []
+        return self.detached or []
 
     @property
     def deletes_in(self) -> int:
@@ -246,18 +266,17 @@ class Record(msgspec.Struct, eq=False):
         return BatchedChange(request.METHOD, fields, self.time_ns, len(self.payload), inode)
 
     def for_salvage(self, cause: TideError) -> LostChange:
-        """The lost change, which must have a request."""
+        """The lost change, whose data must not be in the cache of its file."""
         request, after = self.request, self.after[0]
-        assert request is not None
+        if request is None:
+            return LostChange(after.inode, "write", cause, self.pieces, after.size)
         change = LostChange(
             after.inode, _CALLS[type(request)], cause, arguments=arguments_of(request)
         )
         if isinstance(request, Publish):
             return change._replace(pieces=[(0, self.payload)], size=after.size)
         if isinstance(request, Commit):
-            data = BytesIO(self.payload)
-            pieces = [(patch.offset, data.read(patch.length)) for patch in request.patches]
-            return change._replace(pieces=pieces, size=after.size)
+            return change._replace(pieces=self.pieces, size=after.size)
         if isinstance(request, SetAttributes):
             return change._replace(size=request.size)
         if isinstance(request, Rename):
@@ -320,6 +339,7 @@ class Staged(msgspec.Struct, frozen=True):
     done: Callable[[Attributes | None], None]
     done_again: Callable[[Attributes | None], None]
     """The ``done`` callback for a later, empty Commit of the same data."""
+    payload: bytes = b""
 
     def repeated(self) -> "Staged":
         """The later, empty Commit of the same data."""
@@ -334,6 +354,16 @@ class Stage(Protocol):
         self, file: Any, before: Attributes, *, session: int, again: bool
     ) -> Awaitable[Staged | TideError | None]:
         """``before``: the attributes before the change."""
+
+
+class Detached(Protocol):
+    """Stores data at another place than predicted: see ``DetachedWrites``."""
+
+    async def detach(self, file: Any) -> Pieces: ...
+
+    async def stage(
+        self, target: Content, content: Buffer, pieces: Pieces, *, session: int
+    ) -> Staged: ...
 
 
 class WriteBackLog:
@@ -453,6 +483,19 @@ class WriteBackLog:
         """Add a further write to the record of a file's buffered data."""
         record.after, record.time_ns = (after,), time_ns
         self._bind(record, after.inode)
+
+    def detach(self, inode: int, pieces: Pieces) -> None:
+        """Give the buffered data of a file to its records. An append gets its own range, if only
+        appends precede it. The first other record gets the rest."""
+        for record in self._records:
+            if record.request is None and record.after[0].inode == inode:
+                end = record.after[0].size if record.is_append else FILE_MAX_BYTES
+                record.detached = [(at, data[: end - at]) for at, data in pieces if at < end]
+                pieces = [
+                    (max(at, end), data[max(0, end - at) :])
+                    for at, data in pieces
+                    if at + len(data) > end
+                ]
 
     def _bind(self, record: Record, inode: int) -> None:
         if inode in self._bound:

@@ -15,14 +15,14 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.leases import Claim, Claimed
-from ...fs.messages.meta import GetAttributes
+from ...fs.messages.meta import GetAttributes, GetContent
 from ...fs.messages.modlog import TRANSACTIONS_VERSION, Guard
 from ..leases import LeaseTable
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.retry import request_until
 from .guards import Guards
-from .log import Record, WriteBackLog
+from .log import Detached, Record, Staged, WriteBackLog
 
 _GONE = frozenset({Code.STALE_HANDLE, Code.ACCESS_DENIED, Code.NOT_PERMITTED})
 """The inode was deleted, or is out of reach of this machine."""
@@ -56,7 +56,33 @@ class Replay:
                 await self._observe(batch, session)
             finally:
                 self.queried = ()
-        return list(takewhile(lambda one: self.guards.judge(one) is None, batch))
+        batch = list(takewhile(lambda one: self.guards.judge(one) is None, batch))
+        if batch and self.guards.moves(batch[0]):
+            return batch[:1]
+        return list(takewhile(lambda one: not self.guards.moves(one), batch))
+
+    async def move_append(self, record: Record, detached: Detached, session: int) -> Staged | None:
+        """Prepare the Commit of an append at the current end of its file. None: the record is lost,
+        or has no data left."""
+        inode = record.after[0].inode
+        if record.request is None and record.detached is None:
+            self._log.detach(inode, await detached.detach(record.file))
+        if not (pieces := record.pieces):
+            return None
+        self.queried = {inode}
+        try:
+            await self._acquire_lease(inode)
+            target, content = await self._meta.exchange(GetContent(inode, 0), session=session)
+            shift = target.attributes.size - pieces[0][0]
+            moved = [(offset + shift, data) for offset, data in pieces]
+            return await detached.stage(target, content, moved, session=session)
+        except TideError as error:
+            if error.code not in _GONE | {Code.NO_SPACE, Code.OVER_QUOTA}:
+                raise
+            record.loss = error
+            return None
+        finally:
+            self.queried = ()
 
     def conditions(self, batch: Sequence[Record]) -> list[Guard] | None:
         """``Reintegrate.guards`` for a selected batch."""

@@ -29,7 +29,7 @@ from ...fs.messages.modlog import (
 from ..leases import LeaseTable
 from ..servers.interface import LockOwner, MetaServers
 from .in_place_sync import InPlaceSyncs
-from .log import LoggedCloses, Record, Stage, Staged, WriteBackLog
+from .log import Detached, LoggedCloses, Record, Stage, Staged, WriteBackLog
 from .replay import Replay
 from .sender import BatchSender
 from .single_flight import end_if_stopped
@@ -49,6 +49,9 @@ class WriteBackUsers(Protocol):
 
     @property
     def stage(self) -> Stage: ...
+
+    @property
+    def detached(self) -> Detached: ...
 
     def accepted(self, records: Iterable[Record]) -> None:
         """Called when the servers have applied changes as predicted."""
@@ -77,8 +80,12 @@ class _Batch(NamedTuple):
             request = self.staged[at].request if at in self.staged else record.request
             if request is None:
                 request = SetAttributes(record.file.inode, mtime_ns=record.after[0].mtime_ns)
-            found.append(record.made(request, is_exclusive=is_exclusive))
+            made = record.made(request, is_exclusive=is_exclusive)
+            found.append(replace(made, payload_bytes=len(self.payload(at))))
         return found
+
+    def payload(self, at: int) -> bytes:
+        return self.staged[at].payload if at in self.staged else self.records[at].payload
 
     def give_up(self) -> None:
         """Report that the Commits were not executed, or are in doubt."""
@@ -147,7 +154,11 @@ class Transmission:
         guards = None if replay is None else replay.conditions(selected)
         batch, parked = _Batch(selected, {}, guards), len(self._log.parked)
         try:
-            await self._stage(batch, session)
+            if replay is not None and replay.guards.moves(selected[0]):
+                if moved := await replay.move_append(selected[0], self._users.detached, session):
+                    batch.staged[0] = moved
+            else:
+                await self._stage(batch, session)
             await end_if_stopped()
             if len(self._log.parked) > parked or any(one.loss for one in selected):
                 self.begin_replay()
@@ -175,7 +186,7 @@ class Transmission:
         self._closes.begin_batch(self._log.taken, len(records))
         closes = [one for one in self._closes.for_request() if one.inode not in self._log.parked]
         request = replace(self._sender.request(changes, overwritten, closes), guards=batch.guards)
-        payload = [record.payload for record in records if record.payload]
+        payload = [data for data in map(batch.payload, range(len(records))) if data]
         self._in_doubt = batch
         try:
             reply = await self._meta.call(request, payload, session=session)

@@ -63,6 +63,7 @@ from ...fs.messages.meta import (
     Commit,
     Create,
     GetAttributes,
+    GetContent,
     GetLayout,
     GetSpace,
     Link,
@@ -326,7 +327,14 @@ class WriteBack:
         return size if self._log.is_new(known.inode) else known.stored_bytes + size - known.size
 
     def wrote(
-        self, file: BufferedFile, known: Attributes, length: int, now_ns: int, mtime_ns: int | None
+        self,
+        file: BufferedFile,
+        known: Attributes,
+        length: int,
+        now_ns: int,
+        mtime_ns: int | None,
+        *,
+        appends: bool,
     ) -> Attributes:
         """Record a buffered write of ``length`` bytes, and return the file's new attributes.
         ``known``: the result of ``may_buffer``. ``mtime_ns``: the time of the write, if that is not
@@ -348,11 +356,12 @@ class WriteBack:
         if scope.quotas:
             self._spend(charges_of(scope, known, after))
         if record is None:
-            record = Record(None, b"", now_ns, known, (after,), file)
+            record = Record(None, b"", now_ns, known, (after,), file, is_append=appends)
             self._log.add(record)
             self._wake_if_due()
         else:
             self._log.rewrite(record, after, now_ns)
+            record.is_append &= appends
         if length:
             self._log.grow(record, length)
             if self._log.is_large:
@@ -451,7 +460,7 @@ class WriteBack:
         if isinstance(request, GetLayout):  # data is also written before its batch
             is_early = request.write and not self._log.is_new(request.inode)
             return is_early or request.inode in self.staging.inodes
-        if isinstance(request, GetAttributes | Claim):
+        if isinstance(request, GetAttributes | GetContent | Claim):
             replay = self._transmission.replay
             return replay is not None and request.inode in replay.queried
         return isinstance(request, _NEVER_WAIT) or request in _ABOUT_SPACE

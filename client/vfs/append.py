@@ -1,10 +1,9 @@
 """O_APPEND: each write goes to the end of the file, even when several clients append.
 
 The only writer of a file defers its appends under a write lease, which any other appender recalls
-first. That would suffice for several writers too, but after an outage all their deferred appends
-would conflict.
+first. If the lease ends in an outage, they go to the new end (`client/modlog/replay.py`).
 
-So other appends are made under the append lock (LockKind.APPEND), whose grant carries the size.
+Other appends are made under the append lock (LockKind.APPEND), whose grant carries the size.
 Appended data is committed before the lock is released. Each acquisition costs two entries of the
 operation log, so a client that got the lock without waiting retains it briefly
 (``APPEND_LOCK_HOLD_MS``); others wait that long at most. A client that had to wait releases the
@@ -125,7 +124,7 @@ class Appender:
         wait."""
         if self._is_alone(file):
             end = file.size
-            return end if self._deferred_writes.write(file, end, data) else None
+            return end if self._deferred_writes.write(file, end, data, appends=True) else None
         lock = self._held.get(file.inode)
         if (
             lock is None
@@ -259,7 +258,9 @@ class Appender:
         """Append as a deferred write and return the offset. Returns None if that is not
         possible."""
         offset = file.size
-        if not self._deferred_writes.write(file, offset, data, holds_append_lock=True):
+        if not self._deferred_writes.write(
+            file, offset, data, holds_append_lock=True, appends=True
+        ):
             return None
         if (lock := self._held.get(file.inode)) is not None:
             lock.fresh = False

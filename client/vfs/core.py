@@ -21,6 +21,7 @@ from ..cache.atimes import AtimeUpdates
 from ..feed.closes import CloseReports, FeedLink
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
+from ..file_io.detached import DetachedWrites
 from ..file_io.file_table import FileTable
 from ..file_io.read import Reader
 from ..file_io.writeback_errors import WritebackErrors
@@ -28,7 +29,7 @@ from ..file_io.writer import Writer
 from ..leases import LeaseTable
 from ..locks.processes import LockingProcesses
 from ..modes import Mode, ValidityBasis
-from ..modlog.log import LoggedCloses, Record, Stage, WriteBackLog
+from ..modlog.log import Detached, LoggedCloses, Record, Stage, WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.write_back import WriteBack
 from ..options import AccessTimes
@@ -175,9 +176,13 @@ class Core:
         self.leases = Leases(meta, self.metadata, self.write_back, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend, self.files.blocks.capacity_bytes)
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
-        park = partial(ParkedData, self.backend, self.metadata, self.leases, self.writer)
-        self.deferred_writes = DeferredWrites(self.backend, self.writer, park)
+        self.deferred_writes = DeferredWrites(
+            self.backend,
+            self.writer,
+            partial(ParkedData, self.backend, self.metadata, self.leases, self.writer),
+        )
         self.stage: Stage = self.deferred_writes.stage
+        self.detached: Detached = DetachedWrites(self.backend, self.writer)
         self.write_leases = WriteLeases(
             meta, clock, nursery, self.metadata, self.leases, self.write_back, exclusive
         )

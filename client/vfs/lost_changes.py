@@ -40,7 +40,7 @@ class LostChanges:
         is_open = file is not None and file.openings > 0
         is_missed = bool(is_open or after.links or record.deletes_in)
         error = cause.copy(f"{record}: {cause.detail}")
-        if record.request is None:
+        if record.request is None and record.detached is None:
             self._writer.lose(record.file, cause, reported=True, saves=is_missed)
         elif is_missed:
             self._salvage(record.for_salvage(cause))
@@ -59,7 +59,7 @@ class LostChanges:
     def save_unsent(self, cause: TideError) -> None:
         """Save what the mount still buffers when it ends. The servers may have a part of it."""
         for record in self._changes:
-            if record.request is not None:
+            if record.request is not None or record.detached:
                 self._salvage(record.for_salvage(cause))
         for file in self._files.modified():
             is_missed = file.lost is None and not self._metadata.is_unlinked(file.inode)

@@ -180,6 +180,36 @@ def test_an_append_in_progress_survives_the_append_of_another_mount(mode, size, 
     play(scene)
 
 
+@pytest.mark.parametrize("theirs", SIZES)
+@pytest.mark.parametrize(("size", "mine"), [(10, 10), (40 * KIB, 10), (40 * KIB, 2_000 * KIB)])
+@pytest.mark.parametrize("mode", ["strict", "afs"])
+def test_buffered_appends_follow_those_of_another_mount(mode, size, mine, theirs, lost):
+    async def scene(stage):
+        user, other = await buffering(stage, mode, size), await stage.mount("c1")
+
+        async def append(who, data):
+            log = await who.open(A, APPEND)
+            await log.write(0, data)
+            await log.close()
+
+        async def work():
+            await append(user, b"1" * mine)
+            await user.link(A, (b"link",))
+            await append(user, b"2" * mine)
+
+        async with trio.open_nursery() as nursery, outage(stage):
+            nursery.start_soon(work)
+            await trio.sleep(1)
+            await append(other, b"t" * theirs)
+        await append(user, b"3")
+        expected = b"o" * size + b"t" * theirs + b"1" * mine + b"2" * mine + b"3"
+        for reader in (user, other, await stage.mount("c2")):
+            assert await contents(reader, A) == expected
+        assert not lost
+
+    play(scene)
+
+
 # --- locks and open files
 
 
