@@ -8,10 +8,10 @@ rules (``upgrade.py``). etcd has a cluster version for the same purpose.
 | version | rules in force |
 |---|---|
 | 0 | those of release 0.1 |
-| 1 to 5 | in addition, the rules below that have this number |
+| 1 to 6 | in addition, the rules below that have this number |
 """
 
-NEWEST = 5
+NEWEST = 6
 """The newest version that this release supports."""
 
 WALL_TIMES = 1

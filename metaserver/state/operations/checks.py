@@ -31,6 +31,7 @@ _UPGRADE_FOR = {
     2: "not all metaservers run the new release yet: upgrade the others first",
     3: "not all metaservers run release 0.3 or later: upgrade them first",
     5: "not all metaservers run release 0.5 or later: upgrade them first",
+    6: "not all metaservers run release 0.6 or later: upgrade them first",
 }
 
 
