@@ -6,22 +6,24 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from ..admin.leader.target import Target
+from ..admin.leader.target import Target, source_without_cluster
 from ..exits import Exit, Failure
 from ..local_cluster.cluster_directory import os_failures
-from ..local_cluster.systemd_service import (
-    UNIT_DIRECTORY,
+from ..local_cluster.systemd_jobs import (
     install_backup_timer,
     install_mirror_service,
-    install_service,
-    install_sleep_service,
     remove_backup_timer,
     remove_mirror_service,
+)
+from ..local_cluster.systemd_service import (
+    UNIT_DIRECTORY,
+    install_service,
+    install_sleep_service,
     remove_service,
     remove_sleep_service,
 )
 from ..recovery.backup_program import resolved, warn_without_part
-from .mirror import service_arguments
+from .mirror import service_arguments, service_target
 
 MOUNT, UMOUNT = "mount.tidefs", "umount.tidefs"
 
@@ -98,6 +100,8 @@ def install_helpers(
     writes have reached the servers. Files of other programs are never changed.
 
     COMMAND is the backup program of --backup, with its arguments, or the arguments of --mirror.
+    Each SOURCE of a backup, and each TARGET of a mirror, has its own unit, which a repeated command
+    updates. If there are several mirrors, --undo needs `-- SOURCE TARGET`.
     """
     if mirror and source is not None:
         raise click.UsageError("give --mirror and --backup in separate commands")
@@ -121,13 +125,13 @@ def install_helpers(
         click.echo("\n".join((remove_sleep_service if undo else install_sleep_service)(units)))
     if mirror:
         lines = (
-            remove_mirror_service(units)
+            remove_mirror_service(service_target(command) if command else None, units)
             if undo
             else install_mirror_service(*service_arguments(command), units)
         )
         click.echo("\n".join(lines))
     if source is not None and undo:
-        click.echo("\n".join(remove_backup_timer(units)))
+        click.echo("\n".join(remove_backup_timer(source_without_cluster(source), units)))
     elif source is not None:
         warn_without_part(command)
         target = Target(source)

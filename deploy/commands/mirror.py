@@ -2,12 +2,13 @@
 
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
 import click
 
 from ...fs.process.quantities import format_clock
 from ..admin.access.joining import split_token
-from ..admin.leader.target import Target
+from ..admin.leader.target import Target, source_without_cluster
 from ..console import table
 from ..mirror import operations
 from ..mirror.volume import KEEP, Options
@@ -99,7 +100,7 @@ def run(
 def service_arguments(words: Sequence[str]) -> tuple[Path | None, list[str]]:
     """Check the arguments of ``run`` for a service. Returns the directory of the target, if any,
     and arguments that are valid in any working directory."""
-    given = run.make_context("tidefs install-helpers --mirror --", [*words]).params
+    given = _parsed_for_service(words)
     if given["overwrite"] or not given["every_ms"]:
         raise click.UsageError("the service needs --every, and cannot have --overwrite")
     if any(split_token(given[one])[0] for one in ("source", "target")):
@@ -113,6 +114,15 @@ def service_arguments(words: Sequence[str]) -> tuple[Path | None, list[str]]:
         f"--bandwidth={given['bytes_per_s']}",
         *(f"--volume={name}" for name in given["names"]),
     ]
+
+
+def service_target(words: Sequence[str]) -> str:
+    """The TARGET that ``service_arguments`` returns, even if the cluster has been deleted."""
+    return source_without_cluster(_parsed_for_service(words)["target"])
+
+
+def _parsed_for_service(words: Sequence[str]) -> dict[str, Any]:
+    return run.make_context("tidefs install-helpers --mirror --", [*words]).params
 
 
 @mirror.command(short_help="Show the last complete round and the lag of each volume")

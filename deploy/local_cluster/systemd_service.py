@@ -1,4 +1,4 @@
-"""Installs and removes the systemd units for a cluster directory, suspend, backups and mirrors.
+"""The texts and files of systemd units, and the units for a cluster directory and for suspend.
 
 Running systemctl(1) is left to the administrator, so that nothing starts or stops unexpectedly.
 """
@@ -75,9 +75,7 @@ WantedBy=sleep.target
 """
 
 
-BACKUP_SERVICE, BACKUP_TIMER = "backup-tidefs.service", "backup-tidefs.timer"
 BACKUP_MARKER = MARKER.replace("--systemd", "--backup")
-BACKUP_ENVIRONMENT = "/etc/tidefs/backup.env"
 BACKUP_TIMER_TEXT = f"""\
 {BACKUP_MARKER}
 [Unit]
@@ -93,12 +91,14 @@ WantedBy=timers.target
 """
 
 
-def backup_unit_text(directory: Path | None, source: str, command: list[str]) -> str:
+def backup_unit_text(
+    directory: Path | None, source: str, command: list[str], environment: str
+) -> str:
     """The service that runs `tidefs backup run`, after the servers in ``directory``, if any."""
     return f"""\
 {BACKUP_MARKER}
 [Unit]
-Description=File backup of TideFS
+Description=File backup of TideFS at {_escaped(source)}
 Wants=network-online.target
 After=network-online.target {unit_name(directory) if directory else ""}
 
@@ -106,7 +106,7 @@ After=network-online.target {unit_name(directory) if directory else ""}
 Type=oneshot
 # Also sets HOME, where backup programs have their caches.
 User=root
-EnvironmentFile=-{BACKUP_ENVIRONMENT}
+EnvironmentFile=-{environment}
 ExecStart={_exec_start("backup", "run", source, "--", *command)}
 # A oneshot service has no default limit, and the timer starts no run while one is active
 # (systemd.service(5), systemd.timer(5)).
@@ -117,16 +117,17 @@ SyslogIdentifier=tidefs-backup
 """
 
 
-MIRROR_SERVICE = "mirror-tidefs.service"
 MIRROR_MARKER = MARKER.replace("--systemd", "--mirror")
 
 
-def mirror_unit_text(directory: Path | None, user: str, arguments: list[str]) -> str:
+def mirror_unit_text(
+    directory: Path | None, user: str, source: str, target: str, options: list[str]
+) -> str:
     """The service that runs `tidefs mirror run`, after the servers in ``directory``, if any."""
     return f"""\
 {MIRROR_MARKER}
 [Unit]
-Description=Mirror of TideFS
+Description=Mirror of TideFS into {_escaped(target)}
 Wants=network-online.target
 After=network-online.target {unit_name(directory) if directory else ""}
 StartLimitIntervalSec=0
@@ -134,7 +135,7 @@ StartLimitIntervalSec=0
 [Service]
 # Also sets HOME, where the identity for the source is stored.
 User={user}
-ExecStart={_exec_start("mirror", "run", *arguments)}
+ExecStart={_exec_start("mirror", "run", source, target, *options)}
 Restart=on-failure
 RestartSec=1min
 SuccessExitStatus={Exit.INTERRUPTED.value}
@@ -150,6 +151,14 @@ def _exec_start(*arguments: str) -> str:
     # systemd expands variables in the arguments, but not in the program (systemd.service(5)).
     python, *words = command_line(*arguments)
     return " ".join(map(_quoted, (python, *(word.replace("$", "$$") for word in words))))
+
+
+def run_arguments(unit: str) -> list[str]:
+    """The inverse of ``_exec_start``: the arguments after ``run`` in the text of a backup's or a
+    mirror's service. Empty if an edit has removed them."""
+    found = re.search(r"^ExecStart=.*? (?:backup|mirror) run (.*)", unit, re.MULTILINE)
+    words = re.findall(r'"[^"]*"|\S+', found[1]) if found else []
+    return [_unescaped(word.strip('"')).replace("$$", "$") for word in words]
 
 
 def sleep_unit_text() -> str:
@@ -206,6 +215,11 @@ def _escaped(text: str) -> str:
     )
 
 
+def _unescaped(text: str) -> str:
+    escaped = os.fsencode(text.replace("%%", "%"))
+    return os.fsdecode(re.sub(rb"\\x([0-9a-f]{2})", lambda one: bytes([int(one[1], 16)]), escaped))
+
+
 UNIT_DIRECTORY = Path("/etc/systemd/system")
 _MARKERS = MARKER.encode(), SLEEP_MARKER.encode(), BACKUP_MARKER.encode(), MIRROR_MARKER.encode()
 
@@ -214,8 +228,8 @@ def install_service(directory: Path, unit_directory: Path) -> list[str]:
     """Write the unit file, and return the messages for the administrator."""
     directory = open_cluster(directory).directory
     path = unit_directory / unit_name(directory)
-    user, group = _owner(directory)
-    _write_unit(path, unit_text(directory, user, group))
+    user, group = owner_of(directory)
+    write_unit(path, unit_text(directory, user, group))
     return [
         f"wrote {path}; the servers will run as user {user}",
         "start it now and at each boot:"
@@ -225,49 +239,13 @@ def install_service(directory: Path, unit_directory: Path) -> list[str]:
 
 def install_sleep_service(unit_directory: Path) -> list[str]:
     """Like ``install_service``, for the unit that runs around a suspend."""
-    _write_unit(unit_directory / SLEEP_UNIT, sleep_unit_text())
+    write_unit(unit_directory / SLEEP_UNIT, sleep_unit_text())
     return [f"wrote {unit_directory / SLEEP_UNIT}", f"enable it:  systemctl enable {SLEEP_UNIT}"]
 
 
-def install_backup_timer(
-    directory: Path | None, source: str, command: list[str], unit_directory: Path
-) -> list[str]:
-    """Like ``install_service``, for a daily file backup."""
-    service, timer = unit_directory / BACKUP_SERVICE, unit_directory / BACKUP_TIMER
-    _check_ours(timer)
-    _write_unit(service, backup_unit_text(directory, source, command))
-    _write_unit(timer, BACKUP_TIMER_TEXT)
-    return [
-        f"wrote {service} and {timer}",
-        f"put the variables of the backup program into {BACKUP_ENVIRONMENT}, with mode 600",
-        f"start the timer:  systemctl daemon-reload && systemctl enable --now {BACKUP_TIMER}",
-    ]
-
-
-def remove_backup_timer(unit_directory: Path) -> list[str]:
-    """Undo ``install_backup_timer``."""
-    return _remove_unit(BACKUP_TIMER, unit_directory) + _remove_unit(BACKUP_SERVICE, unit_directory)
-
-
-def install_mirror_service(
-    directory: Path | None, arguments: list[str], unit_directory: Path
-) -> list[str]:
-    """Like ``install_service``, for a mirror. ``directory``: that of the target, if it has one."""
-    path, user = unit_directory / MIRROR_SERVICE, _owner(directory)[0] if directory else "root"
-    _write_unit(path, mirror_unit_text(directory, user, arguments))
-    return [
-        f"wrote {path}; the mirror will run as user {user}, who needs access to both clusters",
-        f"start it:  systemctl daemon-reload && systemctl enable --now {MIRROR_SERVICE}",
-    ]
-
-
-def remove_mirror_service(unit_directory: Path) -> list[str]:
-    """Undo ``install_mirror_service``."""
-    return _remove_unit(MIRROR_SERVICE, unit_directory)
-
-
-def _write_unit(path: Path, text: str) -> None:
-    _check_ours(path)
+def write_unit(path: Path, text: str) -> None:
+    """Create or replace a unit of TideFS."""
+    check_ours(path)
     if not can_execute(sys.executable):
         raise Failure(
             Exit.MISSING_PREREQUISITE,
@@ -286,17 +264,18 @@ def _write_unit(path: Path, text: str) -> None:
 
 def remove_service(directory: Path, unit_directory: Path) -> list[str]:
     """Remove the unit and the links that enable it, even if the cluster has been deleted."""
-    return _remove_unit(unit_name(resolved(directory)), unit_directory)
+    return remove_unit(unit_name(resolved(directory)), unit_directory)
 
 
 def remove_sleep_service(unit_directory: Path) -> list[str]:
     """Undo ``install_sleep_service``."""
-    return _remove_unit(SLEEP_UNIT, unit_directory)
+    return remove_unit(SLEEP_UNIT, unit_directory)
 
 
-def _remove_unit(name: str, unit_directory: Path) -> list[str]:
+def remove_unit(name: str, unit_directory: Path) -> list[str]:
+    """Remove a unit of TideFS and the links that enable it, and return the messages."""
     path = unit_directory / name
-    if not _check_ours(path):
+    if not check_ours(path):
         return [f"{path} does not exist: nothing to remove"]
     with os_failures(unit_directory):
         links = [one / path.name for one in sorted(unit_directory.glob("*.wants"))]
@@ -309,7 +288,7 @@ def _remove_unit(name: str, unit_directory: Path) -> list[str]:
     ]
 
 
-def _check_ours(path: Path) -> bool:
+def check_ours(path: Path) -> bool:
     """Whether the unit exists. Failure(BUSY) if it is masked or was not written by TideFS."""
     with os_failures(path.parent):
         if not path.is_symlink() and not path.exists():
@@ -319,7 +298,7 @@ def _check_ours(path: Path) -> bool:
     return True
 
 
-def _owner(directory: Path) -> tuple[str, str]:
+def owner_of(directory: Path) -> tuple[str, str]:
     """The user and the group that have created the cluster, and so own its files."""
     with os_failures(directory):
         found = (directory / CLUSTER_FILE).stat()

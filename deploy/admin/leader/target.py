@@ -20,7 +20,7 @@ from ....fs.messages.meta import Status
 from ....fs.ports.disk_real import RealDisk
 from ...exits import Exit, Failure
 from ...local_cluster import access
-from ...local_cluster.cluster import Cluster, open_cluster
+from ...local_cluster.cluster import Cluster, open_cluster, resolved
 from ...local_cluster.cluster_directory import other_owner
 from .group_view import GroupObserver, GroupView, OnView
 from .rpc_client import ConnectionSettings, RpcClient, run_with_client
@@ -178,6 +178,12 @@ def readdressed(directory: Path) -> Readdress:
         return await trio.to_thread.run_sync(read, abandon_on_cancel=True)  # a disk may hang
 
     return readdress
+
+
+def source_without_cluster(text: str) -> str:
+    """``Target(text).source``, for a cluster directory that need not exist."""
+    source = parse_source(_source_of_mount(text) or text)
+    return str(resolved(source.directory)) if source.directory else ",".join(source.addresses)
 
 
 def _source_of_mount(point: str) -> str:
