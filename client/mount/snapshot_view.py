@@ -15,6 +15,7 @@ from __future__ import annotations
 import errno
 import logging
 import os
+import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
@@ -83,6 +84,8 @@ async def _directory(meta: MetaServers, top: int, path: str, from_top: bool) -> 
         except TideError as error:
             if error.code is Code.ACCESS_DENIED:
                 raise error.copy(f"this machine may not look up {walked}") from None
+            if error.data.is_moved:
+                return _in_retained_copy(path, error)
             if error.code not in _NOT_FOUND:
                 raise
             start = "volume" if from_top else "file system"
@@ -97,6 +100,18 @@ async def _directory(meta: MetaServers, top: int, path: str, from_top: bool) -> 
             )
         inode = found.inode
     return inode
+
+
+def _in_retained_copy(path: str, refusal: TideError) -> int:
+    """The retained copy of a moved volume answers no lookups outside its snapshots, so
+    `tidefs snapshot list` gives its directories by number."""
+    listed = re.fullmatch(r"\(inode ([0-9]{1,12})\)", path)
+    if listed is None:
+        raise refusal.copy(
+            "the volume has moved, and its retained copy has no paths: give PATH as"
+            " `tidefs snapshot list SOURCE` shows it"
+        ) from None
+    return int(listed[1])
 
 
 async def _depth(meta: MetaServers, top: int, names: Sequence[str]) -> int:

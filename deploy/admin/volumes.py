@@ -1,6 +1,7 @@
 """The operations on volumes: volumes are specified by name, their locations by path."""
 
 import os
+import shlex
 
 from msgspec.structs import replace
 
@@ -135,9 +136,14 @@ async def unlink(session: RequestSender, name: str) -> results.Volume:
     return found
 
 
-async def reopen(session: RequestSender, name: str, *, force: bool) -> results.Volume:
-    """Make a retained copy, or with ``force`` a moving volume, an ordinary volume."""
+async def reopen(
+    session: RequestSender, source: str, name: str, *, writable: bool, force: bool
+) -> results.Volume:
+    """With ``writable`` make a retained copy an ordinary volume, and with ``force`` also a moving
+    volume. ``source``: the cluster, as a word of the commands that a refusal suggests."""
     volume = await named(session, name)
+    if volume.state is VolumeState.MOVED and not (writable or force):
+        raise Failure(Exit.FAILURE, _why_retained(shlex.quote(source), name))
     try:
         await session.call(ReopenVolume(volume.root, force))
     except TideError as error:
@@ -153,6 +159,17 @@ async def reopen(session: RequestSender, name: str, *, force: bool) -> results.V
     # An arriving volume has got its final name.
     found = (await session.call(ListVolumes())).volumes
     return await _report(session, next((one for one in found if one.root == volume.root), volume))
+
+
+def _why_retained(source: str, name: str) -> str:
+    return (
+        f"volume {name} stays closed: its inodes are those from before the move, so old working"
+        " directories, bind mounts and offline changes would write to it without an error, and not"
+        " to the moved volume.\n"
+        f"To read a snapshot, take its PATH and NAME from `tidefs snapshot list {source}`, and run"
+        f" `tidefs mount {source} MOUNTPOINT --volume {name} --snapshot 'PATH@NAME'`.\n"
+        "If this copy must replace the moved volume, add --writable"
+    )
 
 
 async def named(session: RequestSender, name: str) -> Volume:

@@ -379,24 +379,39 @@ def migrate(
     click.echo(run_with_sites(work))
 
 
-@volume.command("reopen", short_help="Make the retained copy of a moved volume usable")
+@volume.command("reopen", short_help="Make the retained copy of a moved volume writable")
 @source_argument
 @_name
 @click.option(
+    "--writable",
+    is_flag=True,
+    help="Accept that working directories, bind mounts and offline changes from before the move"
+    " write to this copy, and not to the moved volume.",
+)
+@click.option(
     "--force",
     is_flag=True,
-    help="Also reopen a volume whose move is unfinished because a cluster is lost for good. If that"
-    " cluster returns, two clusters may accept writes.",
+    help="Like --writable, but also reopen a volume whose move is unfinished because a cluster is"
+    " lost for good. If that cluster returns, two clusters may accept writes.",
 )
-def reopen(source: str, name: str, force: bool) -> None:
+def reopen(source: str, name: str, writable: bool, force: bool) -> None:
     """Make the copy NAME, which `tidefs volume migrate` has retained, an ordinary volume.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
     The volume has the files, snapshots and trash from the time of the move. No referral changes.
+    The command needs --writable or --force. `tidefs mount --volume NAME --snapshot` reads the
+    snapshots of a copy without reopening it.
     """
-    found = in_session(Target(source), lambda session: volumes.reopen(session, name, force=force))
+    target = Target(source)
+    work = partial(volumes.reopen, source=target.source, name=name, writable=writable, force=force)
+    found = in_session(target, work)
     click.echo(f"reopened {_sentence(found)}")
+    click.echo(
+        "warning: clients that used this copy before the move can write to it again: look for"
+        " their changes before you remove it",
+        err=True,
+    )
 
 
 def _exact_duration(seconds: int) -> str:

@@ -143,7 +143,7 @@ def check_active(site: Site, volume: Volume) -> None:
         reason = {
             VolumeState.REFERRAL: "is itself a referral: name the cluster that has its files",
             VolumeState.MOVED: "is the retained copy of a moved volume: use the current volume, or"
-            " run `tidefs volume reopen`",
+            " see `tidefs volume reopen --help`",
         }.get(volume.state, "is moving: repeat the command after the end of that move")
         raise Failure(Exit.FAILURE, f"volume {volume.name} of {site.name} {reason}")
 

@@ -84,9 +84,7 @@ def mount_volume(tables: Tables, request: MountVolume, payload: Buffer) -> Perfo
     if directory is not None:
         _refuse_below_itself(tables, volume, directory)
         if tables.volume_states.of(volume.root) is VolumeState.MOVED:
-            detail = (
-                f"volume {volume.name} has moved: `tidefs volume reopen` makes this copy usable"
-            )
+            detail = f"volume {volume.name} has moved: see `tidefs volume reopen --help`"
             raise TideError(Code.IN_USE, detail)
 
     def perform(context: Context) -> Message:

@@ -159,7 +159,7 @@ def test_files_and_settings_move_away_on_and_back(sites):
     command(*shlex.split(re.search("`tidefs (.*?)`", said)[1]))
     assert states(home) == {"v": "referral", "v.moved-1": "retained"}
     volume("link", home, "w", "--to", two, "--member-volume=v.moved-1", code=1, says="retained")
-    volume("reopen", two, "v.moved-1")
+    volume("reopen", two, "v.moved-1", "--writable", says="can write to it again")
     with files(two, "v.moved-1") as fs:
         assert look(fs, "") == wanted[0]
 
@@ -216,6 +216,43 @@ def test_writers_locks_and_mounts_refuse_by_name(clusters, sites):
             assert re.search(rf"{use}: client process \d+ on {os.uname().nodename}", said), said
     migrate(home, one, "--force", says="has moved")
     clusters[0].umount(point)
+
+
+@pytest.mark.mount
+def test_old_snapshots_are_read_while_the_retained_copy_stays_closed(clusters, sites, stage):
+    home, one, _ = sites
+    point = clusters[0].mount("whole")
+    (point / "v/d/old").write_text("old")
+    call("snapshot", "create", point / "v", "top")
+    call("snapshot", "create", point / "v/d", "below")
+    (point / "v/d/old").unlink()
+    working_directory = os.open(point / "v/d", os.O_PATH)
+    try:
+        migrate(home, one, "--leave-history", "--force")
+        said = volume("reopen", home, "v.moved-1", code=1, says="--writable").output
+        with pytest.raises(OSError, match="Stale file handle"):
+            os.mkdir("work", dir_fd=working_directory)
+    finally:
+        os.close(working_directory)
+    clusters[0].umount(point)
+
+    listing, mounting = (shlex.split(each) for each in re.findall("`tidefs (.*?)`", said))
+    listed = json.loads(call(*listing, "--json").stdout)["snapshots"]
+    paths = {each["name"]: each["path"] for each in listed}
+    (old := stage / "old").mkdir()
+
+    def mount(snapshot, **expected):
+        filled = {"MOUNTPOINT": old, "PATH@NAME": snapshot}
+        return call(*(filled.get(word, word) for word in mounting), **expected)
+
+    for name, file in (("top", "d/old"), ("below", "old")):
+        mount(f"{paths[name]}@{name}")
+        assert (old / file).read_text() == "old"
+        with pytest.raises(OSError, match="Read-only"):
+            (old / file).write_text("new")
+        call("umount", old)
+    assert "tidefs snapshot list" in mount("/d@below", check=False).stderr
+    assert states(home)["v.moved-1"] == "retained"
 
 
 def test_the_freeze_is_tried_again_for_a_writer(sites, monkeypatch):
@@ -322,7 +359,8 @@ def test_a_cluster_is_lost_after_the_commit(stage, lost):
     else:
         clusters[2].down("--force")
         clusters[1].up()
-        wait_until(lambda: not volume("reopen", source, "v.moved-1", code=None).exit_code)
+        reopen = "reopen", source, "v.moved-1", "--writable"
+        wait_until(lambda: not volume(*reopen, code=None).exit_code)
         volume("unlink", home, "v")
         volume("link", home, "v", "--to", source, "--member-volume=v.moved-1")
     migrate(home, home, "--leave-history")

@@ -39,7 +39,7 @@ export const notice = (tone, message) =>
 /** For a referral or a retained copy, a notice that says where the files are. Otherwise null. */
 export function elsewhere({ state, member_cluster: cluster, member_volume: volume }) {
   if (state === "retained")
-    return notice("info", "this is the retained copy of a moved volume. `tidefs volume reopen` makes it readable");
+    return notice("info", "this is the retained copy of a moved volume. `tidefs mount --snapshot` reads its snapshots");
   if (state !== "referral") return null;
   const command = h("code", {}, "tidefs dashboard ", name(cluster));
   const what = ["This is a referral to volume ", name(volume), " of a member cluster."];
