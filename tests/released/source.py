@@ -1,27 +1,33 @@
-"""The source of earlier releases, for tests of upgrades: ``source/COMMIT.tar.xz``.
+"""The source of earlier releases, for tests of upgrades.
 
-    python tests/released/source.py COMMIT
-
-creates such an archive from the history of this repository. The archive contains the product
-without docstrings.
+That of releases up to 0.4 is in ``source/COMMIT.tar.xz``, without docstrings. That of later releases
+comes from the history of this repository.
 """
 
-import ast
 import io
+import shutil
 import subprocess
-import sys
 import tarfile
 import tempfile
 from pathlib import Path
 
+import pytest
+
 DIRECTORY = Path(__file__).with_suffix("")
-UNPACKED = DIRECTORY.parents[2] / ".pytest_cache" / "released"
-RELEASES = {"0.1": "a6bf3d9", "0.2": "1ea961c", "0.3": "81a080b9", "0.4": "2a7ae816"}
+REPOSITORY = DIRECTORY.parents[2]
+UNPACKED = REPOSITORY / ".pytest_cache" / "released"
+RELEASES = {
+    "0.1": "a6bf3d9",
+    "0.2": "1ea961c",
+    "0.3": "81a080b9",
+    "0.4": "2a7ae816",
+    "0.5": "11a1efc6",
+}
 """The commit of each earlier release, the oldest first (docs/reference/releases.md)."""
 FIRST_RELEASE, LAST_RELEASE = "0.1", "0.4"
 REFUSED_RELEASE = "0.3"
 """The newest release whose processes cannot work with this one."""
-PRODUCT = ("__init__.py", "chunkserver", "client", "deploy", "fs", "metaserver")
+PRODUCT = ("__init__.py", "admin.py", "chunkserver", "client", "deploy", "fs", "metaserver")
 
 # Python 3.11.2, as in Debian 12, has no extraction filters (tarfile, "Extraction filters").
 AS_DATA = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
@@ -29,13 +35,13 @@ AS_DATA = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
 
 def unpack(release):
     """Return the PYTHONPATH of a release. All tests and runs share the directory and its bytecode,
-    so a test must not change it."""
+    so a test must not change it. Skips the test if this copy of the repository lacks the release."""
     path = UNPACKED / RELEASES[release]
     if not path.exists():
         UNPACKED.mkdir(parents=True, exist_ok=True)
         with (
             tempfile.TemporaryDirectory(dir=UNPACKED) as temporary,
-            tarfile.open(DIRECTORY / f"{path.name}.tar.xz") as packed,
+            _archive(release) as packed,
         ):
             packed.extractall(new := Path(temporary, "new"), **AS_DATA)
             try:
@@ -46,32 +52,19 @@ def unpack(release):
     return path
 
 
-def pack(commit):
-    """Create the archive of a release."""
-    history = ["git", "-C", DIRECTORY.parents[2], "archive", "--prefix=tidefs/", commit, *PRODUCT]
-    tree = subprocess.run(history, capture_output=True, check=True).stdout
-    DIRECTORY.mkdir(exist_ok=True)
-    with (
-        tarfile.open(fileobj=io.BytesIO(tree)) as found,
-        tarfile.open(DIRECTORY / f"{commit}.tar.xz", "w:xz", preset=9) as packed,
-    ):
-        for member in found:
-            if member.name.endswith(".py"):
-                source = without_docstrings(found.extractfile(member).read().decode()).encode()
-                member.size = len(source)
-                packed.addfile(member, io.BytesIO(source))
-
-
-def without_docstrings(source):
-    """Return the source with each docstring emptied."""
-    lines = source.splitlines(keepends=True)
-    for node in ast.walk(ast.parse(source)):
-        match node:
-            case ast.Expr(value=ast.Constant(value=str())):
-                rest = [""] * (node.end_lineno - node.lineno)
-                lines[node.lineno - 1 : node.end_lineno] = [" " * node.col_offset + '""\n', *rest]
-    return "".join(lines)
-
-
-if __name__ == "__main__":
-    pack(sys.argv[1])
+def _archive(release):
+    commit = RELEASES[release]
+    if (stored := DIRECTORY / f"{commit}.tar.xz").exists():
+        return tarfile.open(stored)
+    git = "git", "-C", REPOSITORY
+    if not shutil.which("git"):
+        pytest.skip(f"release {release} comes from Git's history: install git")
+    if subprocess.run(
+        [*git, "cat-file", "-e", commit], capture_output=True, check=False
+    ).returncode:
+        pytest.skip(
+            f"release {release} is commit {commit}, which this copy lacks: use a full clone, or run"
+            " `git fetch --unshallow`"
+        )
+    tree = subprocess.check_output([*git, "archive", "--prefix=tidefs/", commit, *PRODUCT])
+    return tarfile.open(fileobj=io.BytesIO(tree))
