@@ -146,7 +146,7 @@ MODES: dict[str, Mode] = {
 DEFAULT_MODE = "strict"
 
 ALIASES = {"sequential": "strict", "close-to-open": "nfs", "session": "afs"}
-"""The modes by the names of their semantics. Release 0.4 does not know these names, so they are
+"""The modes by the names of their semantics. These names are
 translated where a user gives them, and are never stored or sent."""
 
 MODE_NAMES = (*MODES, *ALIASES)

@@ -18,8 +18,7 @@ from ..fs.messages.locks import SetLock
 from ..fs.messages.referrals import Contact, Location
 
 FORMAT = 2
-FORMAT_WITHOUT_MEMBERS = 1
-"""Release 0.4 would ignore the fields about member clusters, and reads only this format."""
+"""Release 0.5 writes format 1, which has the same fields, for a mount without member clusters."""
 
 Ranges = list[tuple[int, int]]
 """Byte ranges, each with its start and its end."""

@@ -41,7 +41,7 @@ TIB = 1024 * GIB
 
 PROTOCOL_VERSION_MIN = 2
 """The oldest version of the RPC protocol that this release supports."""
-PROTOCOL_VERSION_MAX = 2
+PROTOCOL_VERSION_MAX = 3
 """The newest version of the RPC protocol that this release supports."""
 FRAME_HEADER_MAX_BYTES = 1 * MIB
 """The maximum size of the header of an RPC frame, which holds the fields of one message."""

@@ -16,8 +16,7 @@ All ranges but one are one to one. No mapping can be so for all inodes, because 
 than 2^53. Folded numbers differ within a view, between views that are less than 200 apart, and for
 one inode in any two views. Any other pair collides with a probability of about 2^-42.
 
-The views of member clusters are folded. Commands of release 0.4 take every number from
-FOLDED_FIRST on for a folded one, and so never use it in the mounted cluster.
+The views of member clusters are folded.
 """
 
 from collections.abc import Callable
@@ -73,9 +72,8 @@ def live_st_ino_of(inode: int) -> int:
 
 
 def inode_of(st_ino: int) -> int | None:
-    """The inverse of ``st_ino_of``; None for a folded number, and in a member cluster. Mounts of
-    release 0.2 report the numbers from END on as they are."""
-    if st_ino < LIVE_END or st_ino >= END:
+    """The inverse of ``st_ino_of``; None for a folded number, and in a member cluster."""
+    if st_ino < LIVE_END:
         return st_ino
     if st_ino < VIEWS_FIRST:
         return st_ino + _OFFLINE_SHIFT

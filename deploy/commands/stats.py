@@ -94,8 +94,8 @@ def _delta_lines(found: Statistics) -> list[str]:
 
 
 def _disk_cache_lines(found: Statistics) -> list[str]:
-    cache = found.get("disk_cache")  # a mount of release 0.4 has none
-    if not cache or not any(cache.values()):
+    cache = found["disk_cache"]
+    if not any(cache.values()):
         return []
     return [
         f"disk cache: {cache['hit_bytes']:,} bytes found, {cache['miss_bytes']:,} bytes fetched;"

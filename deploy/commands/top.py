@@ -18,7 +18,7 @@ from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.activity import ActivityWatch, Interval
-from ..console import count, echo, on_one_line, table
+from ..console import echo, on_one_line, table
 from ..exits import Exit, Failure
 from .common import print_lines, source_argument
 
@@ -126,9 +126,6 @@ def lines(source: str, interval: Interval, height: int | None = None) -> list[st
     text = [f"{on_one_line(source)}: the last {interval.seconds:.1f} s"]
     if interval.interrupted:
         text.append("the leader has changed: a part of the interval was not measured")
-    if interval.unreported:
-        sessions = count(len(interval.unreported), "session")
-        text.append(f"the data operations of {sessions} of an older release are not shown")
     if not interval.rows:
         return [*text, "no client is active"]
     clients = [[*_client(one), *_rates(one)] for one in report["clients"]]

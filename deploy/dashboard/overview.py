@@ -140,7 +140,7 @@ class Overview:
                 self._samples.popleft()
             series = {name: [one.get(name) for _, one in self._samples] for name in rates}
             times = [time_s for time_s, _ in self._samples]
-            feed.publish({"times": times, "series": series, "unreported": len(interval.unreported)})
+            feed.publish({"times": times, "series": series})
 
     def _mark_gap(self) -> None:
         if self._samples and self._samples[-1][1]:

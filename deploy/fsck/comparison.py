@@ -22,7 +22,7 @@ async def find_divergences(
         try:
             part = await leader.call(CompareCopies(after))
         except TideError as error:
-            if error.code not in (Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED):
+            if error.code is not Code.NOT_SUPPORTED:
                 raise
             echo("replicas are not compared with each other until the metaservers are upgraded")
             break

@@ -25,7 +25,7 @@ _USES = {
     Use.WRITING: "is open for writing",
     Use.LOCKED: "is locked",
     Use.MOUNTED: "is the root of a mount",
-    Use.OPEN: "is open in an unreachable or older client",
+    Use.OPEN: "is open in an unreachable client",
 }
 
 

@@ -150,6 +150,6 @@ class StallWatch:
             try:
                 return (await self._leader.call(CheckChunkservers(servers))).servers
             except TideError as error:
-                if not TABLE[error.code].retryable:  # such as UNKNOWN_METHOD from release 0.4
+                if not TABLE[error.code].retryable:
                     return []
         return None

@@ -192,7 +192,7 @@ class Use(IntEnum):
     MOUNTED = 2
     """It is the root of a mount."""
     OPEN = 3
-    """The client cannot say whether it writes: it is unreachable, or runs release 0.4."""
+    """The client cannot say whether it writes, because it is unreachable."""
 
 
 class Blocker(Message):

@@ -101,8 +101,7 @@ class ListChanges(Request[Changes]):
     behind: bytes = b""
     exact: Since2[bool] = False
     """Also list directories with another mtime or consistency mode, and files with other chunks,
-    whose writes may be uncommitted. Ignore unlisted extended attributes. Release 0.4 ignores this
-    field."""
+    whose writes may be uncommitted. Ignore unlisted extended attributes."""
 
 
 @method(0x0705)

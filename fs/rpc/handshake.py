@@ -12,9 +12,11 @@ from ..limits import CREDITS_PER_CONNECTION, PROTOCOL_VERSION_MAX, PROTOCOL_VERS
 from ..messages.hello import ANY_CLUSTER, CLIENT, ROLES, Hello, Welcome
 
 TOO_OLD = (
-    "Protocol version 1 is that of release 0.3 and earlier, which cannot work with release 0.5 or"
-    " later: upgrade through release 0.4, or stop all servers and mounts for the upgrade"
+    "Release 0.4 and earlier cannot work with release 0.6 or later: upgrade through release 0.5, or"
+    " stop all servers and mounts for the upgrade"
 )
+OFFERED_UP_TO_0_4 = 1
+"""Releases 0.4 and 0.5 both speak protocol version 2, but only 0.4 also offers this version."""
 
 SHOWN_MAX = 200
 _REPR = Repr()
@@ -47,14 +49,15 @@ def welcome(identity: Identity, hello: Hello) -> Welcome:
         raise TideError(
             Code.WRONG_ROLE, f"{shown(hello.role)} is not a role (there are {', '.join(ROLES)})"
         )
+    if hello.version_min <= OFFERED_UP_TO_0_4:
+        raise TideError(Code.WRONG_PROTOCOL, f"the {hello.role} is too old. {TOO_OLD}")
     version = min(hello.version_max, PROTOCOL_VERSION_MAX)
     if version < max(hello.version_min, PROTOCOL_VERSION_MIN):
-        releases = f". {TOO_OLD}" if hello.version_max < PROTOCOL_VERSION_MIN else ""
         raise TideError(
             Code.WRONG_PROTOCOL,
             f"the {hello.role} speaks protocol versions {hello.version_min} to "
             f"{hello.version_max}, this {identity.role} {PROTOCOL_VERSION_MIN} to "
-            f"{PROTOCOL_VERSION_MAX}; upgrade the older one{releases}",
+            f"{PROTOCOL_VERSION_MAX}; upgrade the older one",
         )
     _check_cluster(hello.cluster, hello.role, identity.cluster, f"this {identity.role}")
     return Welcome(

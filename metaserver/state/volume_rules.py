@@ -107,7 +107,6 @@ def _refusal(tables: Tables, inode: int) -> TideError:
         return TideError(
             Code.NOT_SUPPORTED,
             f"volume {name} is a referral to volume {record.location.volume} of"
-            f" {record.location.contact.name}: name that cluster (clients of release 0.4 cannot"
-            " follow a referral)",
+            f" {record.location.contact.name}: name that cluster",
         )
     return FrozenError(name) if record.state in SWITCHING else moved_error()

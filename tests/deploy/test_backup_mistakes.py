@@ -15,11 +15,11 @@ from tidefs.deploy import cli
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.recovery import backup_program, file_backup, file_restore
-from tidefs.tests.conftest import call
+from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.test_file_backups import back_up, follow, has_failed, leftovers, of_manual
 from tidefs.tests.deploy.test_recovery import kill
 from tidefs.tests.docs.shell import run_in_shell
-from tidefs.tests.released.source import unpack
+from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount
@@ -144,13 +144,25 @@ def test_a_cluster_is_not_mistaken_for_its_backup(cluster, make_cluster, stage, 
     expect(0, "is complete", *saving(new, empty))
 
 
-def test_release_0_4_and_this_one_read_each_others_manifests(cluster, make_cluster, stage):
-    release, store = unpack("0.4"), stage / "store"
+def test_a_backup_of_release_0_4_is_restored(make_cluster, stage):
+    old = LiveCluster(stage / "old", unpack("0.4"))
+    old.up("--chunkservers", 1)
+    point = old.mount("old-mount")
+    (point / "file").write_text("precious")
+    (point / "link").symlink_to("file")
+    old.call("backup", *saving(old, stage))
+    new = make_cluster("new")
+    expect(1, "root has 1 entr", *restoring(new, stage, "rm -f link"))
+    expect(0, "sizes and mtimes were not compared", *restoring(new, stage))
+    assert (new.mount() / "link").read_text() == "precious"
+
+
+def test_the_last_release_and_this_one_read_each_others_manifests(cluster, make_cluster, stage):
+    release, store = unpack(LAST_RELEASE), stage / "store"
     store.mkdir()
     call("backup", *saving(cluster, store), release=release)
     new, newer = make_cluster("new"), make_cluster("newer")
-    expect(1, "root has 2 entries, but the manifest has 3", *restoring(new, store, "rm -f link"))
-    expect(0, "sizes and mtimes were not compared", *restoring(new, store))
+    expect(0, "is restored", *restoring(new, store))
     expect(0, "is complete", *saving(new, stage))
     call("backup", *restoring(newer, stage), release=release)
     assert_restored(newer)

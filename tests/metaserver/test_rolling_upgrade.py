@@ -17,7 +17,7 @@ from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
-LAST_VERSION = 4
+LAST_VERSION = 5
 """The cluster version of the last release."""
 RUN = "from tidefs.metaserver import server; server.metaserver()"
 
@@ -108,7 +108,7 @@ async def test_members_agree_in_any_mix_with_any_leader(group, nursery):
             await work(group, caller, f"{upgraded}-{leader}", LAST_VERSION)
 
     await group.lead(1)
-    assert not await is_retained(group, caller)
+    assert await is_retained(group, caller)
     await group.replace(1, LAST_RELEASE)
     await group.lead(1)
     await work(group, caller, "rolled back", LAST_VERSION)
@@ -117,7 +117,6 @@ async def test_members_agree_in_any_mix_with_any_leader(group, nursery):
         await group.replace(upgraded, None)
     await group.reaches(NEWEST)
     await work(group, caller, "upgraded", NEWEST)
-    assert await is_retained(group, caller)
 
 
 async def is_retained(group, caller):
@@ -132,9 +131,11 @@ async def is_retained(group, caller):
 async def test_old_rules_apply_until_the_last_member_is_back(group, nursery):
     group.releases = dict.fromkeys(SERVERS, "0.3")
     await group.create(nursery, 3)
-    group.kill(3)
-    await group.replace(1, LAST_RELEASE)
-    await group.replace(2, None)
+    for server in SERVERS:
+        group.kill(server)
+    group.releases |= {1: LAST_RELEASE, 2: None}
+    await group.start(1)
+    await group.start(2)
     caller = Caller(group)
     for leader in (1, 2):
         await group.lead(leader)

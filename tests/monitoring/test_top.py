@@ -59,7 +59,7 @@ async def test_rates_are_right_across_a_failover(autojump_clock, seconds, failov
 
 def test_tables_have_the_busiest_first_and_no_control_characters():
     rows = [row(1, "a", 2), row(1, "bb", 4), row(2, "bb", 200, "\x1b[2J\n")]
-    text = [" ".join(line.split()) for line in lines("tide", Interval(2, rows, [], False))]
+    text = [" ".join(line.split()) for line in lines("tide", Interval(2, rows, False))]
     assert text[3:5] == [
         "\\x1b[2J\\n 2 100 2.00 100 0.50 100 KiB 0 B",
         "alpha 1 3.0 2.00 3.0 0.50 3 KiB 0 B",
@@ -69,7 +69,7 @@ def test_tables_have_the_busiest_first_and_no_control_characters():
 
 def test_the_tables_fit_the_terminal():
     rows = [row(number, "v" * number, number) for number in range(1, 40)]
-    text = lines("tide", Interval(1, rows, [7], True), 23)
+    text = lines("tide", Interval(1, rows, True), 23)
     assert len(text) == 23
     assert text[-1] == "(32 more)"
 

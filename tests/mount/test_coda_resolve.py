@@ -588,9 +588,9 @@ def test_a_mount_of_one_volume_with_limited_access(embedded):
 
 
 def test_a_cache_of_release_0_2_is_reintegrated_and_resolved(stage):
-    """Servers of 0.4 accept both mounts."""
-    cluster = LiveCluster(stage / "cluster")
-    LiveCluster(cluster.directory, unpack("0.4")).up("--chunkservers", 1, "--replicas", 1)
+    """Servers of 0.4 accept the mount of 0.2, and the commands of 0.4 list its conflicts."""
+    cluster = LiveCluster(stage / "cluster", unpack("0.4"))
+    cluster.up("--chunkservers", 1, "--replicas", 1)
     released = LiveCluster(cluster.directory, unpack("0.2"))
     options = "--mode", "coda", "-o", f"cache_dir={stage / 'cache'}"
     there, here = cluster.mount("office"), released.mount("laptop", *options)
@@ -609,6 +609,11 @@ def test_a_cache_of_release_0_2_is_reintegrated_and_resolved(stage):
     desk.leave()
     write(here, "ours", "unsent", "new")
     released.umount(here)
+    cluster.umount(there)
+    cluster.down()
+    cluster = LiveCluster(cluster.directory)
+    cluster.up()
+    cluster.mount("office")
 
     write(there, "later", "unsent", "edited")
     (there / "a").rename(there / "b")

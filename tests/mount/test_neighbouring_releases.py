@@ -124,8 +124,8 @@ def read(path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("earlier", ["servers", "mounts"])
-def test_an_outage_ends_the_session(last_release, stage, new_locker, wait_until, earlier):  # noqa: F811
-    """Only this release has silent sessions. Holders of locks are fenced, and others continue."""
+def test_an_outage_loses_nothing(last_release, stage, new_locker, wait_until, earlier):  # noqa: F811
+    """The sessions become silent, and are reclaimed with their locks."""
     last, this = (LiveCluster(stage / "cluster", one) for one in (last_release, None))
     servers, mounts = (last, this) if earlier == "servers" else (this, last)
     servers.up("--chunkservers", 1)
@@ -140,22 +140,21 @@ def test_an_outage_ends_the_session(last_release, stage, new_locker, wait_until,
     for holder in holders:
         holder.must("flock('w')")
 
-    def have_sessions():
+    def have_live_sessions():
         found = json.loads(this.call("clients", "list", this.directory, "--json").stdout)["clients"]
-        return any(one["pid"] in pids for one in found)
+        return any(one["pid"] in pids and one["state"] != "silent" for one in found)
 
-    assert have_sessions()
+    assert have_live_sessions()
     try:
         for writer, pid in zip(writers, pids, strict=True):
             writer.must("sync()", "append(b'a' * 70_000)")
             os.kill(pid, signal.SIGSTOP)
-        wait_until(lambda: not have_sessions())
+        wait_until(lambda: not have_live_sessions())
     finally:
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
     for point, holder, writer in zip(points, holders, writers, strict=True):
-        assert holder.ask("write(b'late')") == "! EIO", point
-        assert holder.ask("close()") == "! EIO", point
+        holder.must("write(b'late')", "close()")
         writer.must("append(b'b')", "sync()", "close()")
         assert (other / point.name).read_bytes() == b"a" * 70_000 + b"b"
         (directory := point / f"{point.name}.d").mkdir()

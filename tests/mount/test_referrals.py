@@ -283,25 +283,23 @@ def test_locks_watches_and_open_files_outlast_a_takeover(home, member, name, mou
     assert (there / "file").read_text() == "before and after"
 
 
-def test_release_0_4_gets_errors_and_harms_nothing(home, name, mount):
+def test_the_last_release_takes_over_a_mount_that_has_followed_a_referral(home, name, mount):
     last = LiveCluster(home.directory, unpack(LAST_RELEASE))
-    for options in [(), *(("--mode", mode) for mode in MODES)]:
-        point = mount(*options, of=last)
-        assert name in os.listdir(point)
-        assert errno_of(os.listdir, point / name) == errno.EOPNOTSUPP, options
-        assert errno_of((point / name / "new").touch) == errno.EOPNOTSUPP, options
+    point = mount(of=last)
+    with (point / name / "file").open("w") as file:
+        for one in (home, last):
+            one.call("mount", home.directory, point, "--takeover")
+            file.write("open ")
+            file.flush()
+    assert (mount() / name / "file").read_text() == "open open "
+
+
+def test_a_restore_retains_a_referral(home, name, mount):
     point = mount()
-    for one in (last, home):
-        one.call("mount", home.directory, point, "--takeover")
     (point / name / "inner").mkdir()
-    refused = last.call("mount", home.directory, point, "--takeover", check=False)
-    assert "later release" in refused.stderr
-    for path in (point / name, point / name / "inner"):
-        assert last.call("snapshot", "create", path, check=False).returncode
     home.call("snapshot", "create", point, name)
-    for one in (last, home):
-        one.call("snapshot", "restore", point, name)
-        assert os.listdir(point / name) == ["inner"]
+    home.call("snapshot", "restore", point, name)
+    assert os.listdir(point / name) == ["inner"]
 
 
 def test_pyfuse3_gets_an_error(name, mount):

@@ -1,8 +1,12 @@
 """Processes of releases before the last one are refused, with the cause and a remedy."""
 
+import os
+import signal
+
 import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.fs.rpc.handshake import TOO_OLD
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
@@ -27,23 +31,50 @@ def check_refused(cluster, *words):
     )
 
 
-def test_old_clients_are_refused(stage):
-    old, new = of(REFUSED_RELEASE, stage), of(None, stage)
+@pytest.mark.parametrize("release", ["0.3", REFUSED_RELEASE])
+def test_old_clients_are_refused(release, stage):
+    old, new = of(release, stage), of(None, stage)
     new.up("--chunkservers", 1)
     point = new.mount()
     (stage / "other").mkdir()
     check_refused(old, "mount", addresses(new), stage / "other")
     check_refused(old, "status", addresses(new))
-    check_refused(old, "mount", "--takeover", addresses(new), point)
+    takeover = old.call("mount", "--takeover", addresses(new), point, check=False)
+    assert takeover.returncode == Exit.MISSING_PREREQUISITE
+    assert "later release" in takeover.stderr
     (point / "file").write_text("still mounted")
     assert point.is_mount()
 
 
-def test_old_servers_are_refused_but_can_be_stopped_for_the_upgrade(stage):
+def test_an_old_chunkserver_is_refused(stage, wait_until):
     old, new = of(REFUSED_RELEASE, stage), of(None, stage)
+    old.up("--chunkservers", 1)
+    pid = old.pids()["meta-1"]
+    os.kill(pid, signal.SIGTERM)
+    wait_for_end([pid], STOP_TIMEOUT_MS)
+    new.call("up", new.directory, check=False)
+    wait_until(lambda: TOO_OLD in (new.directory / "chunk-1/log").read_text())
+    new.down()
+    new.up()
+    new.healthy()
+
+
+@pytest.mark.parametrize("release", ["0.3", REFUSED_RELEASE])
+def test_old_processes_can_be_stopped_for_the_upgrade(release, stage):
+    old, new = of(release, stage), of(None, stage)
     old.up("--chunkservers", 1)
     point = old.mount("mnt", "--mode", "coda")
     (point / "file").write_text("kept")
+    new.umount(point)
+    new.down()
+    new.up()
+    assert (new.mount() / "file").read_text() == "kept"
+
+
+def test_servers_of_release_0_3_are_refused(stage):
+    old, new = of("0.3", stage), of(None, stage)
+    old.up("--chunkservers", 1)
+    point = old.mount("mnt", "--mode", "coda")
     (stage / "other").mkdir()
     check_refused(new, "mount", addresses(new), stage / "other")
     check_refused(new, "status", new.directory)
@@ -52,25 +83,21 @@ def test_old_servers_are_refused_but_can_be_stopped_for_the_upgrade(stage):
     # Servers that refuse are not lost.
     check_refused(new, "cluster", "recover", new.directory, "--yes")
 
-    new.umount(point)
-    new.down()
-    new.up()
-    assert (new.mount() / "file").read_text() == "kept"
 
-
-@pytest.mark.parametrize("release", ["0.2", REFUSED_RELEASE])
-def test_an_old_mount_is_not_taken_over(release, stage):
-    last, new = of(LAST_RELEASE, stage), of(None, stage)
-    last.up("--chunkservers", 1)
-    point = of(release, stage).mount()
+@pytest.mark.parametrize(
+    ("release", "steps"), [("0.2", []), ("0.3", ["0.4", LAST_RELEASE]), ("0.4", [LAST_RELEASE])]
+)
+def test_an_old_mount_is_taken_over_only_through_each_release(release, steps, stage):
+    """Servers of 0.4 accept all these mounts."""
+    of("0.4", stage).up("--chunkservers", 1)
+    point, new = of(release, stage).mount(), of(None, stage)
     takeover = "mount", "--takeover", new.directory, point
     with (point / "file").open("w") as file:
         done = new.call(*takeover, check=False)
-        assert done.returncode == Exit.MISSING_PREREQUISITE
-        assert f"is of release {release}" in done.stderr
-        if release == REFUSED_RELEASE:
-            assert f"with release {LAST_RELEASE} first" in done.stderr
-            last.call(*takeover)
-            new.call(*takeover)
+        assert (done.returncode, release in done.stderr) == (Exit.MISSING_PREREQUISITE, True)
+        if steps:
+            assert f"each release up to {LAST_RELEASE} first" in done.stderr
+            for step in (*steps, None):
+                of(step, stage).call(*takeover)
         file.write("still open")
     assert (point / "file").read_text() == "still open"

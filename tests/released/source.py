@@ -1,6 +1,6 @@
 """The source of earlier releases, for tests of upgrades.
 
-That of releases up to 0.4 is in ``source/COMMIT.tar.xz``, without docstrings. That of later releases
+That of releases up to 0.4 is in ``source/COMMIT.tar.xz``, without docstrings. That of later ones
 comes from the history of this repository.
 """
 
@@ -24,9 +24,9 @@ RELEASES = {
     "0.5": "11a1efc6",
 }
 """The commit of each earlier release, the oldest first (docs/reference/releases.md)."""
-FIRST_RELEASE, LAST_RELEASE = "0.1", "0.4"
-REFUSED_RELEASE = "0.3"
-"""The newest release whose processes cannot work with this one."""
+FIRST_RELEASE, LAST_RELEASE = "0.1", "0.5"
+REFUSED_RELEASE = "0.4"
+"""The newest release whose processes this one refuses."""
 PRODUCT = ("__init__.py", "admin.py", "chunkserver", "client", "deploy", "fs", "metaserver")
 
 # Python 3.11.2, as in Debian 12, has no extraction filters (tarfile, "Extraction filters").
@@ -35,7 +35,7 @@ AS_DATA = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
 
 def unpack(release):
     """Return the PYTHONPATH of a release. All tests and runs share the directory and its bytecode,
-    so a test must not change it. Skips the test if this copy of the repository lacks the release."""
+    so a test must not change it. Skips the test if Git's history lacks the release."""
     path = UNPACKED / RELEASES[release]
     if not path.exists():
         UNPACKED.mkdir(parents=True, exist_ok=True)

@@ -6,7 +6,7 @@ needs FUSE. All servers, mounts and commands run that release. The archive conta
 
 | directory | contents |
 |---|---|
-| `home` | the volume `data`; the referrals `builds` and `projects`; the retained `projects.moved-1` |
+| `home` | volume `data`; referrals `builds` and `projects`; retained copy `projects.moved-1` |
 | `member` | the volumes `builds` and `projects` |
 | `standby` | the target of a mirror of `home`, after two rounds |
 | `cache` | a salvage store, with the lost write of `d/report` |
@@ -23,7 +23,6 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-import pytest
 from tidefs import admin
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.released.source import RELEASES, unpack
@@ -66,7 +65,7 @@ def lose_a_write(cluster, cache):
     # A command would start too slowly: the write must still be buffered at the eviction.
     with (
         admin.connect(cluster.directory) as connection,
-        pytest.raises(OSError, match="Input/output error"),
+        contextlib.suppress(OSError),
         (point / "lock").open("wb") as lock,
     ):
         os.fsync(lock)
@@ -77,6 +76,7 @@ def lose_a_write(cluster, cache):
             connection.evict_clients([held.session], force=True)
             os.fsync(file)
     cluster.call("umount", point, check=False)
+    assert "1 lost change" in cluster.call("salvage", cache).stdout
 
 
 def main(release):

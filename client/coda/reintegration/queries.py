@@ -72,9 +72,9 @@ class Queries:
         try:
             moves = (await self.meta.call(ListMoves())).moves
         except TideError as error:
-            if error.code not in (Code.WRONG_ROLE, Code.UNKNOWN_METHOD):
+            if error.code is not Code.WRONG_ROLE:
                 raise
-            return error.code is Code.WRONG_ROLE
+            return True
         return len(moves) >= MOVES_MAX or any(
             one.root == root and one.progress.phase is not Phase.ABORTED for one in moves
         )

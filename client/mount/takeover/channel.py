@@ -19,7 +19,7 @@ from msgspec import Struct
 from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import for_version_1
-from ...takeover_record import FORMAT, FORMAT_WITHOUT_MEMBERS, MemberRecord, MountRecord
+from ...takeover_record import FORMAT, MemberRecord, MountRecord
 
 _LENGTH = struct.Struct(">I")
 _CREDENTIALS = struct.Struct("iII")
@@ -54,8 +54,9 @@ class Offer(Struct, tag="offer"):
     pid_namespace: int
     notify_socket: str
     access: int | None = None
-    """The access number of the mount's identity. Every release from 0.4 on states it."""
-    members: list[MemberRecord] = []
+    """The access number of the mount's identity."""
+    members: list[MemberRecord] | None = None
+    """None: the mount runs release 0.4 or earlier."""
 
 
 class Proceed(Struct, tag="proceed"):
@@ -124,7 +125,7 @@ class Channel:
     def send(self, message: Message, descriptors: Mapping[str, int], deadline_s: float) -> None:
         """Send a message by the deadline, on trio's clock. Raises ClosedError."""
         raw = msgspec.Raw(msgspec.msgpack.encode(for_version_1(message)))
-        body = msgspec.msgpack.encode(_Envelope(_format_of(message), list(descriptors), raw))
+        body = msgspec.msgpack.encode(_Envelope(FORMAT, list(descriptors), raw))
         try:
             self._socket.settimeout(max(deadline_s - trio.current_time(), 0))
             socket.send_fds(self._socket, [_LENGTH.pack(len(body))], list(descriptors.values()))
@@ -179,12 +180,6 @@ class Channel:
                 raise ClosedError("it has closed the connection")
             data += piece
         return data
-
-
-def _format_of(message: Message) -> int:
-    about = message.record if isinstance(message, Paused) else message
-    has_members = isinstance(about, Offer | MountRecord) and about.members
-    return FORMAT if has_members else FORMAT_WITHOUT_MEMBERS
 
 
 def _decode(body: bytearray) -> tuple[_Envelope, Message]:

@@ -14,11 +14,10 @@ POLL_MAX_S = WATCH_MS / 1000 / 6
 
 class Interval(NamedTuple):
     """The load during ``seconds``. ``interrupted``: the leader changed, and a part of the interval
-    was not measured. ``unreported``: see ``Activity``."""
+    was not measured."""
 
     seconds: float
     rows: list[ActivityRow]
-    unreported: list[int]
     interrupted: bool
 
     def as_builtins(self) -> dict[str, Any]:
@@ -26,7 +25,7 @@ class Interval(NamedTuple):
         return {
             "seconds": round(self.seconds, 3),
             "interrupted": self.interrupted,
-            "unreported_sessions": self.unreported,
+            "unreported_sessions": [],  # a released key
             "clients": self._grouped(_client),
             "volumes": self._grouped(_volume),
             "client_volumes": self._grouped(lambda row: _client(row) | _volume(row)),
@@ -99,7 +98,7 @@ class ActivityWatch:
                 interrupted = True
             before = now
         self._last = before
-        return Interval(measured_us / 1e6, rows, before.unreported, interrupted)
+        return Interval(measured_us / 1e6, rows, interrupted)
 
 
 def _difference(now: Activity, before: Activity) -> Iterable[ActivityRow]:

@@ -66,12 +66,7 @@ class MountFiles:
         return os.getxattr(path, name, follow_symlinks=False)
 
     def own_mode(self, directory: Path) -> bytes:
-        try:
-            return self.getxattr(directory, OWN_MODE_XATTR)
-        except OSError as error:
-            if error.errno != errno.ENODATA:  # a mount of release 0.3
-                raise
-            return b""
+        return self.getxattr(directory, OWN_MODE_XATTR)
 
     def allows(self, path: Path, wanted: int) -> bool:
         return os.access(path, wanted)

@@ -1,19 +1,16 @@
 """Asks a mount for the volumes and referrals below a directory. Any user may do so."""
 
-import errno
 import os
 
 from ....fs.coverage import UNCOVERED_XATTR, NotCovered, Uncovered, not_covered
 from ....fs.errors import TideError
 from ...console import echo, on_one_line
-from ..mounts.attributes import warn_of_omitted_volumes
 from .relay import reply_in
 
 
 def referrals_below(directory: str, command: str) -> list[NotCovered]:
     """``command``: see ``not_covered``. Raises OSError or TideError."""
-    found = _read(directory)
-    return [] if found is None else not_covered(found.referrals, command, directory)
+    return not_covered(_read(directory).referrals, command, directory)
 
 
 def warn_of_omissions(directory: str, command: str) -> None:
@@ -22,25 +19,16 @@ def warn_of_omissions(directory: str, command: str) -> None:
         found = _read(directory)
     except (OSError, TideError):
         return
-    if found is None:
-        warn_of_omitted_volumes(directory, echo)
-        return
     if found.warning:
         echo(f"warning: {on_one_line(found.warning)}")
     for one in not_covered(found.referrals, command, directory):
         echo(one.sentence())
 
 
-def _read(directory: str) -> Uncovered | None:
-    """None for a mount of release 0.4."""
+def _read(directory: str) -> Uncovered:
     pages: list[Uncovered] = []
     while not (pages and pages[-1].end):
         after = pages[-1].referrals[-1].root if pages else 0
-        try:
-            value = os.getxattr(directory, b"%s%d" % (UNCOVERED_XATTR, after))
-        except OSError as error:
-            if error.errno != errno.ENODATA:
-                raise
-            return None
+        value = os.getxattr(directory, b"%s%d" % (UNCOVERED_XATTR, after))
         pages.append(reply_in(value, Uncovered))
     return Uncovered([one for page in pages for one in page.referrals], True, pages[0].warning)

@@ -253,7 +253,7 @@ async def _roots_of(tree: Tree, volume: str) -> set[int]:
         listed = (await tree.vfs.core.meta.call(ListVolumes())).volumes
         moves = (await tree.vfs.core.meta.call(ListMoves())).moves
     except TideError as error:
-        if error.code is not Code.UNKNOWN_METHOD and not error.data.lacks_access:
+        if not error.data.lacks_access:
             raise os_error(error) from None
         return set()
     moves = [one for one in moves if one.progress.phase not in (Phase.OPEN, Phase.ABORTED)]

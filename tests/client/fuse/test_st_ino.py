@@ -29,7 +29,3 @@ def test_all_numbers_are_small_and_differ():
     shown = {st_ino_of(inode) for inode in inodes}
     assert len(shown) == len(inodes)
     assert 0 < min(shown) <= max(shown) < END == 2**53
-
-
-def test_the_numbers_of_an_older_mount_are_understood():
-    assert inode_of(inode_in(3, 7)) == inode_in(3, 7)

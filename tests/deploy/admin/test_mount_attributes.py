@@ -22,6 +22,7 @@ STATS = {
     "delta_saved_bytes": {},
     "access_log_lost_lines": 0,
     "inotify": {},
+    "disk_cache": {"hit_bytes": 0, "miss_bytes": 0, "bypasses": 0},
 }
 
 

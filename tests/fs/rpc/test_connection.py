@@ -91,8 +91,9 @@ def test_a_client_that_does_not_know_the_cluster_yet():
     ("hello", "code", "words"),
     [
         (Hello(2, 2, "lake", "client", 0), Code.WRONG_CLUSTER, "'lake', this chunkserver to 'sea'"),
-        (Hello(3, 9, "sea", "client", 0), Code.WRONG_PROTOCOL, "speaks protocol versions 3 to 9"),
-        (Hello(1, 1, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade through release 0.4"),
+        (Hello(4, 9, "sea", "client", 0), Code.WRONG_PROTOCOL, "speaks protocol versions 4 to 9"),
+        (Hello(1, 1, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade through release 0.5"),
+        (Hello(1, 2, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade through release 0.5"),
         (Hello(2, 2, "sea", "pirate", 0), Code.WRONG_ROLE, "'pirate' is not a role"),
     ],
 )

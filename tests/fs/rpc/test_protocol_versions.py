@@ -78,9 +78,9 @@ def kinds():
     ]
 
 
-@pytest.mark.parametrize("offered", [(1, 2), (2, 2), (2, 9)])
-def test_the_newest_common_version_is_chosen(offered):
-    assert Ends(Hello(*offered, "sea", "client", 0)).flow().client.remote.version == 2
+@pytest.mark.parametrize(("offered", "chosen"), [((2, 2), 2), ((2, 3), 3), ((3, 9), 3)])
+def test_the_newest_common_version_is_chosen(offered, chosen):
+    assert Ends(Hello(*offered, "sea", "client", 0)).flow().client.remote.version == chosen
 
 
 def grown(value):

@@ -38,7 +38,7 @@ const CHARTS = [
 
 export function show(root, parameters, signal) {
   const charts = CHARTS.map((options) => chart(options, signal));
-  const [summary, unreported] = [h("div", { class: "stack" }, empty("Loading…")), h("small")];
+  const summary = h("div", { class: "stack" }, empty("Loading…"));
   const [servers, notes] = [h("div", { class: "servers" }), h("div", { class: "stack" })];
   let status = null;
   const showSummary = (event) => {
@@ -59,20 +59,12 @@ export function show(root, parameters, signal) {
   };
   const showActivity = (activity) => {
     for (const one of charts) one.update(activity);
-    const sessions = count(activity.unreported, "session");
-    render(
-      unreported,
-      activity.unreported > 0 && `The data operations of ${sessions} of an older release are not shown.`,
-    );
   };
-  const load = [
-    h(
-      "div",
-      { class: "grid thirds" },
-      charts.map((one) => one.element),
-    ),
-    unreported,
-  ];
+  const load = h(
+    "div",
+    { class: "grid thirds" },
+    charts.map((one) => one.element),
+  );
   root.append(
     heading("Overview"),
     liveBox("status", signal, summary, () => {}),
