@@ -2,9 +2,10 @@
 
 import pytest
 import trio
+from tidefs.chunkserver.storage.chunk_format import chunk_path
 from tidefs.tests.chunkserver.store_bench import BLOCK, Bench, content, write
 from tidefs.tests.sim import determinism
-from tidefs.tests.sim.crash_disk import Died
+from tidefs.tests.sim.crash_disk import CrashFile, Died
 
 pytestmark = pytest.mark.usefixtures("small_journal_syncs")
 
@@ -77,6 +78,33 @@ def test_a_header_that_is_torn_in_place_is_found_in_the_journal(seed):
         assert not bench.damage
 
     determinism.run(main, seed)
+
+
+@pytest.mark.parametrize("cause", ["checkpoint", "truncation"])
+def test_a_header_is_overwritten_only_after_its_journal_record_is_durable(monkeypatch, cause):
+    """A power loss can tear the write, and then the journal has the only copy of the header."""
+    bench, real_write, was_journaled = Bench(latency_s=0.01), CrashFile.write, []
+
+    def observed_write(file, offset, buffers):
+        if offset == 0 and file._path == chunk_path(5):
+            header = b"".join(buffers)
+            others = [bench.disk.open(path) for path in bench.disk.paths() if path != file._path]
+            was_journaled.append(any(header in other._inode.stable for other in others))
+        real_write(file, offset, buffers)
+
+    async def main():
+        await bench.format()
+        async with bench.store("crash") as store:
+            store.create(5, 1)
+            write(store, 5, 0, b"a" * 3 * BLOCK)
+            await store.sync(5)
+            monkeypatch.setattr(CrashFile, "write", observed_write)
+            if cause == "truncation":
+                await store.set_version(5, 1, 2, BLOCK)
+            await store.checkpointer.checkpoint_all()
+
+    determinism.run(main, 0)
+    assert set(was_journaled) == {True}
 
 
 @pytest.mark.parametrize("seed", SEEDS)

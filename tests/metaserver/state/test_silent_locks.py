@@ -52,6 +52,19 @@ def test_locks_that_an_heir_cannot_take_count_as_revoked(cluster):
     assert LocksRevoked(silent.session, inode) in cluster.effects
 
 
+@pytest.mark.parametrize("cause", ["request", "waiting-request", "test", "heir"])
+def test_the_next_holder_learns_that_a_silent_writer_has_lost_its_lock(cluster, cause):
+    """The silent session may still be writing."""
+    inode, silent, ann, bob = scene(cluster)
+    if cause == "test":
+        cluster.do(RevokeLocks(inode, [silent.session]))
+    elif cause == "heir":
+        ann.lock(inode, EXCLUSIVE, 2, 5)
+        cluster.do(InheritSession(ann.session, silent.session))
+    assert bob.lock(inode, EXCLUSIVE, 0, 1, wait=cause == "waiting-request") == "held"
+    assert bob.answer.after_loss
+
+
 def test_late_and_invalid_entries_change_nothing(cluster):
     inode, silent, ann, bob = scene(cluster)
     ann.lock(inode, EXCLUSIVE, 2, 5)
