@@ -1,0 +1,37 @@
+"""Counts the product's Python calls in a scene of the simulator. The load has no effect on them."""
+
+import gc
+import sys
+from collections import Counter
+from contextlib import contextmanager
+
+from tidefs.tests.sim.determinism import HOST
+
+INLINED = ("<listcomp>", "<setcomp>", "<dictcomp>")
+"""These are calls only in Python 3.11 (PEP 709)."""
+
+
+def _is_product(frame):
+    module = frame.f_globals.get("__name__", "")
+    return module.startswith("tidefs.") and not module.startswith("tidefs.tests.")
+
+
+@contextmanager
+def counted_calls():
+    """Yields the calls and resumptions by host and function: those of the product's functions, and
+    those that the product makes into libraries. A library's inner calls depend on its version."""
+    calls = Counter()
+
+    def count(frame, _event, _argument):
+        code = frame.f_code
+        if (_is_product(frame) or _is_product(frame.f_back)) and code.co_name not in INLINED:
+            calls[HOST.get(), code.co_qualname] += 1
+
+    earlier = sys.gettrace()
+    gc.disable()  # a collection would run the finalizers of other tests
+    sys.settrace(count)
+    try:
+        yield calls
+    finally:
+        sys.settrace(earlier)
+        gc.enable()
