@@ -8,19 +8,36 @@ DIR ?= ./tide
 MNT ?= ./mnt
 SEEDS ?= 20
 MINUTES ?= 30
+LOWEST_PYTHON = $(shell sed -n 's/^python_requires = >=//p' setup.cfg)
+NEWEST_PYTHON := 3.14
 BIN := .venv/bin
 READY := .venv/.ready
+READY_TO_TEST_QUICK := .venv/.ready-to-test-quick
 READY_TO_TEST := .venv/.ready-to-test
 READY_TO_TEST_FULL := .venv/.ready-to-test-full
 
 # The tests start thousands of processes: with this variable set, each would recompile the tree.
 unexport PYTHONDONTWRITEBYTECODE
 
+# A text as one word of the shell.
+quote = '$(subst ','\'',$1)'
+# The same, but with quotes only where they are needed: users read these words.
+word_of = $(if $(shell printf %s $(call quote,$1) | tr -d 'A-Za-z0-9_./-'),$(call quote,$1),$1)
+# Only bash expands the tilde in `make MNT=~/mnt`.
+with_home = $(if $(filter ~/%,$(firstword $1)),$(subst ^~/,$(HOME)/,^$1),$1)
+DIR_WORD = $(call word_of,$(call with_home,$(value DIR)))
+MNT_WORD = $(call word_of,$(call with_home,$(value MNT)))
+# Print a line. The echo of some shells would interpret backslashes.
+say = printf '%s\n' $(call quote,$1)
+
 help:
-	@echo 'make mount      set up what is missing, then mount $(DIR) on $(MNT)'
-	@echo 'make umount     unmount $(MNT)'
+	@$(call say,make mount      mount $(value DIR) on $(value MNT) after setting up what is missing)
+	@$(call say,make umount     unmount $(value MNT))
 	@echo 'make test       the quick tier of tests (with real mounts where there is a /dev/fuse)'
+	@echo 'make test-ci    the CI tier: also each scene of the simulator, the servers and the client'
 	@echo 'make test-full  the full tier: AREA=client runs one part of tests/, and RESUME=1 continues a run'
+	@echo 'make test-lowest      the quick tier with the lowest declared versions of Python and all packages'
+	@echo 'make test-newest      the quick tier with Python $(NEWEST_PYTHON)'
 	@echo 'make test-exhaustive  the complete enumerations, which take hours; also with AREA and RESUME'
 	@echo 'make test-readme      the commands of the README, in a copy of this tree'
 	@echo 'make test-guest reboots, suspend and older kernels, in an emulated Debian (root)'
@@ -31,22 +48,22 @@ help:
 	@echo 'make simulate   a cluster with faults, in one process: SEEDS=$(SEEDS)'
 	@echo 'make soak       stress tests and simulator seeds: MINUTES=$(MINUTES), and MODES=strict,nfs for some modes'
 	@echo 'make campaign   hours of real programs and real kills on real mounts (root; fio, stress-ng)'
-	@echo 'make bench      measure $(MNT) beside a local directory: BENCH="--quick" for a short one'
+	@$(call say,make bench      measure $(value MNT) beside a local directory: BENCH="--quick" for a short one)
 
 mount: mounted
 	@echo
 	@echo 'Try next:  . $(BIN)/activate   # put `tidefs` on the PATH of this shell'
-	@echo '           cp -a README.md docs $(MNT)/ && ls -l $(MNT)'
-	@echo '           make umount$(if $(filter-out ./mnt,$(MNT)), MNT=$(MNT))'
-	@echo '           tidefs semantics $(DIR) --report modes.html'
+	@$(call say,           cp -a README.md docs $(MNT_WORD)/ && ls -l $(MNT_WORD))
+	@$(call say,           make umount$(if $(filter-out ./mnt,$(MNT_WORD)), MNT=$(MNT_WORD)))
+	@$(call say,           tidefs semantics $(DIR_WORD) --report modes.html)
 
 mounted: $(READY)
-	@mkdir -p $(MNT)
-	@if mountpoint -q $(MNT); then echo '$(MNT) is already mounted'; \
-	else $(BIN)/tidefs mount $(DIR) $(MNT); fi
+	@mkdir -p $(MNT_WORD)
+	@if mountpoint -q $(MNT_WORD); then $(call say,$(MNT_WORD) is already mounted); \
+	else $(BIN)/tidefs mount $(DIR_WORD) $(MNT_WORD); fi
 
 umount: $(READY)
-	@$(BIN)/tidefs umount $(MNT)
+	@$(BIN)/tidefs umount $(MNT_WORD)
 
 # Half of the tests mostly wait for servers and mounts, so there are more workers than processors.
 # tests/conftest.py distributes the tests.
@@ -58,7 +75,19 @@ PYTEST = $(BIN)/pytest --numprocesses $(WORKERS) --dist loadgroup --no-loadscope
 # `make check` runs the tests that only read the source and the manual.
 STATIC_TESTS := tests/tidy tests/docs/test_reference.py tests/docs/test_pages.py
 
-test: $(READY_TO_TEST)
+test: $(READY_TO_TEST_QUICK)
+	$(PYTEST) --tier=quick $(STATIC_TESTS:%=--ignore=%)
+
+test-ci: export PATH := $(PATH):/usr/sbin:$(CURDIR)/build/prometheus/usr/bin
+test-ci: $(READY_TO_TEST)
+	@PYTHON=$(BIN)/python deploy/system-packages ci
+	@command -v prometheus >/dev/null && command -v promtool >/dev/null || \
+	    PYTHON=$(BIN)/python deploy/system-packages prometheus build/prometheus
+	$(PYTEST) --tier=ci $(STATIC_TESTS:%=--ignore=%) -o tmp_path_retention_policy=failed
+
+# Each of these has its own virtual environment.
+test-lowest test-newest: private BIN = build/$(@:test-%=%)/bin
+test-lowest test-newest: test-%: build/%/.ready
 	$(PYTEST) --tier=quick $(STATIC_TESTS:%=--ignore=%)
 
 test-readme: $(READY_TO_TEST)
@@ -72,8 +101,9 @@ test-full: $(READY_TO_TEST_FULL)
 	@PYTHON=$(BIN)/python deploy/system-packages exports build/exports
 	@PYTHON=$(BIN)/python deploy/system-packages prometheus build/prometheus
 	@PYTHON=$(BIN)/python deploy/system-packages postgresql build/postgresql
-	@PYTHON=$(BIN)/python deploy/system-packages conda "$(CURDIR)/build/conda"
+	@PYTHON=$(BIN)/python deploy/system-packages conda "$$PWD/build/conda"
 	$(PYTEST) --tier=full -o tmp_path_retention_policy=failed
+	$(if $(AREA),,$(MAKE) test-lowest test-newest)
 
 test-exhaustive: $(READY_TO_TEST)
 	$(PYTEST) --tier=exhaustive -o tmp_path_retention_policy=failed
@@ -104,11 +134,11 @@ csi-spec: | .venv/bin/python
 	$(BIN)/python -m grpc_tools.protoc --proto_path=deploy/kubernetes/csi/spec \
 	    --descriptor_set_out=deploy/kubernetes/csi/spec/csi.binpb csi.proto
 
-simulate: $(READY_TO_TEST)
-	$(BIN)/python tests/sim/run.py --seeds $(SEEDS)
+simulate: $(READY_TO_TEST_QUICK)
+	$(BIN)/python tests/sim/run.py --seeds $(call quote,$(SEEDS))
 
 soak: $(READY_TO_TEST)
-	$(BIN)/python tests/campaign/soak.py --minutes $(MINUTES) --modes '$(MODES)'
+	$(BIN)/python tests/campaign/soak.py --minutes $(call quote,$(MINUTES)) --modes $(call quote,$(MODES))
 
 # Any source distribution will do; Django's is large, and has files of every size.
 TARBALLS := build/tarballs
@@ -117,11 +147,11 @@ $(TARBALLS): | .venv/bin/python
 	@mv $@.new $@
 
 campaign: $(READY_TO_TEST) | $(TARBALLS)
-	$(BIN)/python tests/campaign/acceptance.py all --tarball $$(ls $(TARBALLS)/*.tar.gz | head -1)
+	$(BIN)/python tests/campaign/acceptance.py all --tarball "$$(ls $(TARBALLS)/*.tar.gz | head -1)"
 
 bench: mounted
-	$(BIN)/python tests/bench/table.py $(MNT) --label tidefs $(BENCH) \
-	    --remount '$(BIN)/tidefs umount $(MNT) && $(BIN)/tidefs mount $(DIR) $(MNT)'
+	$(BIN)/python tests/bench/table.py $(MNT_WORD) --label tidefs $(BENCH) --remount \
+	    $(call quote,$(BIN)/tidefs umount $(MNT_WORD) && $(BIN)/tidefs mount $(DIR_WORD) $(MNT_WORD))
 
 # mypy finds the package through this link: the root of the tree is the package itself.
 build/import/tidefs:
@@ -129,8 +159,8 @@ build/import/tidefs:
 	@ln -sfn ../.. build/import/tidefs
 
 .venv/bin/python:
-	@PYTHON=$(PYTHON) deploy/system-packages
-	$(PYTHON) -m venv .venv
+	@PYTHON=$(call quote,$(PYTHON)) deploy/system-packages venv
+	$(call quote,$(PYTHON)) -m venv .venv
 
 # The kernel driver needs Linux 5.13 (client/fuse/protocol/negotiation.py); pyfuse3 serves older ones.
 EXTRA := $(shell printf '5.13\n%s\n' "$$(uname -r)" | sort -CV || echo pyfuse3)
@@ -140,13 +170,34 @@ $(READY): setup.cfg pyproject.toml | .venv/bin/python
 	@deploy/install-into $(BIN)/python '.$(EXTRA:%=[%])'
 	@touch $@
 
+# A test that lacks a program or pyfuse3 is skipped, so this needs no compiler and no privileges.
+$(READY_TO_TEST_QUICK): setup.cfg pyproject.toml | .venv/bin/python
+	@deploy/install-into $(BIN)/python '.[test-quick]'
+	@touch $@
+
 $(READY_TO_TEST): setup.cfg pyproject.toml | .venv/bin/python
 	@PYTHON=$(BIN)/python deploy/system-packages pyfuse3
 	@deploy/install-into $(BIN)/python '.[test]'
-	@touch $@ $(READY)
+	@touch $@ $(READY) $(READY_TO_TEST_QUICK)
 
 $(READY_TO_TEST_FULL): $(READY_TO_TEST)
 	@deploy/install-into $(BIN)/python '.[test,test-full]'
 	@touch $@
 
-.PHONY: help mount mounted umount test test-readme test-full test-exhaustive test-guest check docs reference csi-spec simulate soak campaign bench
+build/lowest/.ready: setup.cfg pyproject.toml | build/lowest/bin/python
+	@$(@D)/bin/python tests/lowest.py test-quick >$(@D)/constraints.txt
+	@deploy/install-into $(@D)/bin/python '.[test-quick]' --constraint $(@D)/constraints.txt
+	@touch $@
+
+build/newest/.ready: setup.cfg pyproject.toml | build/newest/bin/python
+	@deploy/install-into $(@D)/bin/python '.[test-quick]'
+	@touch $@
+
+build/lowest/bin/python: | .venv/bin/python
+	@PYTHON=$(BIN)/python deploy/system-packages python "$$PWD/build/lowest" $(LOWEST_PYTHON)
+
+build/newest/bin/python: | .venv/bin/python
+	@PYTHON=$(BIN)/python deploy/system-packages python "$$PWD/build/newest" $(NEWEST_PYTHON)
+
+.PHONY: help mount mounted umount test test-ci test-readme test-full test-lowest test-newest \
+    test-exhaustive test-guest check docs reference csi-spec simulate soak campaign bench

@@ -86,3 +86,17 @@ def test_the_set_up_installs_from_conda_forge_until_that_succeeds(tmp_path):
     failed, repeated = machine.log.read_text().splitlines()
     assert failed == repeated
     assert "--override-channels -c conda-forge rclone>=1.65 etcd" in repeated
+
+
+def test_the_set_up_takes_a_missing_python_from_conda_forge(tmp_path):
+    machine, environment = Machine(tmp_path), tmp_path / "my environment"
+    done = machine.set_up("python", environment, "3.99")
+    assert (done.returncode, "python3.99 in PATH, or micromamba" in done.stderr) == (1, True)
+    programs = tmp_path / "my environment.conda" / "bin"
+    programs.mkdir(parents=True)
+    (programs / "python").symlink_to(machine.directory / "micromamba")
+    machine.put("micromamba", f'#!/bin/sh\necho "$@" >>{machine.log}\n')
+    assert machine.set_up("python", environment, "3.99").returncode == 0
+    created, used = machine.log.read_text().splitlines()
+    assert created.endswith(f"-p {programs.parent} --override-channels -c conda-forge python=3.99")
+    assert used == f"-m venv {environment}"

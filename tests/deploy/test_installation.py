@@ -3,7 +3,6 @@
 These tests use the package index. ``PYTHONS="/opt/python3.12 /opt/python3.14"`` adds interpreters.
 """
 
-import configparser
 import os
 import shutil
 import subprocess
@@ -12,8 +11,8 @@ import sys
 import pytest
 from tidefs import __version__
 from tidefs.tests.deploy.builds import build_wheel, copy_product
+from tidefs.tests.lowest import lowest_versions
 from tidefs.tests.mount.drivers import needs_fuse
-from tidefs.tests.tidy.packages import ROOT
 
 pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.timeout(400)]
 
@@ -35,14 +34,6 @@ def repository(tmp_path_factory):
 @pytest.fixture(scope="module")
 def wheel(repository, tmp_path_factory):
     return build_wheel(repository, tmp_path_factory.mktemp("wheel"))
-
-
-def lowest_versions():
-    """Each dependency, pinned to the lower bound that setup.cfg declares."""
-    config = configparser.ConfigParser()
-    config.read(ROOT / "setup.cfg")
-    lines = config["options"]["install_requires"].strip().splitlines()
-    return [one.replace(">=", "==") for one in lines]
 
 
 def install_and_use(python, directory, *requirements):

@@ -81,6 +81,12 @@ def test_an_ordinary_user_needs_fusermount_and_no_compiler(machine):
     assert "(names as in Debian): fuse3\n" in done.stderr
 
 
+def test_a_virtual_environment_needs_no_package_for_mounts(machine):
+    machine.put("id", "#!/bin/sh\necho 1000\n")
+    done = machine.set_up("venv")
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
 def test_without_privileges_the_missing_packages_are_listed(machine):
     machine.put("apt-get", "#!/bin/sh\nexit 1\n")
     machine.put("id", "#!/bin/sh\necho 1000\n")

@@ -84,6 +84,7 @@ def test_a_change_after_an_fsync_that_met_a_fault(mode, fault):
     play(scene, chunkservers=3, replicas=3)
 
 
+@pytest.mark.crossed
 @pytest.mark.slow
 @pytest.mark.parametrize("change", [overwrite, append, replace, truncate])
 @pytest.mark.parametrize("mode", MODES)
@@ -257,6 +258,7 @@ async def never_synced(user):
     return file
 
 
+@pytest.mark.crossed
 @pytest.mark.slow
 @pytest.mark.parametrize("commits_late", [False, True])
 @pytest.mark.parametrize("prepare", [appended, full(never_synced)])

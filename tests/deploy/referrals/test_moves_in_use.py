@@ -13,6 +13,7 @@ import pytest
 import tidefs
 from tidefs import admin
 from tidefs.deploy.console import echo
+from tidefs.tests import tiers
 from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.referrals.paused import FORK, PausedMigration, fork
 from tidefs.tests.deploy.several_clusters import migrate, states
@@ -107,7 +108,7 @@ def move(home, source, target, step, victim, programs):
     return said
 
 
-@pytest.mark.parametrize("faults", FAULTS)
+@pytest.mark.parametrize("faults", [tiers.ci(name) if name == "none" else name for name in FAULTS])
 def test_no_saved_file_is_lost(stage, faults):
     home, member = source, target = LiveCluster(stage / "home"), LiveCluster(stage / "member")
     for one in (home, member):
