@@ -121,7 +121,9 @@ def test_sqlite_does_not_use_the_journal_of_the_other_version(sites, ending):
     with ExitStack() as stack:
 
         def connect(path):
-            return stack.enter_context(closing(sqlite3.connect(path, 0, isolation_level=None)))
+            return stack.enter_context(
+                closing(sqlite3.connect(path, timeout=0, isolation_level=None))
+            )
 
         office = connect(sites.office / "app.db")
         office.execute("create table t(who)")

@@ -277,10 +277,10 @@ def test_the_final_check_of_sqlite_outwaits_the_lock_of_a_killed_client(tmp_path
         holder = connect(round_.top / "bank.db", isolation_level=None)
         holder.execute("begin exclusive")
 
-        def expiring(path, timeout_s, **named):
-            if timeout_s > SESSION_EXPIRY_S:
+        def expiring(path, timeout, **named):
+            if timeout > SESSION_EXPIRY_S:
                 holder.close()
-            return connect(path, timeout_s, **named)
+            return connect(path, timeout=timeout, **named)
 
         monkeypatch.setattr(sqlite3, "connect", expiring)
         assert round_.check()[transfers.INTACT]

@@ -147,7 +147,7 @@ class Transfers(Workload):
                 worker.operation(what, expected, file=name, syncs_since_s=now_s()) as step,
                 _as_os_errors(worker, name, step),
             ):
-                opened = sqlite3.connect(uri, timeout_s, isolation_level=None, uri=True)
+                opened = sqlite3.connect(uri, timeout=timeout_s, isolation_level=None, uri=True)
                 with closing(opened) as connection, self._noting_failed_read(worker, name, step):
                     connection.execute(f"pragma journal_mode = {self._journal}")
                     # Only EXTRA syncs the deletion of the journal, which is the commit.
