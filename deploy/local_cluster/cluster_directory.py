@@ -68,7 +68,11 @@ def os_failures(directory: Path, remedy: str = "") -> Iterator[None]:
 def is_cluster(directory: Path) -> bool:
     """Whether there is a cluster in the directory."""
     with os_failures(directory):
-        return (directory / CLUSTER_FILE).exists()
+        try:
+            (directory / CLUSTER_FILE).stat()  # in Python 3.14, ``exists`` hides EACCES
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        return True
 
 
 def find_cluster(directory: Path) -> bool:
