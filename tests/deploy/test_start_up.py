@@ -25,6 +25,8 @@ CLIENT = "tidefs.client.vfs.vfs"
 OFFLINE = {"tidefs.client.persistent", "tidefs.client.mount.cache_contents"}
 FORMATTING = "tidefs.chunkserver.storage.store"
 UNUSED = {TLS, *OFFLINE, FORMATTING, "tidefs.metaserver.state", "prometheus_client", "lmdb"}
+OF_NEWER_PYTHON = 12 if sys.version_info >= (3, 14) else 0
+"""The same imports load more modules of Python's library, such as annotationlib and compression."""
 
 
 def python(*words):
@@ -53,7 +55,7 @@ def test_short_commands_import_what_they_use(make_cluster):
     ):
         modules = modules_of(*words)
         assert sorted(modules & unused) == [], words
-        assert len(modules) <= limit, words
+        assert len(modules) <= limit + OF_NEWER_PYTHON, words
 
 
 @pytest.mark.parametrize(
