@@ -29,6 +29,10 @@ class Kernel:
     def __getattr__(self, name):
         return getattr(os, name)
 
+    def link(self, source, target):
+        """link(2). By default, Python 3.14 follows a symbolic link."""
+        os.link(source, target, follow_symlinks=False)
+
     @staticmethod
     def open(path, mode, permissions):
         return open(path, mode, opener=lambda name, flags: os.open(name, flags, permissions))

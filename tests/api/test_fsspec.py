@@ -184,7 +184,18 @@ OPENERS = {
 }
 
 
-@pytest.mark.parametrize("way", OPENERS)
+def with_noisy(noisy, ways):
+    """Since Python 3.13, the finalizers of ``io`` report the errors of ``close``."""
+    known_bug = pytest.mark.xfail(
+        sys.version_info >= (3, 13),
+        reason="Python prints an ignored exception",
+        raises=pytest.PytestUnraisableExceptionWarning,
+        strict=True,
+    )
+    return [pytest.param(way, marks=known_bug) if way == noisy else way for way in ways]
+
+
+@pytest.mark.parametrize("way", with_noisy("gzip", OPENERS))
 def test_a_file_appears_whole_or_not_at_all(way, tide, url, fs):
     def write(text, *, fails):
         with OPENERS[way](tide, f"{url}/file") as file:
@@ -279,7 +290,7 @@ UNCLOSED = {
 }
 
 
-@pytest.mark.parametrize("way", UNCLOSED)
+@pytest.mark.parametrize("way", with_noisy("buffer", UNCLOSED))
 @pytest.mark.parametrize("collector", ["none", "caller", "client"])
 def test_a_dropped_file_is_published(way, collector, tide, url, fs):
     async def collect():
