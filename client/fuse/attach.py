@@ -72,9 +72,23 @@ def check_rights(options: MountOptions) -> None:
             )
 
 
-def check_fusermount(verb: str) -> None:
-    """Raise NOT_SUPPORTED if the program through which users mount and unmount is missing."""
-    if shutil.which(mountinfo.FUSERMOUNT) is None:
+def may_call_mount() -> bool:
+    """Whether the kernel lets this process call mount(2). It checks the privilege before it rejects
+    the empty type of this call (path_mount in fs/namespace.c)."""
+    try:
+        _mount("", "/", "", 0, "")
+    except OSError as error:
+        return error.errno != errno.EPERM
+    return True
+
+
+def has_fusermount() -> bool:
+    """Whether the program through which users mount and unmount is installed."""
+    return shutil.which(mountinfo.FUSERMOUNT) is not None
+
+
+def _check_fusermount(verb: str) -> None:
+    if not has_fusermount():
         raise TideError(
             Code.NOT_SUPPORTED,
             f"{mountinfo.FUSERMOUNT} is missing: install fuse3, or {verb} as root",
@@ -188,7 +202,7 @@ def _describe(error: OSError) -> str:
 
 
 def _attach_as_user(point: str, name: str, options: MountOptions) -> int:
-    check_fusermount("mount")
+    _check_fusermount("mount")
     parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
     with parent_end:
         with child_end:
@@ -248,7 +262,7 @@ def _unmount_as_root(point: str, lazy: bool) -> tuple[int, str]:
 
 def _unmount_as_user(point: str, lazy: bool) -> tuple[int, str]:
     """Unmount with fusermount3, which may unmount its caller's mounts. Returns errno and reason."""
-    check_fusermount("unmount")
+    _check_fusermount("unmount")
     for _ in range(BUSY_ATTEMPTS):
         done = subprocess.run(
             [mountinfo.FUSERMOUNT, "-uz" if lazy else "-u", point],

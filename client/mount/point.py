@@ -1,4 +1,4 @@
-"""Checks that this machine can mount, and that the mount point is free.
+"""Checks that a mount point is free.
 
 The mount of a client that has crashed is unmounted first.
 """
@@ -14,45 +14,13 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ..fuse import mountinfo
-from ..fuse.attach import check_fusermount, detach
+from ..fuse.attach import detach
 from . import status_file
 
 log = logging.getLogger(__name__)
 
-FUSE_DEVICE = "/dev/fuse"
 AUTOFS = "autofs"
 STALE_CHECK_S = 5.0
-
-
-def check_machine() -> None:
-    """Raise NOT_SUPPORTED, with the remedy, if this machine cannot mount anything."""
-    try:
-        mode = os.stat(FUSE_DEVICE).st_mode
-    except OSError as error:
-        raise TideError(
-            Code.NOT_SUPPORTED,
-            f"{FUSE_DEVICE}: {error.strerror}; load the kernel module (modprobe fuse), or give the"
-            " container the device (--device /dev/fuse --cap-add SYS_ADMIN)",
-        ) from None
-    if not stat.S_ISCHR(mode):
-        raise TideError(Code.NOT_SUPPORTED, f"{FUSE_DEVICE} is not a device")
-    _check_device_opens()
-    if os.geteuid() != 0:
-        check_fusermount("mount")
-
-
-def _check_device_opens() -> None:
-    try:
-        os.close(os.open(FUSE_DEVICE, os.O_RDWR | os.O_CLOEXEC))
-    except OSError as error:
-        remedy = "load the kernel module (modprobe fuse)"
-        if error.errno == errno.EACCES:
-            remedy = f"ask root for `chmod 666 {FUSE_DEVICE}`, its usual mode, or mount as root"
-        elif error.errno == errno.EPERM:
-            remedy = f"give the container or the service the device (--device {FUSE_DEVICE})"
-        raise TideError(
-            Code.NOT_SUPPORTED, f"{FUSE_DEVICE} cannot be opened ({error.strerror}): {remedy}"
-        ) from None
 
 
 def is_automounted(point: str) -> bool:

@@ -51,7 +51,7 @@ from .control import Control
 from .dead_sessions import end_sessions, keep_listed
 from .flush import send_before_exit
 from .monitor import export_metrics
-from .point import check_machine, free_point
+from .point import free_point
 from .progress import LossRecord, Progress
 from .remembered import note_end
 from .request import MountRequest
@@ -107,7 +107,6 @@ async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None
     ``on_ready`` simply ends the mount.
     """
     if request.takeover is None:
-        check_machine()
         request = request._replace(point=await free_point(request.point))
     tune_memory()
     raise_file_limit()

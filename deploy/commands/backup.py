@@ -5,11 +5,11 @@ from pathlib import Path
 import click
 import trio
 
-from ...client.mount.point import check_machine
 from ...client.mount.status_file import log_name, runtime_directory
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus
 from ...fs.messages.recovery import RECOVERY_HOLD, AcceptRecovery
+from .. import probes
 from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.rpc_client import run_with_client
 from ..admin.leader.session import Session, in_session
@@ -105,7 +105,7 @@ def _run_program(
                     FileRestore(lock, program, session.cluster, restored, accepted).run
                 )
 
-    check_machine()
+    probes.refuse_mounts(probes.fuse_prerequisites())
     in_session(target, work)
 
 

@@ -11,13 +11,13 @@ from types import ModuleType
 import click
 from click.core import ParameterSource
 
-from ...client.mount.point import check_machine
 from ...client.mount.status_file import runtime_directory
 from ...client.options import parse_disk_cache_size
 from ...client.wholefile.cache_dir import default_directory
 from ...fs.errors import TideError
 from ...fs.log import LEVELS, set_up
 from ...fs.process.quantities import parse_duration
+from .. import probes
 from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
 from ..kubernetes.csi import roster
@@ -150,7 +150,7 @@ def csi(
 
 def _run_mount_service(settings: Settings) -> int:
     assert settings.mount_service is not None
-    check_machine()
+    probes.refuse_mounts(probes.fuse_prerequisites())
     runtime_directory()  # fail now rather than at each mount
     if (ready_file := settings.ready_file) is not None:
         with os_failures(ready_file):

@@ -22,7 +22,7 @@ from ...client.coda.disconnected.phases import State
 from ...client.fuse.mountinfo import find, mount_at
 from ...client.modes import DEFAULT_MODE, MODES, mode_named
 from ...client.mount.access_log import AccessFile
-from ...client.mount.point import check_machine, free_point, is_automounted, own_mount_on
+from ...client.mount.point import free_point, is_automounted, own_mount_on
 from ...client.mount.request import MountRequest, Route, TakenOver, Takeover
 from ...client.mount.status_file import status_of
 from ...client.options import MountOptions, given_fields, help_text, parse_options, split_words
@@ -31,6 +31,7 @@ from ...fs.errors import TideError
 from ...fs.imports import on_demand
 from ...fs.messages.referrals import Location
 from ...fs.process.process import set_up_diagnostics
+from .. import probes
 from ..admin.access.joining import join, split_token
 from ..admin.leader.sources import HELP, Source, check_exists, parse_source
 from ..admin.mounts.attributes import warn_of_omitted_volumes
@@ -237,7 +238,7 @@ def mount(
         else:
             take_over_in_background(source, point, options, given)
         return
-    check_machine()
+    probes.refuse_mounts(probes.fuse_prerequisites())
     point = trio.run(free_point, mount_point)
     _check_not_hidden(source, Path(point))
     options = _with_access_log(options, access_log, point)

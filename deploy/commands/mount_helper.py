@@ -20,11 +20,12 @@ import trio
 from ... import __version__
 from ...client.fuse import mountinfo
 from ...client.mount import status_file
-from ...client.mount.point import check_machine, free_point
+from ...client.mount.point import free_point
 from ...client.mount.snapshot_xattr import snapshot_shown
 from ...client.mount.unmount import until_unmounted
 from ...client.options import MountOptions, parse_options
 from ...fs.errors import TideError
+from .. import probes
 from ..admin.leader.sources import Source, check_exists, parse_source
 from ..admin.mounts.remount import REMOUNT, remount
 from ..cli import tidefs
@@ -97,7 +98,7 @@ def mount(
         echo(f"tidefs: {source_text} is mounted on {mount_point} already")
         return
     if fake:
-        check_machine()
+        probes.refuse_mounts(probes.fuse_prerequisites())
         trio.run(free_point, mount_point)
         return
     cgroups = CGROUPS.read_text(errors="replace") if CGROUPS.exists() else ""

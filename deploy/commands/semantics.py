@@ -11,8 +11,8 @@ import click
 import trio
 
 from ...client.modes import MODES, canonical_name
-from ...client.mount.point import check_machine
 from ...fs.ports.clock import RealClock
+from .. import probes
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..console import count, echo
@@ -190,7 +190,7 @@ def semantics(
             echo(f"{test.name} is left out: it needs mode {' or '.join(test.guarantees)}")
     target = None if source is None else _target(source, kill_leader)
     if not paths:
-        check_machine()
+        probes.refuse_mounts(probes.fuse())
     if report is not None:
         check_writable(report)
     directory = target.cluster.directory if target and target.cluster else None

@@ -13,10 +13,10 @@ import trio
 from msgspec.structs import replace
 
 from ...client.modes import DEFAULT_MODE, MODES
-from ...client.mount.point import check_machine
 from ...fs.errors import TideError
 from ...fs.ports.randomness import RealRandomness
 from ...fs.process.quantities import parse_duration
+from .. import probes
 from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
 from ..fstest.command_line import SEVERAL, names_in, show
@@ -216,7 +216,7 @@ def stress(
     plan, omitted = _completed(plan, workloads, kinds)
     _check_temporary_directory()
     if not paths:
-        check_machine()
+        probes.refuse_mounts(probes.fuse())
     if report is not None:
         check_writable(report)
     if logs is not None:

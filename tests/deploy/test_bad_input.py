@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from tidefs.chunkserver.config import ChunkserverConfig
-from tidefs.client.mount import point
+from tidefs.deploy import probes
 from tidefs.deploy.admin.access.joining import split_token
 from tidefs.deploy.admin.leader.sources import parse_directory, parse_source
 from tidefs.deploy.cli import tidefs
@@ -105,7 +105,8 @@ def test_a_fuse_device_that_cannot_be_opened_has_a_remedy(monkeypatch, number, r
     def refuse(path, flags):
         raise OSError(number, os.strerror(number), path)
 
-    with monkeypatch.context() as patch, pytest.raises(TideError, match=remedy):  # noqa: PT012
-        patch.setattr(point, "FUSE_DEVICE", os.devnull)
+    with monkeypatch.context() as patch:
+        patch.setattr(probes, "FUSE_DEVICE", os.devnull)
         patch.setattr(os, "open", refuse)
-        point.check_machine()
+        obstacle = probes.fuse()
+    assert remedy in obstacle.remedy

@@ -12,7 +12,7 @@ import click
 import pytest
 from click.testing import CliRunner
 from tidefs import __version__
-from tidefs.client.mount import point
+from tidefs.deploy import probes
 from tidefs.deploy.cli import COMMANDS, tidefs
 from tidefs.deploy.exits import MEANINGS, Exit, failure_of
 from tidefs.deploy.local_cluster.cluster import Cluster
@@ -268,7 +268,7 @@ class TestOneServer:
 
 
 def test_a_machine_without_fuse(tmp_path, monkeypatch):
-    monkeypatch.setattr(point, "FUSE_DEVICE", str(tmp_path / "fuse"))
+    monkeypatch.setattr(probes, "FUSE_DEVICE", str(tmp_path / "fuse"))
     (tmp_path / "mnt").mkdir()
     sentence = refused(Exit.MISSING_PREREQUISITE, "mount", tmp_path / "tide", tmp_path / "mnt")
     assert "modprobe fuse" in sentence

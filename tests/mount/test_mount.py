@@ -15,7 +15,6 @@ import trio
 from tidefs.client.client import open_client
 from tidefs.client.file_io import writer as writeback
 from tidefs.client.fuse import choice, mountinfo
-from tidefs.client.mount import point as point_module
 from tidefs.client.mount import status_file, unmount
 from tidefs.client.mount.point import free_point
 from tidefs.client.mount.process import run_mount
@@ -328,14 +327,6 @@ async def test_an_invalid_mount_point_is_refused(kind: str, tmp_path: Path) -> N
         await free_point("/proc" if kind == "proc" else str(place))
     expected = {"missing": Code.NO_ENTRY, "file": Code.NOT_A_DIRECTORY, "proc": Code.BUSY}
     assert failed.value.code is expected[kind]
-
-
-async def test_a_machine_without_fuse(monkeypatch: pytest.MonkeyPatch, point: Path) -> None:
-    monkeypatch.setattr(point_module, "FUSE_DEVICE", "/dev/no-fuse")
-    with pytest.raises(TideError) as failed:
-        await run_mount(MountRequest(["unix:/x"], str(point), "x"), lambda: None)
-    assert failed.value.code is Code.NOT_SUPPORTED
-    assert "modprobe" in str(failed.value)
 
 
 async def test_a_mount_that_goes_offline_during_its_start_stays(meta, point, monkeypatch, caplog):

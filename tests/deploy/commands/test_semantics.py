@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from tidefs.client.fuse.mountinfo import mounts
-from tidefs.client.mount import point as point_module
 from tidefs.client.wholefile.cache_dir import ELSEWHERE
+from tidefs.deploy import probes
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
@@ -271,7 +271,7 @@ def test_invalid_arguments(tmp_path):
 
 
 def test_a_machine_without_fuse(tmp_path, monkeypatch):
-    monkeypatch.setattr(point_module, "FUSE_DEVICE", str(tmp_path / "fuse"))
+    monkeypatch.setattr(probes, "FUSE_DEVICE", str(tmp_path / "fuse"))
     assert "modprobe fuse" in refused(Exit.MISSING_PREREQUISITE, "127.0.0.1:1")
 
 
