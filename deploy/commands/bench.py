@@ -2,7 +2,6 @@
 
 import json
 import math
-import os
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -12,10 +11,11 @@ import click
 from ...fs.errors import TideError
 from ...fs.ports.clock import RealClock
 from ...fs.process.quantities import parse_duration
+from .. import probes
 from ..console import echo
 from ..exits import Exit, Failure
 from ..fstest.bench import report
-from ..fstest.bench.caches import DROP_CACHES, Caches
+from ..fstest.bench.caches import Caches
 from ..fstest.bench.cases import CASES
 from ..fstest.bench.place import Place
 from ..fstest.bench.rounds import Plan, run_rounds
@@ -110,12 +110,8 @@ def bench(
     plan = _plan(only, duration, rounds, quick=quick, long=long)
     if compare_remount and compare is None:
         raise Failure(Exit.USAGE, "--compare-remount needs --compare")
-    if drop_caches and not os.access(DROP_CACHES, os.W_OK):
-        raise Failure(
-            Exit.MISSING_PREREQUISITE,
-            f"--drop-caches: {DROP_CACHES} is not writable; run as root outside a container, or use"
-            " --remount",
-        )
+    if drop_caches and (obstacle := probes.drop_caches()):
+        raise Failure(Exit.MISSING_PREREQUISITE, f"--drop-caches: {obstacle}, or use --remount")
     places = [Place(path, label, Caches(remount, drop_caches))]
     if compare is not None:
         places.append(Place(compare, None, Caches(compare_remount, drop_caches)))

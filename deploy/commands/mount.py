@@ -27,7 +27,7 @@ from ...client.mount.request import MountRequest, Route, TakenOver, Takeover
 from ...client.mount.status_file import status_of
 from ...client.options import MountOptions, given_fields, help_text, parse_options, split_words
 from ...fs.access.keyring import Keyring, Limits, keyring_directory
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
 from ...fs.messages.referrals import Location
 from ...fs.process.process import set_up_diagnostics
@@ -430,4 +430,9 @@ def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int |
             os.close(ready_descriptor)
 
     set_up_diagnostics()
-    trio.run(process.run_mount, request, on_ready)
+    try:
+        trio.run(process.run_mount, request, on_ready)
+    except TideError as error:
+        if error.code is Code.NOT_PERMITTED:  # the cause may be the machine, not this mount point
+            probes.refuse_mounts(probes.fuse())
+        raise

@@ -213,8 +213,8 @@ def stress(
         disk_cache=disk_cache,
     )
     _check_commands(plan, kinds)
+    _check_temporary_directory()  # the probes of the machine use it
     plan, omitted = _completed(plan, workloads, kinds)
-    _check_temporary_directory()
     if not paths:
         probes.refuse_mounts(probes.fuse())
     if report is not None:

@@ -3,15 +3,14 @@
 tests/bench/table.py DIR [options of tidefs bench]
 """
 
-import os
 import sys
 import tempfile
 
+from tidefs.deploy import probes
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.fstest.bench.caches import DROP_CACHES
 
 if __name__ == "__main__":
     given = sys.argv[1:]
     sizes = [] if "--quick" in given else ["--long"]
-    cold = ["--drop-caches"] if os.access(DROP_CACHES, os.W_OK) else []
+    cold = [] if probes.drop_caches() else ["--drop-caches"]
     tidefs(["bench", "--compare", tempfile.gettempdir(), *sizes, *cold, *given], "tidefs")

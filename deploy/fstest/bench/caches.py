@@ -9,9 +9,8 @@ from pathlib import Path
 
 from ....fs.linux import syncfs
 from ...console import echo, on_one_line
+from ...probes import DROP_CACHES
 from .remount import remount
-
-DROP_CACHES = Path("/proc/sys/vm/drop_caches")
 
 
 class CacheState(StrEnum):

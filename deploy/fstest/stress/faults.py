@@ -13,8 +13,9 @@ import trio
 
 from ....fs.limits import FREE_SPACE_RESERVE_BYTES, SESSION_KEEPALIVE_MS, SESSION_LEASE_MS
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
+from ... import probes
 from ...admin.leader.target import Target
-from ..testbed import bitflips, disks, effects
+from ..testbed import bitflips, effects
 from ..testbed.clients import Client
 from ..testbed.health import GROUP_MIN, Health
 from ..testbed.network import CUT, Links
@@ -312,7 +313,7 @@ def obstacle(name: str, plan: Plan) -> str:
     if plan.paths:
         return "with --path, give --fault-command and --repair-command instead"
     if plan.is_temporary:
-        return disks.obstacle() if name in NEED_DISKS else ""
+        return str(probes.loop_devices() or "") if name in NEED_DISKS else ""
     if name in _TEMPORARY_ONLY:
         return "it needs a temporary cluster; omit SOURCE"
     if name.endswith("-client") or name == TAKEOVER:

@@ -18,14 +18,13 @@ from ....fs.limits import GIB
 from ....fs.ports.disk_real import RealDisk
 from ....fs.ports.randomness import RealRandomness
 from ....metaserver.storage.store_lmdb import MARKER_PATH
+from ... import probes
 from ...exits import Exit, Failure
 
 SIZE_BYTES = 4 * GIB
 """The images are sparse. Mounts buffer no writes below WRITE_BACK_FREE_MIN_BYTES."""
 RELEASE_MAX_S = 60
 RELEASE_POLL_S = 0.05
-LOOP_CONTROL = "/dev/loop-control"
-PROGRAMS = ("mkfs.ext4", "mount", "umount")
 FORMAT = ("-q", "-m0", "-Jsize=16", "-i65536", "-Elazy_itable_init=1,lazy_journal_init=1,nodiscard")
 OPTIONS = "loop,nobarrier,noinit_itable,discard"
 """mount(8) frees the loop device at the unmount. The image itself never loses power, so barriers
@@ -37,27 +36,9 @@ EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 """include/uapi/linux/ext4.h: stop all writes, without flushing data or the journal."""
 
 
-def _program(name: str) -> str | None:
-    return shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin")
-
-
-def obstacle() -> str:
-    """Why this process cannot create disks; empty if it can."""
-    if os.geteuid() != 0:
-        return "it needs root"
-    for name in PROGRAMS:
-        if _program(name) is None:
-            return f"{name} is not installed"
-    try:
-        os.close(os.open(LOOP_CONTROL, os.O_RDWR))
-    except OSError as error:
-        return f"it needs loop devices ({LOOP_CONTROL}: {error.strerror})"
-    return ""
-
-
 async def _run(program: str, *arguments: str | Path) -> None:
     done = await trio.run_process(
-        [_program(program) or program, *arguments],
+        [probes.system_program(program) or program, *arguments],
         capture_stdout=True,
         stderr=subprocess.STDOUT,
         start_new_session=True,

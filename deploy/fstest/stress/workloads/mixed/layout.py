@@ -14,11 +14,13 @@ from ......fs.messages.mount import FlushLog, SettleConflict
 from ......fs.messages.quotas import OwnerKind
 from ......fs.messages.snapshots import ListSnapshots, RemoveSnapshot
 from ......fs.messages.volumes import ListVolumes, RemoveVolume, Settings
+from ..... import probes
 from .....admin import quotas, volumes
 from .....admin.leader.session import Session, in_session
 from .....admin.leader.target import Target
 from .....admin.snapshots import mounted as snapshots
 from .....exits import Failure
+from .....user_ids import MADE_UP
 from ....testbed.time_source import now_s
 from ...checkers.quota_usage import Quota
 from ...model import Mount, Setting, ViolationError
@@ -26,7 +28,6 @@ from ...worker import POLL_S, Worker
 from ..catalogue import MIXED
 from ..file_calls import sync_directory
 from . import control
-from .users import MADE_UP, can_act_as
 
 T = TypeVar("T")
 
@@ -110,8 +111,8 @@ class Layout:
             sync_directory(top / FILES)
 
     def _choose_users(self, top: Path) -> None:
-        if os.geteuid() != 0 or not all(map(can_act_as, MADE_UP)):
-            self.omit("other users", "they need root")
+        if obstacle := probes.other_users():
+            self.omit("other users", obstacle.cause)
             return
         try:
             (top / "owned").mkdir()

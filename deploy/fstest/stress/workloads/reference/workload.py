@@ -13,7 +13,9 @@ from pathlib import Path, PurePath
 
 from ......fs import acl
 from ......fs.errors import TideError
+from ..... import probes
 from .....exits import Failure
+from .....user_ids import acting_as
 from ....testbed.time_source import now_s
 from ...checkers.exposure import RECOVERY_S, SESSION_EXPIRY_S
 from ...model import (
@@ -32,7 +34,6 @@ from ..catalogue import REFERENCE
 from ..file_calls import remove_tree, sync_directory
 from ..mixed.control import OFFLINE_MODE
 from ..mixed.layout import on_leader, remove_volumes
-from ..mixed.users import acting_as, can_act_as
 from .comparison import Comparer, Difference, Site, View, shrink, spans
 from .generation import OTHER_USER, random_events, random_program
 from .syntax import Program, events_of, names_in, without_unopened
@@ -85,8 +86,9 @@ class Reference(Workload):
         self._in_outages = 0
 
     def _other_user(self, directories: list[Path]) -> int | None:
-        reason = "it needs root"
-        if os.geteuid() == 0 and can_act_as(OTHER_USER):
+        if obstacle := probes.other_users():
+            reason = obstacle.cause
+        else:
             try:
                 with acting_as(OTHER_USER):
                     for directory in directories:
