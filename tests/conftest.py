@@ -21,6 +21,7 @@ from tidefs.deploy.local_cluster import cluster_file, processes
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.fs.process.process import tune_memory
 from tidefs.tests import (
+    capabilities,
     fork_server,
     internal_errors,
     isolation,
@@ -83,7 +84,7 @@ def clear(directory):
             asking.kill()
             asking.wait()
     for point in cut_off(directory):
-        subprocess.run(["umount", "-l", point], capture_output=True, check=False)
+        isolation.unmount(point)
     for pid in clients(directory):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)  # it would wait for stopped servers
@@ -302,6 +303,7 @@ def pytest_configure(config):
     config.stash[WATCH] = Watch()
     config.add_cleanup(config.stash[WATCH].close)
     config.pluginmanager.register(internal_errors.InternalErrorCheck(config))
+    config.pluginmanager.register(capabilities.Plugin())
 
 
 def pytest_sessionfinish(session):
@@ -378,7 +380,7 @@ def pytest_collection_modifyitems(config, items):
     """Select, order and mark the tests.
 
     Slow tests run first, so that no worker finishes long after the others. Timeouts grow with
-    DEPTH. Mount tests are skipped if the kernel has no FUSE, except in CI, which must provide it.
+    DEPTH.
     """
     deselect(config, items)
     slow = {item.path for item in items if item.get_closest_marker("slow")}
@@ -390,9 +392,3 @@ def pytest_collection_modifyitems(config, items):
         marker = item.get_closest_marker("timeout")
         limit_s = marker.args[0] if marker else float(config.getini("timeout"))
         item.add_marker(pytest.mark.timeout(limit_s * BUSY * max(1, DEPTH)), append=False)
-    if os.path.exists("/dev/fuse") or os.environ.get("CI"):
-        return
-    skip = pytest.mark.skip(reason="/dev/fuse is missing: `modprobe fuse`")
-    for item in items:
-        if item.get_closest_marker("mount"):
-            item.add_marker(skip)

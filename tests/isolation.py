@@ -13,6 +13,9 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from tidefs.client.fuse.attach import detach
+from tidefs.deploy import probes
+from tidefs.fs.errors import TideError
 from tidefs.tests.watchdog import cut_off, fuse_mounts
 
 PREFIX = "tidefs-tests."
@@ -48,8 +51,7 @@ class Run:
             os.environ.pop(f"XDG_{name}", None)
         os.environ.update({MARKER: str(self.directory)}, HOME=str(home), TMPDIR=str(temporary))
         tempfile.tempdir = None
-        # A process that may not create the namespace cannot mount as root either.
-        if ctypes.CDLL(None).unshare(CLONE_NEWNS) == 0:
+        if probes.mounts() is None and ctypes.CDLL(None).unshare(CLONE_NEWNS) == 0:
             _furnish_namespace(self.directory / "run")
 
     def close(self):
@@ -65,7 +67,7 @@ def _furnish_namespace(run):
     _mount("--make-rslave", "/")
     for point, _ in fuse_mounts(Path("/")):  # for the reason, see inherited_mounts.py
         if not any(needed.is_relative_to(point) for needed in (run, Path(__file__).resolve())):
-            _unmount(point)
+            unmount(point)
     run.mkdir()
     _mount("-t", "tmpfs", "-o", "mode=755", "tmpfs", run)
     for path in Path("/run").iterdir():  # /etc/resolv.conf, for example, may be a link into /run
@@ -95,7 +97,7 @@ def _clear_earlier_runs():
 
 def _stop(directory):
     for point in cut_off(directory):
-        _unmount(point)
+        unmount(point)
     marker = os.fsencode(f"{MARKER}={directory}")
     for path in Path("/proc").iterdir():
         with contextlib.suppress(OSError):
@@ -114,5 +116,7 @@ def _mount(*words):
     subprocess.run(["mount", "--no-mtab", *words], check=True)
 
 
-def _unmount(point):
-    subprocess.run(["umount", "--no-mtab", "-lci", point], capture_output=True, check=False)
+def unmount(point):
+    """Detach a FUSE mount, if it still exists."""
+    with contextlib.suppress(TideError):
+        detach(str(point), lazy=True)

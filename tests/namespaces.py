@@ -1,11 +1,13 @@
 """Simulated machines: network namespaces on a bridge, created by the test.
 
-The namespaces are isolated from all other networks. This needs root and iproute2.
+The namespaces are isolated from all other networks.
 """
 
 import os
 import subprocess
 from pathlib import Path
+
+from tidefs.tests.capabilities import require
 
 
 def run(*command: str | Path) -> None:
@@ -38,6 +40,7 @@ class Net:
         return [int(pid) for pid in listed.split()]
 
     def __enter__(self) -> "Net":
+        require("root", "networks", programs=["ip"])
         run("ip", "netns", "add", f"{self._prefix}-hub")
         run(*self.inside("hub", "ip", "link", "add", "bridge", "type", "bridge"))
         run(*self.inside("hub", "ip", "link", "set", "bridge", "up"))

@@ -5,34 +5,13 @@ import re
 import shutil
 import subprocess
 from importlib.metadata import distributions
+from pathlib import Path
 
 import pytest
-from tidefs.tests.deploy.kubernetes import control_plane
+from tidefs.tests.capabilities import OF_DEBIAN, REMEDIES
 from tidefs.tests.deploy.test_set_up import Machine
 from tidefs.tests.exports.gateway import PACKAGES
 from tidefs.tests.tidy.packages import ROOT
-
-OF_DEBIAN = {
-    **{name: name for name in ("chromium", "fio", "git", "restic", "rsync", "stress-ng", "vim")},
-    "borg": "borgbackup",
-    "emacs": "emacs-nox",
-    "inotifywait": "inotify-tools",
-    "ip": "iproute2",
-    "mkfs.ext4": "e2fsprogs",
-    "node": "nodejs",
-    "setfacl": "acl",
-    "systemd-analyze": "systemd",
-}
-REMEDIES = {
-    **{
-        name: f"install Debian's {one}, as `make test-full` does" for name, one in OF_DEBIAN.items()
-    },
-    **dict.fromkeys(("prometheus", "promtool"), "install Prometheus, or use `make test-full`"),
-    **dict.fromkeys(
-        ("rclone", *control_plane.PROGRAMS),
-        "install micromamba, with which `make test-full` gets it from conda-forge",
-    ),
-}
 
 
 def python_packages():
@@ -66,11 +45,11 @@ def test_the_full_tier_has_samba_and_nfs_ganesha():
     assert (PACKAGES / ".ready").exists(), f"run `deploy/system-packages exports {PACKAGES}`"
 
 
-def test_each_program_and_package_that_a_test_looks_for_is_listed():
-    source = "".join(path.read_text() for path in (ROOT / "tests").rglob("*.py"))
-    sought = set(re.findall(r'which\("(.+?)"', source))
-    assert sought - REMEDIES.keys() == {"cat", "true", "chromium-browser"}
-    assert set(re.findall(r'importorskip\("(\w+)', source)) <= set(python_packages())
+def test_no_test_skips_by_its_own_guess_about_the_machine():
+    """Such a skip would be missing from the summary, and would pass where all is required."""
+    guess = re.compile(r"importorskip|skipif\([^)]*(?:uid|which|exists|access|environ)\b")
+    paths = {*(ROOT / "tests").rglob("*.py")} - {Path(__file__).resolve()}
+    assert [path for path in paths if guess.search(path.read_text())] == []
 
 
 def test_the_set_up_installs_the_packages_of_debian(tmp_path):

@@ -13,6 +13,7 @@ import tidefs
 from fsspec.compression import compr
 from fsspec.generic import rsync
 from tidefs.tests.api.urls import address_of
+from tidefs.tests.capabilities import required_module
 from upath import UPath
 
 pytestmark = [pytest.mark.smoke, pytest.mark.usefixtures("fsspec_instances")]
@@ -78,7 +79,7 @@ def test_a_sparse_file_is_compressed(url, fs, tmp_path):
 
 
 def test_an_array_of_dates_is_written_as_its_bytes(url, fs):
-    np = pytest.importorskip("numpy")
+    np = required_module("numpy")
     dates = np.arange(6).astype("datetime64[s]").reshape(2, 3)
     with fsspec.open(f"{url}/new", "wb") as new, fs.open("raw", "wb", 0) as raw:
         assert new.write(dates) == raw.write(dates) == dates.nbytes

@@ -1,6 +1,5 @@
 """The API gives the results and the errno of the kernel, for several users."""
 
-import os
 import pickle
 import subprocess
 import sys
@@ -11,7 +10,7 @@ from tidefs.tests.api.random_calls import ACLS, acting_as, run_calls
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.tiers import seeds
 
-pytestmark = [pytest.mark.smoke, pytest.mark.skipif(os.geteuid() != 0, reason="changes its user")]
+pytestmark = [pytest.mark.smoke, pytest.mark.requires("users")]
 
 CALLS = 1_000
 IN_CHROOT = """

@@ -1,7 +1,6 @@
 """The Python API, fsspec and the file commands across a referral, and during moves."""
 
 import errno
-import os
 import pickle
 import re
 from concurrent.futures import ThreadPoolExecutor
@@ -31,7 +30,7 @@ from tidefs.tests.waiting import wait_until
 LARGE = bytes(range(256)) * 1_000
 NOT_OF_FILES = {"KeepAlive", "GetMember", "Heartbeat", "GetSamples", "GetStatus"}
 """What idle clients and chunkservers send on a timer, and the requests that read the counts."""
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="changes its user")
+as_root = pytest.mark.requires("users")
 
 
 @pytest.fixture(scope="module")

@@ -1,6 +1,5 @@
 """The API on a secured cluster: tokens, limited access, revocation."""
 
-import os
 import pickle
 import re
 
@@ -92,7 +91,7 @@ def test_read_only_access(invite, fs, root):
         assert failed(reader.put, "file", b"") == "EROFS"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="changes its user")
+@pytest.mark.requires("users")
 def test_the_servers_restrain_a_machine_of_one_user(invite, fs, root):
     fs.put("secret", b"root's", permissions=0o600)
     with tidefs.connect(invite("laptop", "--user", "1001:1001"), root=root) as limited:

@@ -1,7 +1,6 @@
 """`counts.py` and `round_trips.py` run with the current product, on small cases."""
 
 import json
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -9,11 +8,11 @@ from pathlib import Path
 import pytest
 from tidefs.tests.bench.archive import library_archive
 from tidefs.tests.bench.round_trips_cases import SYNCS
-from tidefs.tests.mount.drivers import needs_fuse
 
 pytestmark = [
-    *(pytest.mark.full, pytest.mark.mount, needs_fuse),
-    pytest.mark.skipif(os.geteuid() != 0, reason="unpacks files of another user, as root"),
+    pytest.mark.full,
+    pytest.mark.mount,
+    pytest.mark.requires("users"),
 ]
 
 
@@ -42,7 +41,7 @@ def test_the_relay_adds_latency():
     assert counts("--latency", "200", "--rounds", "1")["read-cold"]["seconds"] > 0.2
 
 
-@pytest.mark.skipif(not os.path.exists("/dev/net/tun"), reason="needs TUN devices")
+@pytest.mark.requires("root", "tun")
 def test_the_link_counts_serial_round_trips_and_bytes():
     script = Path(__file__).with_name("round_trips.py")
     output = subprocess.check_output([sys.executable, script, "--only", "fsync-append", "--json"])

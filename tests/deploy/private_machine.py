@@ -14,6 +14,7 @@ import tempfile
 from pathlib import Path
 
 import tidefs
+from tidefs.tests.capabilities import require
 from tidefs.tests.inherited_mounts import without_foreign_mounts
 
 TREE = Path(tidefs.__file__).parent
@@ -33,6 +34,7 @@ class Machine:
 
     def __init__(self, host=""):
         """With a ``host`` name, the machine also has its own network and home directory."""
+        require("fuse", "root", *(["networks"] if host else []))
         self.directory = Path(tempfile.mkdtemp(prefix="tidefs-machine-"))
         os.chown(self.directory, USER.pw_uid, USER.pw_gid)
         self._network = ["--net", "--uts"] if host else []

@@ -5,7 +5,6 @@ Both machines are network namespaces, operated only through `tidefs` commands.
 
 import os
 import re
-import shutil
 import subprocess
 
 import pytest
@@ -19,8 +18,6 @@ pytestmark = pytest.mark.timeout(400)
 
 @pytest.fixture
 def machines(tmp_path, stage):
-    if os.geteuid() or not shutil.which("ip"):
-        pytest.skip("needs root and iproute2")
     with Net(["server", "laptop"]) as net:
         server, laptop = (Machine(net, name, stage) for name in ("server", "laptop"))
         yield server, laptop

@@ -93,8 +93,6 @@ def waiting_at(said):
 
 @pytest.fixture
 def hosts(stage):
-    if os.geteuid() or not shutil.which("ip"):
-        pytest.skip("needs root and iproute2")
     with Net(list(NAMES)) as net:
         made = [Host(net, name, stage) for name in NAMES]
         yield made

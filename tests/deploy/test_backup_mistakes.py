@@ -1,7 +1,6 @@
 """No mistake or failure in a file backup or a restore ends in a false success."""
 
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -28,7 +27,7 @@ LARGE = bytes(range(256)) * 400
 
 
 def needs(program):
-    return pytest.mark.skipif(not shutil.which(program), reason=f"{program} is missing")
+    return pytest.mark.requires(programs=[program])
 
 
 @pytest.fixture

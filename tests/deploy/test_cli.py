@@ -17,6 +17,7 @@ from tidefs.deploy.cli import COMMANDS, tidefs
 from tidefs.deploy.exits import MEANINGS, Exit, failure_of
 from tidefs.deploy.local_cluster.cluster import Cluster
 from tidefs.fs.errors import Code, TideError
+from tidefs.tests.capabilities import require
 from tidefs.tests.tidy.packages import ROOT
 
 
@@ -165,6 +166,7 @@ def nobody(tmp_path):
     """Run as a user who cannot access ``tmp_path``."""
     tmp_path.chmod(0)
     if is_root := os.geteuid() == 0:
+        require("users")
         os.seteuid(65534)
     yield
     if is_root:

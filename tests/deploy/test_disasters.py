@@ -4,11 +4,10 @@ writes and syncs files. The machines are network namespaces with disks of their 
 import itertools
 import json
 import logging
-import os
-import shutil
 from contextlib import ExitStack
 
 import pytest
+from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import Stage, clear
 from tidefs.tests.deploy.machines import Machine
 from tidefs.tests.deploy.server_room import Server, found
@@ -116,10 +115,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path_factory, _clean_machine):
-    if os.geteuid() or not all(map(shutil.which, ("ip", "mkfs.ext4"))):
-        pytest.skip("needs root, iproute2 and mkfs.ext4")
-    if not os.path.exists("/dev/loop-control"):
-        pytest.skip("needs loop devices")
+    require("loop")
     with Net([*NAMES, "laptop"]) as net, ExitStack() as stack:
         # With a long path, the sockets of all machines would be in one directory below /run.
         stage, servers = tmp_path_factory.mktemp("site"), []

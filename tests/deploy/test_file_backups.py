@@ -24,6 +24,7 @@ from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.recovery import file_backup, manifest
 from tidefs.deploy.recovery.file_backup import PREFIX, living_volumes
+from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.docs.shell import assert_all_succeeded, run_in_shell
 from tidefs.tests.mount.posix import a_list
@@ -90,8 +91,7 @@ def back_up(cluster, script):
 def program(request, stage, monkeypatch):
     """A backup program with its variables. It logs the counters of each mount to ``stats``."""
     name = "borg" if request.param == "borg" else "restic"
-    if not shutil.which(name) or (request.param == "s3" and not shutil.which("rclone")):
-        pytest.skip("a program is missing")
+    require(programs=[name, "rclone"] if request.param == "s3" else [name])
     wrapper, store = stage / "bin" / name, stage / "store"
     wrapper.parent.mkdir()
     wrapper.write_text(
@@ -192,7 +192,7 @@ def load(tops, has_begun):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to others")
+@pytest.mark.requires("users")
 def test_the_manual_brings_everything_back(program, cluster, make_cluster, stage):
     def mounts(cluster):
         options = "--mode", "strict"
@@ -377,9 +377,7 @@ def test_a_manifest_may_have_a_byte_order_mark(tmp_path, encoding):
     assert manifest.read(path) == saved
 
 
-@pytest.mark.skipif(
-    not (shutil.which("systemd-analyze") and shutil.which("restic")), reason="a program is missing"
-)
+@pytest.mark.requires(programs=["systemd-analyze", "restic"])
 def test_the_timer_of_the_manual(cluster, stage):
     units = stage / "units"
     units.mkdir()

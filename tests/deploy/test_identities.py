@@ -8,7 +8,6 @@ from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import free_ports
 from tidefs.fs.tls.certificates import new_authority
 from tidefs.tests.conftest import TIDEFS, call
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 
 
@@ -45,7 +44,6 @@ def source(processes, stage, monkeypatch, wait_until):
 
 
 @pytest.mark.mount
-@needs_fuse
 def test_a_laptop_is_enrolled_while_a_metaserver_is_down(source, stage):
     assert "enrolled machines" in call("status", source).stdout
     token = re.search(r"(\w+)@", call("access", "add", source, "laptop").stdout)[1]

@@ -12,9 +12,8 @@ import pytest
 from tidefs import __version__
 from tidefs.tests.deploy.builds import build_wheel, copy_product
 from tidefs.tests.lowest import lowest_versions
-from tidefs.tests.mount.drivers import needs_fuse
 
-pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]
 
 PYTHONS = [sys.executable, *os.environ.get("PYTHONS", "").split()]
 ON_PATH = ["git", "fusermount3"]

@@ -1,6 +1,5 @@
 """Commands and the Python API work with TLS on a link with a long round trip."""
 
-import os
 import re
 import sys
 from contextlib import closing
@@ -15,8 +14,7 @@ pytestmark = [
     pytest.mark.full,
     pytest.mark.mount,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(os.geteuid() != 0, reason="makes machines of its own, as root"),
-    pytest.mark.skipif(not os.path.exists("/dev/net/tun"), reason="needs TUN devices"),
+    pytest.mark.requires("root", "tun"),
 ]
 
 WRITE = """if True:

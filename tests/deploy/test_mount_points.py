@@ -15,7 +15,7 @@ from tidefs.fs.ports.ballast import BALLAST
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.tests.conftest import LiveCluster
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounting a disk needs root")
+pytestmark = pytest.mark.requires("mounts")
 
 DATA = bytes(range(256)) * 1000
 

@@ -1,16 +1,16 @@
 """An ordinary user mounts, works and unmounts without root; on both drivers."""
 
 import json
-import os
 
 import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.tests.deploy.private_machine import USER, Machine
+from tidefs.tests.mount.drivers import NEEDS_PYFUSE3, both_drivers
 
 pytestmark = [
     pytest.mark.full,
     pytest.mark.mount,
-    pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root"),
+    pytest.mark.requires("root"),
 ]
 
 WORK = """
@@ -53,7 +53,7 @@ def kill_client(machine, directory):
     machine.kill(mount["pid"])
 
 
-@pytest.mark.parametrize("driver", ["kernel", "pyfuse3"])
+@both_drivers
 def test_a_user_mounts_works_and_unmounts(driver, machine, point):
     directory = machine.directory / driver
     machine.tidefs("mount", directory, point, "-o", f"driver={driver}")
@@ -74,7 +74,8 @@ def test_a_user_mounts_works_and_unmounts(driver, machine, point):
 
 
 @pytest.mark.parametrize(
-    ("driver", "by"), [("kernel", "user"), ("pyfuse3", "user"), ("kernel", "root")]
+    ("driver", "by"),
+    [("kernel", "user"), pytest.param("pyfuse3", "user", marks=NEEDS_PYFUSE3), ("kernel", "root")],
 )
 def test_the_stale_mount_of_a_users_crashed_client_is_replaced(driver, by, machine, point):
     directory = machine.directory / f"crash-{driver}-{by}"
@@ -98,7 +99,7 @@ def test_root_unmounts_the_mount_of_a_user(machine, point):
     assert json.loads(done.stdout)["mounts"] == []
 
 
-@pytest.mark.parametrize("driver", ["kernel", "pyfuse3"])
+@both_drivers
 @pytest.mark.parametrize("word", ["suid", "dev"])
 def test_options_for_root_only_are_refused(word, driver, machine, point):
     directory = machine.directory / "refused"
@@ -109,7 +110,7 @@ def test_options_for_root_only_are_refused(word, driver, machine, point):
     assert not machine.mounted(point)
 
 
-@pytest.mark.parametrize("driver", ["kernel", "pyfuse3"])
+@both_drivers
 def test_the_error_message_of_fusermount_is_reported(driver, machine, point):
     directory = machine.directory / "refused"
     closed = machine.directory / "closed"

@@ -30,12 +30,11 @@ from tidefs.fs.tls.certificates import Authority, issue, new_key, public_key_of
 from tidefs.fs.tls.network import Credentials, TlsNetwork
 from tidefs.tests.conftest import TIDEFS, LiveCluster, call
 from tidefs.tests.deploy.synced_files import SyncedFiles
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until
 
-pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]
 
 ANONYMOUS = Credentials("", "", "")
 

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import subprocess
 import threading
 
@@ -19,8 +18,6 @@ SERVERS = ("alpha", "beta", "gamma")
 
 @pytest.fixture
 def machines(stage):
-    if os.geteuid() or not shutil.which("ip"):
-        pytest.skip("needs root and iproute2")
     with Net([*SERVERS, "laptop"]) as net:
         made = {name: Machine(net, name, stage) for name in (*SERVERS, "laptop")}
         yield made

@@ -16,6 +16,7 @@ from tidefs.deploy.local_cluster.cluster import Cluster, make_directory, open_or
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
 from tidefs.deploy.local_cluster.mount_refs import keep_running, live_refs, use_cluster
 from tidefs.fs.process.config import Config, load
+from tidefs.tests.capabilities import require
 
 USER = 5001
 
@@ -41,8 +42,7 @@ def cluster(tmp_path):
 @pytest.fixture
 def foreign(cluster):
     """The directory of a secured cluster that another user has started."""
-    if os.geteuid() != 0:
-        pytest.skip("needs root")
+    require("users")
     access.secure(cluster.directory, cluster.file, "127.0.0.1")
     keep_running(cluster.directory)
     (cluster.directory / "meta-1/config.toml").touch()

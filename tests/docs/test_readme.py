@@ -3,7 +3,6 @@
 These tests use the package index.
 """
 
-import os
 import re
 import shlex
 import shutil
@@ -125,8 +124,6 @@ def root(stage):
 @pytest.fixture
 def user(monkeypatch):
     """An ordinary user."""
-    if os.geteuid() != 0:
-        pytest.skip("makes a machine of its own, as root")
     monkeypatch.setattr(private_machine, "COMMAND_TIMEOUT_S", None)
     with closing(private_machine.Machine()) as machine:
         reader = Reader(machine.directory, lambda *words: machine.user(*words, check=False))

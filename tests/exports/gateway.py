@@ -15,7 +15,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
+from tidefs.deploy.probes import Obstacle
+from tidefs.tests.capabilities import lack, require
 from tidefs.tests.inherited_mounts import without_foreign_mounts
 from tidefs.tests.tidy.packages import ROOT
 
@@ -45,10 +46,13 @@ echo ready
 read -r _
 """
 
-needs_packages = pytest.mark.skipif(
-    os.getuid() != 0 or not (PACKAGES / ".ready").exists(),
-    reason="needs root, and the packages of `deploy/system-packages exports build/exports`",
-)
+
+def require_packages():
+    """Skip the test unless it can run a gateway."""
+    require("root", "networks")
+    if not (PACKAGES / ".ready").exists():
+        remedy = "run `deploy/system-packages exports build/exports`, as `make test-full` does"
+        lack(Obstacle("Samba and NFS-Ganesha are not unpacked", remedy))
 
 
 def blocks(guide: str, language: str) -> list[str]:

@@ -8,11 +8,11 @@ import re
 from contextlib import ExitStack, closing
 
 import pytest
-from tidefs.tests.exports.gateway import CLUSTER, STAFF, USERS, blocks, needs_packages
+from tidefs.tests.exports.gateway import CLUSTER, STAFF, USERS, blocks
 from tidefs.tests.exports.nfs_client import NfsClient
 from tidefs.tests.waiting import wait_until
 
-pytestmark = [pytest.mark.full, pytest.mark.mount, needs_packages]
+pytestmark = [pytest.mark.full, pytest.mark.mount]
 
 MOUNT, CHECK, *_ = blocks("nfs-ganesha.md", "sh")
 MOUNT_AGAIN = re.search(r"tidefs mount .*", MOUNT)[0]

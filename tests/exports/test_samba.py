@@ -7,10 +7,10 @@ from contextlib import closing
 from itertools import count
 
 import pytest
-from tidefs.tests.exports.gateway import CLUSTER, STAFF, USERS, blocks, needs_packages
+from tidefs.tests.exports.gateway import CLUSTER, STAFF, USERS, blocks
 from tidefs.tests.waiting import wait_until
 
-pytestmark = [pytest.mark.full, pytest.mark.mount, needs_packages]
+pytestmark = [pytest.mark.full, pytest.mark.mount]
 
 MOUNT, CHECK, *_, UNMOUNT = blocks("samba.md", "sh")
 (CONFIGURATION,) = blocks("samba.md", "ini")

@@ -34,7 +34,7 @@ def random_acl(randomness, mode):
     )
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="acts as several users")
+@pytest.mark.requires("users")
 def test_directory_permissions_match_the_kernel(tmp_path):
     randomness, made = random.Random(4), []
     tmp_path.chmod(0o755)

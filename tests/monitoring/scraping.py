@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import subprocess
 import urllib.error
 import urllib.request
@@ -18,10 +17,7 @@ RELEASED_WITH_UNITS = {
     "tidefs_session_lease_told_ms",
 }
 
-needs_prometheus = pytest.mark.skipif(
-    not (shutil.which("prometheus") and shutil.which("promtool")),
-    reason="prometheus and promtool are missing: see .ci/run",
-)
+needs_prometheus = pytest.mark.requires(programs=["prometheus", "promtool"])
 
 
 def get(port, path="/metrics"):

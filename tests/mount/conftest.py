@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from tidefs.client.options import DriverName
 from tidefs.tests import tiers
+from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount.drivers import PYFUSE3_CANNOT, Mount, mounted
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
@@ -33,6 +34,8 @@ def driver_name(request: pytest.FixtureRequest) -> DriverName:
     marker = request.node.get_closest_marker("needs")
     if marker is not None and name is DriverName.PYFUSE3:
         pytest.skip("; ".join(PYFUSE3_CANNOT[feature] for feature in marker.args))
+    if name is DriverName.PYFUSE3:
+        require(modules=["pyfuse3"])
     return name
 
 

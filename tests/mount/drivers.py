@@ -3,24 +3,25 @@
 import contextlib
 import ctypes
 import os
-import subprocess
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
 import pytest
 import trio
+from tidefs.client.fuse.attach import detach
 from tidefs.client.fuse.choice import MountedDriver, MountTarget, open_driver
 from tidefs.client.fuse.protocol import notify
 from tidefs.client.options import DriverName, MountOptions
 from tidefs.client.vfs.interface import KernelCaches
+from tidefs.fs.errors import TideError
+from tidefs.tests.capabilities import has
 from tidefs.tests.mount.memory_file_system import Late, MemoryFileSystem
 
 T = TypeVar("T")
-
-needs_fuse = pytest.mark.skipif(
-    not os.access("/dev/fuse", os.R_OK | os.W_OK) or os.geteuid() != 0,
-    reason="needs /dev/fuse and root",
+NEEDS_PYFUSE3 = pytest.mark.requires(modules=["pyfuse3"])
+both_drivers = pytest.mark.parametrize(
+    "driver", ["kernel", pytest.param("pyfuse3", marks=NEEDS_PYFUSE3)]
 )
 
 PYFUSE3_CANNOT = {
@@ -85,7 +86,8 @@ async def mounted(
 ) -> AsyncIterator[Mount]:
     directory.mkdir(exist_ok=True)  # noqa: ASYNC240 - nothing is mounted there yet
     served: Any = Late(file_system) if late else file_system
-    place = MountTarget(str(directory), "test", MountOptions(devices=True, suid=True))
+    is_root = has("root")
+    place = MountTarget(str(directory), "test", MountOptions(devices=is_root, suid=is_root))
     driver, caches = open_driver(name, served, place)
     mount = Mount(file_system, directory, driver, caches)
     ended = trio.Event()
@@ -112,10 +114,11 @@ async def mounted(
 
 def unmount(directory: Path) -> None:
     """Unmount, lazily if the mount is busy. The driver may be unmounting concurrently."""
-    for words in ([], ["-l"]):
+    for lazy in (False, True):
         if f" {directory} " not in Path("/proc/self/mounts").read_text():
             return
-        subprocess.run(["umount", *words, directory], capture_output=True, check=False)
+        with contextlib.suppress(TideError):
+            detach(str(directory), lazy=lazy)
 
 
 def errno_of(call: Callable[..., object], *arguments: Any, **more: Any) -> int | None:

@@ -3,6 +3,7 @@
 import os
 import subprocess
 
+from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import COMMAND_TIMEOUT_S, TIDEFS
 
 AS_ANOTHER = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"']
@@ -12,6 +13,7 @@ class Laptop:
     """A machine with a host name of its own, so that its mount uses TCP."""
 
     def __init__(self, directory, name):
+        require("namespaces")
         self.name = name
         self.directory = directory / name
         self.point = self.directory / "files"

@@ -78,7 +78,7 @@ class MemoryFileSystem:
         self.calls: list[str] = []
         self.released = 0
         self.callers: list[Caller] = []
-        self.root = self.new(Kind.DIRECTORY, 0o755, Caller(0, 0, 0, 0))
+        self.root = self.new(Kind.DIRECTORY, 0o755, Caller(os.geteuid(), os.getegid(), 0, 0))
         self.direct_io = False
         self.asked: list[NewAttributes] = []
         self.appended: list[bool | None] = []

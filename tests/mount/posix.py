@@ -7,6 +7,7 @@ import os
 
 from tidefs.fs import acl
 from tidefs.fs.acl import AclEntry, Tag
+from tidefs.tests.capabilities import require
 
 ACCESS, DEFAULT = acl.ACCESS.decode(), acl.DEFAULT.decode()
 
@@ -33,6 +34,7 @@ def failed(call, *arguments, **more):
 
 def as_user(uid, gid, work, groups=()):
     """Run ``work`` in a process of the given user; return its result or the name of its errno."""
+    require("users")
     answer, told = os.pipe()
     pid = os.fork()
     if pid == 0:

@@ -12,10 +12,9 @@ import threading
 import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import call
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.waiting import wait_until
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 LINE = re.compile(
     r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6} \[uid:\d+,gid:\d+,pid:\d+\] [a-z_0-9]+ \(.*\):"
@@ -113,6 +112,7 @@ def test_inodes_are_those_of_stat_in_volumes_modes_and_snapshots(cluster, stage)
     shows(log, f'lookup (inode={backup.stat().st_ino},name="cached"): OK (inode={inode})')
 
 
+@pytest.mark.requires("mounts")
 def test_a_full_disk_loses_lines_but_no_operations(cluster, stage):
     disk = stage / "disk"
     disk.mkdir()

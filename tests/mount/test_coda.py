@@ -7,9 +7,8 @@ import sqlite3
 import subprocess
 
 import pytest
-from tidefs.tests.mount.drivers import needs_fuse
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 
 @pytest.fixture

@@ -164,7 +164,7 @@ def test_a_volume_in_mode_coda_is_mounted_offline(laptop):
     assert laptop.file.read_text() == "1"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root")
+@pytest.mark.requires("root")
 def test_only_the_user_who_mounted_may_disconnect():
     machine = Machine()
     try:

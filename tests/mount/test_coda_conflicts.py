@@ -13,9 +13,8 @@ from pathlib import Path
 
 import pytest
 from tidefs.tests.client.reintegration.test_merge_table import BESIDE, ROWS
-from tidefs.tests.mount.drivers import needs_fuse
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 CASES = [
     (f"{number}-{order}", case, order)

@@ -6,12 +6,11 @@ import re
 import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import LiveCluster
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.mount.test_limited_access import LARGE, USER, WORK, as_user
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 VOLUME = ("--volume", "projects")
 BOTH_SIDES = """

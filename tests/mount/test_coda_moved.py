@@ -8,9 +8,8 @@ import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import call
 from tidefs.tests.deploy.several_clusters import migrate, start
-from tidefs.tests.mount.drivers import needs_fuse
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 CODA = ("--mode", "coda")
 NEW = os.fsdecode(b"new/\xff")

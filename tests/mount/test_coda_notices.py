@@ -7,11 +7,10 @@ import signal
 import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import LiveCluster, call
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 CODA = ("--mode", "coda")
 AWKWARD = "-rf $(touch pwned);\n'x"

@@ -6,16 +6,15 @@ sides can be read, each version passes the program's own check, and a conflict i
 
 import json
 import os
-import shutil
 import sqlite3
 import subprocess
 import sys
 from contextlib import ExitStack, closing, contextmanager, suppress
 
 import pytest
-from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.capabilities import require
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 
 class Sites:
@@ -195,8 +194,7 @@ EDITORS = {
 
 @pytest.mark.parametrize("editor", EDITORS)
 def test_editors(sites, editor):
-    if shutil.which(editor) is None:
-        pytest.skip(f"needs {editor}")
+    require(programs=[editor])
     cases = {
         f"{at}-{stays}": (command, stays)
         for at, command in enumerate(EDITORS[editor])

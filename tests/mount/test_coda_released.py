@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 from tidefs.tests.conftest import LiveCluster
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.test_coda_resolve import (
     LARGE,
     Desk,
@@ -21,7 +20,7 @@ from tidefs.tests.mount.test_coda_resolve import (
 from tidefs.tests.mount.test_released import shown
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 FILES = "edited", "appended", "saved", "backed", "linked", "private", "dir/f", "gone/deep/f"
 CONFLICTS = {

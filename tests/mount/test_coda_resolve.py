@@ -19,13 +19,12 @@ from tidefs.deploy.cli import tidefs
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.mount import ChangeNames, NameChange
 from tidefs.tests.conftest import LiveCluster, call
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.mount.test_coda_limited import offline_laptop
 from tidefs.tests.mount.test_limited_access import USER, as_user
 from tidefs.tests.released.source import unpack
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 LATIN = os.fsdecode(b"caf\xe9")
 LARGE = "0123456789" * 200_000

@@ -4,10 +4,9 @@ import os
 import signal
 
 import pytest
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.test_guarantees import client_pids, kill_and_wait
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 FILES = 60
 

@@ -16,12 +16,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.test_locks import SHORT_LEASE, client_pid, kill_and_wait
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.waiting import wait_until
 
-pytestmark = [pytest.mark.mount, pytest.mark.slow, needs_fuse]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 UNPACKED = ROOT / "build" / "postgresql"
 POSTGRESQL = [one for top in (Path("/"), UNPACKED) for one in top.glob("usr/lib/postgresql/*/bin")]

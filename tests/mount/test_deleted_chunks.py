@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 from tidefs.client.fuse.mountinfo import mount_at
 from tidefs.client.mount.status_file import status_of
-from tidefs.tests.mount.drivers import needs_fuse
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 SIZE = 48 << 20
 

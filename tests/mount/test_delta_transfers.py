@@ -7,11 +7,10 @@ import re
 import pytest
 from tidefs.fs.limits import MIB
 from tidefs.tests.conftest import LiveCluster
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 
 @pytest.mark.parametrize("servers", [None, LAST_RELEASE])

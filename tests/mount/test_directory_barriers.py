@@ -17,21 +17,12 @@ from tidefs.client.fuse import invalidation
 from tidefs.client.fuse.callers import Callers
 from tidefs.client.options import DriverName
 from tidefs.client.vfs.interface import Known, LeasedCaches
-from tidefs.tests.mount.drivers import Mount, mounted, needs_fuse
+from tidefs.tests.mount.drivers import Mount, mounted
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem, Node
 
-
-def shows_stacks() -> bool:
-    """Return whether this process can read the kernel stacks of waiting threads."""
-    try:
-        return bool(Path("/proc/self/stack").read_text())
-    except OSError:
-        return False
-
-
 pytestmark = [
-    *(pytest.mark.mount, needs_fuse),
-    pytest.mark.skipif(not shows_stacks(), reason="where threads wait in the kernel is not shown"),
+    pytest.mark.mount,
+    pytest.mark.requires("stacks"),
 ]
 
 LONG_MS = 100_000

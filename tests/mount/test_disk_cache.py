@@ -1,7 +1,6 @@
 """The disk cache of an ordinary user's mounts, over TCP."""
 
 import json
-import os
 
 import pytest
 from tidefs.client.file_io.read import VERIFIED_AT_ONCE_BYTES
@@ -12,7 +11,7 @@ from tidefs.tests.waiting import wait_until
 pytestmark = [
     pytest.mark.full,
     pytest.mark.mount,
-    pytest.mark.skipif(os.geteuid() != 0, reason="a private machine needs root"),
+    pytest.mark.requires("root"),
 ]
 
 

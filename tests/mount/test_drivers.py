@@ -21,15 +21,14 @@ from tidefs.tests.mount.drivers import (
     Mount,
     errno_of,
     mounted,
-    needs_fuse,
     renameat2,
 )
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem, Node
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 
 def test_the_limitations_of_pyfuse3_are_documented() -> None:
@@ -83,6 +82,7 @@ async def test_data_round_trip_and_truncation(mount: Mount) -> None:
     assert "flush" in calls
 
 
+@pytest.mark.requires("users")
 async def test_attributes_are_passed_unchanged(mount: Mount) -> None:
     def work(path: Path) -> None:
         file = path / "file"
@@ -136,6 +136,7 @@ async def test_rename_flags(mount: Mount) -> None:
     await mount.run(work)
 
 
+@pytest.mark.requires("devices")
 async def test_hard_links_and_special_files(mount: Mount) -> None:
     def work(path: Path) -> None:
         (path / "one").write_text("x")
@@ -239,6 +240,7 @@ async def test_dot_and_dotdot_have_the_right_inodes(mount: Mount) -> None:
     assert found == {".": str(directory.names[b"inner"][1].inode), "..": str(directory.inode)}
 
 
+@pytest.mark.requires("users")
 async def test_the_callers_credentials_are_passed_on(mount: Mount) -> None:
     def work(path: Path) -> None:
         path.chmod(0o777)
@@ -252,6 +254,7 @@ async def test_the_callers_credentials_are_passed_on(mount: Mount) -> None:
     assert (node.uid, node.gid, node.mode) == (1234, 567, 0o640)
 
 
+@pytest.mark.requires("users")
 async def test_the_kernel_enforces_permissions(mount: Mount) -> None:
     def work(path: Path) -> str:
         (path / "secret").write_text("x")

@@ -29,7 +29,6 @@ from tidefs.tests.mount.drivers import (
     libc_errno,
     mounted,
     needs,
-    needs_fuse,
     unmount,
 )
 from tidefs.tests.mount.memory_file_system import (
@@ -39,7 +38,7 @@ from tidefs.tests.mount.memory_file_system import (
     MemoryFileSystem,
 )
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 F_OFD_SETLK = 37
 MNT_FORCE = 1
@@ -366,6 +365,7 @@ async def test_the_current_time_is_left_to_the_servers(mount: Mount) -> None:
 
 
 @needs("privileges")
+@pytest.mark.requires("users")
 async def test_an_unprivileged_write_clears_set_user_id(mount: Mount) -> None:
     def work(path: Path) -> None:
         file = path / "file"
@@ -430,6 +430,7 @@ async def test_acls_are_enforced_by_the_kernel(mount: Mount) -> None:
 
 
 @needs("access lists")
+@pytest.mark.requires("users")
 async def test_setting_an_acl_from_outside_the_group_clears_set_group_id(
     mount: Mount,
 ) -> None:

@@ -5,9 +5,8 @@ import os
 import subprocess
 
 import pytest
-from tidefs.tests.mount.drivers import needs_fuse
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 
 def du(path):

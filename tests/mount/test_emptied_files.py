@@ -4,9 +4,8 @@ import os
 import subprocess
 
 import pytest
-from tidefs.tests.mount.drivers import needs_fuse
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 
 @pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])

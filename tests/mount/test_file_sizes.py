@@ -14,10 +14,10 @@ import pytest
 from tidefs.client.fuse.notifications import KernelNotifier
 from tidefs.client.options import DriverName
 from tidefs.client.vfs.interface import Known
-from tidefs.tests.mount.drivers import Mount, mounted, needs_fuse
+from tidefs.tests.mount.drivers import Mount, mounted
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 OLD = b"o" * (PAGESIZE + 100)
 LARGE_BYTES = 1 << 22

@@ -10,6 +10,7 @@ import subprocess
 
 import pytest
 import tidefs
+from tidefs.tests.capabilities import require
 
 pytestmark = pytest.mark.mount
 
@@ -19,6 +20,7 @@ MIB = 1 << 20
 @pytest.fixture
 def small_disk(stage):
     """A file system of 200 MiB, for a cluster to fill."""
+    require("mounts")
     directory = stage / "disk"
     directory.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=200m", "tmpfs", directory], check=True)

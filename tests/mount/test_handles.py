@@ -6,10 +6,9 @@ import struct
 from pathlib import Path
 
 import pytest
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.standing import Standing
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 AT_FDCWD = -100
 HANDLE_BYTES = 128

@@ -9,10 +9,9 @@ import time
 
 import pytest
 from tidefs.tests.mount import test_workday
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.tiers import exhaustive, full
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 machines = test_workday.machines
 

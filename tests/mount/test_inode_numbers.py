@@ -6,10 +6,10 @@ import pytest
 from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE
 from tidefs.client.fuse.st_ino import VIEW_SIZE
 from tidefs.fs.snapshot_inodes import EXTENDED_END, TRASH_FILES, inode_in
-from tidefs.tests.mount.drivers import mounted, needs_fuse
+from tidefs.tests.mount.drivers import mounted
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 FIRST_NUMBERS = {
     "snapshot": inode_in(1, 5),

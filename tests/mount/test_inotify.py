@@ -17,11 +17,11 @@ from tidefs.client.mount import status_file
 from tidefs.deploy.fstest.stress.workloads.file_calls import sync_directory
 from tidefs.fs.linux import rename_exchange
 from tidefs.tests.conftest import call
-from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.mount.drivers import NEEDS_PYFUSE3
 from tidefs.tests.mount.watching import Watcher, stats, status
 from tidefs.tests.waiting import wait_until
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 MODES = ["strict", "afs", "nfs"]
 READS = {
@@ -245,6 +245,7 @@ def test_a_change_before_the_discovery_of_a_watch_is_reported(standing):
 
 
 @pytest.mark.parametrize("unshare", [[], ["unshare", "--mount"]], ids=["here", "in-a-container"])
+@pytest.mark.requires("mounts")
 def test_a_mount_below_a_replayed_directory_survives(standing, unshare):
     """The replayer is stopped until the mount exists."""
     here, there = in_mode(standing, "strict")
@@ -284,6 +285,7 @@ if "mount" in sys.orig_argv:
 """
 
 
+@pytest.mark.requires("mounts")
 def test_a_mount_that_the_check_misses_survives_only_after_the_event(
     standing, tmp_path, monkeypatch
 ):
@@ -369,7 +371,7 @@ def test_the_options_name_subtrees_or_switch_the_events_off(standing):
     standing.cluster.umount(named)
 
 
-@pytest.mark.parametrize("option", ["ro", "driver=pyfuse3"])
+@pytest.mark.parametrize("option", ["ro", pytest.param("driver=pyfuse3", marks=NEEDS_PYFUSE3)])
 def test_a_mount_that_cannot_raise_events_reports_a_watch(standing, option):
     point = standing.cluster.mount(option.replace("=", "-"), "-o", option)
     with Watcher(point):
@@ -379,6 +381,7 @@ def test_a_mount_that_cannot_raise_events_reports_a_watch(standing, option):
     wait_until(lambda: any(note in one for one in standing.cluster.status()["notes"]))
 
 
+@pytest.mark.requires("mounts")
 def test_the_replayer_leaves_a_file_system_that_covers_the_mount_alone(standing):
     _, there = standing.pair()
     point = standing.cluster.mount("covered")

@@ -6,11 +6,11 @@ import sys
 
 import pytest
 from tidefs.deploy.fstest.stress.workloads.file_calls import sync_directory
-from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.capabilities import require
 from tidefs.tests.mount.watching import until_reported
 from tidefs.tests.waiting import wait_until
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 WATCHDOG = """
 import os, sys
@@ -46,6 +46,7 @@ PROGRAMS = {
 @pytest.mark.parametrize("mode", ["strict", "afs", "nfs"])
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_program_sees_creates_writes_renames_and_deletes(standing, tmp_path, program, mode):
+    require(**{"modules" if program == "watchdog" else "programs": [program]})
     here, there = standing.pair("--mode", mode)
     command, expected = PROGRAMS[program]
     changes = (

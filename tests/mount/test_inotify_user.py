@@ -1,7 +1,6 @@
 """inotify on the mount of an ordinary user."""
 
 import json
-import os
 import sys
 
 import pytest
@@ -10,7 +9,7 @@ from tidefs.tests.deploy.private_machine import Machine
 pytestmark = [
     pytest.mark.full,
     pytest.mark.mount,
-    pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root"),
+    pytest.mark.requires("root"),
 ]
 
 WATCH = """if True:

@@ -111,7 +111,14 @@ def touch_as_another(_: Path, descriptor: int) -> None:
         os.seteuid(0)
 
 
-@pytest.mark.parametrize("change", [set_by_path, set_by_descriptor, touch_as_another])
+@pytest.mark.parametrize(
+    "change",
+    [
+        set_by_path,
+        set_by_descriptor,
+        pytest.param(touch_as_another, marks=pytest.mark.requires("users")),
+    ],
+)
 def test_a_directory_is_changed_while_its_dentries_are_expired(mounts, change):
     """The kernel holds the directory lock while it queries whether the change is permitted."""
     here, there = (mount / "folder" for mount in mounts)
@@ -148,6 +155,7 @@ def test_operations_in_a_remotely_removed_directory_fail_with_enoent(mounts):
         os.close(directory)
 
 
+@pytest.mark.requires("mounts")
 def test_a_nested_mount_survives_invalidations(mounts):
     one, two = mounts
     (one / "folder" / "point").mkdir(parents=True)

@@ -9,10 +9,9 @@ import shutil
 import subprocess
 
 import pytest
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]
 
 USER = pwd.getpwnam("nobody")
 WORK = """

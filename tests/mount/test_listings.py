@@ -13,10 +13,10 @@ from tidefs.client.options import DriverName
 from tidefs.client.vfs.interface import Caller, Known, OpenedDirectory
 from tidefs.fs.attributes import Kind
 from tidefs.fs.messages.meta import DirectoryEntry
-from tidefs.tests.mount.drivers import mounted, needs, needs_fuse
+from tidefs.tests.mount.drivers import mounted, needs
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 ENTRIES = 1_100
 HOUR_MS = 3_600_000

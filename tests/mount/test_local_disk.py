@@ -240,5 +240,6 @@ def test_an_earlier_reader_sees_a_store_to_a_mapping(sites, mode):
 
 @pytest.mark.full
 @pytest.mark.xfail(strict=True, raises=DiffersError, reason="a write sends the same empty SETATTR")
+@pytest.mark.requires("users")
 def test_only_the_owner_may_chown_a_set_user_id_file_to_the_same_ids(sites):
     sites.check("nfs", [program("p0 put a A*1; p0 chmod a 0o4777; p3 chown a -1 -1")])

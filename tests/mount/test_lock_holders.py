@@ -10,10 +10,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.test_locks import SHORT_LEASE, client_pid, new_locker  # noqa: F401
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 SCRIPT = "echo locked; read line; rm -f victim 2>&- && echo removed || echo refused"
 SHELLS = (

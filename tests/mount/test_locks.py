@@ -21,10 +21,9 @@ from typing import Any
 import pytest
 from tidefs.fs import linux
 from tidefs.tests.conftest import LiveCluster
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.standing import Standing
 
-pytestmark = [pytest.mark.mount, pytest.mark.smoke, needs_fuse]
+pytestmark = [pytest.mark.mount, pytest.mark.smoke]
 
 LOCKER = Path(__file__).with_name("locker.py")
 ANSWER_TIMEOUT_S = 60.0

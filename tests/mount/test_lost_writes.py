@@ -7,9 +7,8 @@ import threading
 
 import pytest
 from tidefs.client.vfs.mount_xattrs import STATS_XATTR
-from tidefs.tests.mount.drivers import needs_fuse
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 
 def test_files_may_be_closed_and_removed_during_write_back(make_cluster):

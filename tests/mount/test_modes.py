@@ -214,6 +214,7 @@ def test_data_of_all_modes_is_written_back_at_unmount(make_cluster):
             assert (two / mode / f"{number}").read_bytes() == mode.encode() * number * 100
 
 
+@pytest.mark.requires("users")
 def test_wrong_values_and_wrong_users(mounts, own, other):
     one = mounts[0]
     (one / "folder").mkdir()

@@ -41,11 +41,12 @@ from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.rpc.peer import Identity, serve
+from tidefs.tests.capabilities import has
 from tidefs.tests.client.fake_servers import CLUSTER, Answer, FakeMeta, Group, until
-from tidefs.tests.mount.drivers import errno_of, needs_fuse
+from tidefs.tests.mount.drivers import errno_of
 from tidefs.tests.watchdog import cut_off
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 DIES_BUSY = Path(__file__).with_name("dies_busy.py")
 
@@ -156,7 +157,8 @@ async def test_ready_means_usable_and_umount_ends_it(meta: SmallMeta, point: Pat
         assert status_file.status_of(mount).pid == os.getpid()  # type: ignore[union-attr]
         assert (await in_thread(os.stat, point)).st_ino == 1
         read_ahead = Path(f"/sys/class/bdi/{mount.device}/read_ahead_kb")
-        assert read_ahead.read_text() == "1024\n"  # noqa: ASYNC240
+        if has("root"):  # only root may raise it
+            assert read_ahead.read_text() == "1024\n"  # noqa: ASYNC240
         with pytest.raises(TideError) as failed:
             await free_point(str(point))
         assert failed.value.code is Code.BUSY
@@ -352,6 +354,7 @@ class TooOld:
         raise TideError(Code.NOT_SUPPORTED, "the kernel speaks FUSE 7.1")
 
 
+@pytest.mark.requires(modules=["pyfuse3"])
 async def test_the_mount_falls_back_to_another_driver(
     meta: SmallMeta,
     point: Path,

@@ -12,10 +12,10 @@ from tidefs.client.fuse.handlers import names
 from tidefs.client.fuse.moved_directories import MovedDirectories
 from tidefs.client.options import DriverName
 from tidefs.fs.ids import ROOT
-from tidefs.tests.mount.drivers import mounted, needs_fuse
+from tidefs.tests.mount.drivers import mounted
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 TIMEOUT_S = 60
 

@@ -6,10 +6,9 @@ import signal
 import pytest
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.tests.conftest import LiveCluster
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.test_neighbouring_releases import last_release
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 __all__ = ["last_release"]
 CHUNK = bytes(range(256)) * 4096

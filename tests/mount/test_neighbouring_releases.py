@@ -10,12 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.tests.conftest import LiveCluster, Stage
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.outages import set_session_lease
 from tidefs.tests.mount.test_locks import SHORT_LEASE, client_pid, new_locker  # noqa: F401
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 MODES = ["strict", "nfs", "afs", "uncached"]
 LARGE = bytes(range(256)) * 4096

@@ -3,7 +3,6 @@
 import os
 import random
 import shlex
-import shutil
 import subprocess
 import sys
 import threading
@@ -16,6 +15,7 @@ import pytest
 from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View, spans
 from tidefs.deploy.fstest.stress.workloads.reference.generation import OTHER_USER, random_program
 from tidefs.deploy.fstest.testbed.time_source import now_s
+from tidefs.tests.capabilities import require
 from tidefs.tests.depth import deep
 from tidefs.tests.mount.outages import MODES, OUTAGES, open_office
 from tidefs.tests.waiting import wait_until
@@ -23,7 +23,7 @@ from tidefs.tests.waiting import wait_until
 pytestmark = [
     pytest.mark.mount,
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() or not shutil.which("ip"), reason="needs root and iproute2"),
+    pytest.mark.requires("root", "networks"),
 ]
 
 PYTHON = shlex.join([sys.executable, "-P", str(Path(__file__).with_name("outage_programs.py"))])
@@ -124,7 +124,7 @@ def keep_listing(directories, over):
     ("office", "beside"), [(3, "failover"), (1, "nothing"), (1, "listings")], indirect=["office"]
 )
 def test_programs_continue(office, outage, beside):
-    pytest.importorskip("h5py")
+    require(modules=["h5py"])
     names = {"-".join((outage, beside, *one)): one for one in product(MODES, PROGRAMS)}
     over = threading.Event()
     with ThreadPoolExecutor(len(names) + 1) as pool:

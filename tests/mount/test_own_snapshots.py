@@ -15,7 +15,6 @@ from tidefs.fs.codec import pack
 from tidefs.fs.messages.own_snapshots import REQUEST_XATTR, CreateOwnSnapshot
 from tidefs.fs.messages.snapshots import CreateSnapshot
 from tidefs.tests.conftest import LiveCluster
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.mount.posix import as_user
 from tidefs.tests.mount.test_snapshots import look
@@ -23,8 +22,7 @@ from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [
     pytest.mark.mount,
-    needs_fuse,
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as other users"),
+    pytest.mark.requires("users"),
 ]
 
 USER, OTHER = 1234, 1235

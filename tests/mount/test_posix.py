@@ -5,7 +5,6 @@ Only the features that pyfuse3 does not support are skipped, by name (see ``driv
 
 import contextlib
 import os
-import shutil
 import socket
 import stat
 import subprocess
@@ -17,7 +16,7 @@ from tidefs.client.options import DriverName
 from tidefs.fs import linux
 from tidefs.tests import tiers
 from tidefs.tests.conftest import LiveCluster, Stage
-from tidefs.tests.mount.drivers import needs, needs_fuse
+from tidefs.tests.mount.drivers import needs
 from tidefs.tests.mount.posix import (
     ACCESS,
     DEFAULT,
@@ -32,7 +31,7 @@ from tidefs.tests.mount.posix import (
     write,
 )
 
-pytestmark = [pytest.mark.mount, pytest.mark.smoke, needs_fuse]
+pytestmark = [pytest.mark.mount, pytest.mark.smoke]
 
 ANNE, BERT = 1001, 1002
 TEAM = 3000
@@ -155,7 +154,7 @@ def test_invalid_acl_operations(here):
     assert failed(os.getxattr, here / "file", ACCESS) == "ENODATA"
 
 
-@pytest.mark.skipif(shutil.which("setfacl") is None, reason="needs setfacl (Debian: acl)")
+@pytest.mark.requires(programs=["setfacl"])
 def test_setfacl_and_getfacl(here):
     write(here / "file", mode=0o640)
     subprocess.run(["setfacl", "-m", f"u:{ANNE}:rw,g:{TEAM}:r", here / "file"], check=True)
@@ -175,6 +174,7 @@ def test_setfacl_and_getfacl(here):
 
 
 @needs("access lists")
+@pytest.mark.requires("users")
 def test_setting_an_acl_from_outside_the_group_clears_set_group_id(here):
     file = here / "file"
     write(file)
@@ -225,6 +225,7 @@ CHANGES = {
 
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("size", [0, 5])
+@pytest.mark.requires("users")
 def test_an_unprivileged_change_clears_the_set_id_bits(here, change, size):
     file = here / f"file-{change}-{size}"
     write(file, bytes(size))
@@ -239,6 +240,7 @@ def test_an_unprivileged_change_clears_the_set_id_bits(here, change, size):
         assert mode_of(file) == mode, "root may keep them"
 
 
+@pytest.mark.requires("root")
 def test_chown_clears_set_id_bits_and_capabilities(here):
     file, directory = here / "file", here / "folder"
     write(file)
@@ -254,6 +256,7 @@ def test_chown_clears_set_id_bits_and_capabilities(here):
         assert mode_of(directory) == 0o6775
 
 
+@pytest.mark.requires("root")
 def test_a_write_clears_capabilities(here):
     file = here / "file"
     write(file, mode=0o777)
@@ -262,6 +265,7 @@ def test_a_write_clears_capabilities(here):
     assert os.listxattr(file) == []
 
 
+@pytest.mark.requires("users")
 def test_a_set_group_id_directory(here):
     directory = here / "folder"
     directory.mkdir()
@@ -384,6 +388,7 @@ def test_rename_flags(pair):
     assert rename(here / "b", here / "d", exchange | whiteout) == "EINVAL"
 
 
+@pytest.mark.requires("root")
 def test_special_files(pair):
     here, there = pair
     devices = {"c": (stat.S_IFCHR, os.makedev(1, 5)), "b": (stat.S_IFBLK, os.makedev(259, 70_000))}
@@ -408,6 +413,7 @@ def test_special_files(pair):
 # --- extended attributes ---------------------------------------------------------------------
 
 
+@pytest.mark.requires("root")
 def test_xattr_namespaces_limits_and_flags(here):
     write(here / "file")
     (here / "folder").mkdir()
@@ -448,6 +454,7 @@ def test_the_largest_attribute(pair):
     assert len(os.listxattr(there)) == 200
 
 
+@pytest.mark.requires("root")
 def test_trusted_attributes_are_for_root_only(here):
     file = here / "file"
     write(file)

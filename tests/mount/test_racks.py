@@ -6,9 +6,8 @@ import pytest
 from tidefs.tests.deploy.background_work import Repeated, fio, unpacking
 from tidefs.tests.deploy.racks import Racks
 from tidefs.tests.deploy.verifying_writer import VerifyingWriter
-from tidefs.tests.mount.drivers import needs_fuse
 
-pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
 def test_applications_see_no_errors_and_replicas_end_in_different_racks(

@@ -16,11 +16,11 @@ from tidefs.client.vfs.files import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
 from tidefs.fs import linux
 from tidefs.fs.limits import CHUNK_BYTES, MIB
 from tidefs.tests.depth import deep
-from tidefs.tests.mount.drivers import needs, needs_fuse
+from tidefs.tests.mount.drivers import needs
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.mount.test_guarantees import kill_and_wait
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 PUNCH = PUNCH_HOLE | KEEP_SIZE
 TIB = 1 << 40

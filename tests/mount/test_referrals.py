@@ -18,15 +18,15 @@ from tidefs.client.modes import MODES
 from tidefs.client.mount.status_file import status_of
 from tidefs.client.wholefile.cache_dir import all_directories, has_lost_changes
 from tidefs.fs import linux
+from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import TIDEFS, LiveCluster, Stage
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.standing import link
 from tidefs.tests.mount.watching import Watcher, stats, until_reported
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.tiers import full
 from tidefs.tests.waiting import wait_until
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 LARGE = bytes(range(256)) * 300
 NAMES = (f"n{number}" for number in count())
@@ -187,6 +187,7 @@ def test_a_silent_member_cluster_blocks_only_its_subtree(home, member, name, mou
         wait_until(lambda point=point: not trouble_of(point))
 
 
+@pytest.mark.requires("users")
 def test_a_guess_admits_nobody(member, name, mount):
     there, point = mount(of=member) / name, mount("-o", "allow_other")
     (there / "secret").write_text("secret")
@@ -303,7 +304,7 @@ def test_a_restore_retains_a_referral(home, name, mount):
 
 
 def test_pyfuse3_gets_an_error(name, mount):
-    pytest.importorskip("pyfuse3")
+    require(modules=["pyfuse3"])
     assert errno_of(os.listdir, mount("-o", "driver=pyfuse3") / name) == errno.EOPNOTSUPP
 
 

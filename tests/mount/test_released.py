@@ -19,10 +19,9 @@ import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
 from tidefs.tests.conftest import LiveCluster
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.released.source import AS_DATA, LAST_RELEASE, RELEASES
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 ARCHIVES = Path(__file__).parents[1] / "released"
 WITH_BACKUP = [one for one in RELEASES if one not in ("0.1", "0.2")]

@@ -9,10 +9,10 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.fstest.stress.workloads.mixed.users import acting_as
+from tidefs.deploy.user_ids import acting_as
 from tidefs.fs import acl, linux
 
-pytestmark = [pytest.mark.mount, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+pytestmark = [pytest.mark.mount, pytest.mark.requires("users")]
 
 ANN, BOB = 61001, 61002
 ACL = struct.pack("<I" + "HHi" * 3, 2, 0x01, 7, -1, 0x04, 7, -1, 0x20, 7, -1)

@@ -6,9 +6,8 @@ from contextlib import contextmanager
 from functools import partial
 
 import pytest
-from tidefs.tests.mount.drivers import needs_fuse
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 
 @pytest.fixture

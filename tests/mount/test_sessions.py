@@ -145,6 +145,7 @@ def open_to_read(path):
     return open(path, "rb", 0)
 
 
+@pytest.mark.requires("mounts")
 def test_read_only_opens_cause_no_read_requests(mount):
     point = mount("one", "-oro")
     data = os.urandom(3_000_000)

@@ -6,7 +6,6 @@ import json
 import os
 import random
 import re
-import shutil
 import sqlite3
 import subprocess
 import sys
@@ -16,10 +15,10 @@ from contextlib import closing
 import pytest
 from tidefs.client.fuse.handlers.unopened_files import FILES_MAX
 from tidefs.deploy.exits import Exit
-from tidefs.tests.mount.drivers import errno_of, needs_fuse
+from tidefs.tests.mount.drivers import errno_of
 from tidefs.tests.mount.laptop import Laptop
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 LARGE = random.Random(1).randbytes(3 << 20)
 HELPER = "from tidefs.deploy.commands.mount_helper import main_mount; main_mount()"
@@ -151,7 +150,7 @@ def backups(cluster, work, back_up):
     return first, second
 
 
-@pytest.mark.skipif(not shutil.which("restic"), reason="needs restic")
+@pytest.mark.requires(programs=["restic"])
 def test_a_second_restic_backup_reads_only_the_changed_file(cluster, work, tmp_path):
     restic = ["restic", "--no-cache", "--repo", tmp_path / "repository"]
     env = {**os.environ, "RESTIC_PASSWORD": "test"}

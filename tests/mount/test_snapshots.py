@@ -260,7 +260,7 @@ def test_a_snapshot_retains_only_its_own_files_and_status_shows_them(
     cluster.call("fsck", cluster.directory)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+@pytest.mark.requires("users")
 def test_the_hidden_directory_obeys_the_acl_of_its_parent(make_cluster, snapshot):
     cluster = make_cluster()
     top, there = cluster.mount("here") / "top", cluster.mount("there") / "top"

@@ -21,18 +21,18 @@ from tidefs.client.modes import MODES
 from tidefs.client.mount import status_file
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import TIDEFS, LiveCluster
 from tidefs.tests.inherited_mounts import without_foreign_mounts
 from tidefs.tests.mount import watching
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.test_inotify import replayers
 from tidefs.tests.mount.test_locks import new_locker  # noqa: F401 - a fixture
 from tidefs.tests.mount.watching import Watcher, until_reported
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
-pytestmark = [pytest.mark.mount, needs_fuse]
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces need root")
+pytestmark = pytest.mark.mount
+as_root = pytest.mark.requires("root")
 
 HERE = Path(__file__).parent
 CONTAINER = ["unshare", "-m", "-p", "-f", "--mount-proc", "--propagation", "unchanged"]
@@ -567,7 +567,7 @@ def test_a_second_mount_on_the_same_point_names_the_takeover(mounted):
 
 
 def test_the_pyfuse3_driver_is_refused(mounted):
-    pytest.importorskip("pyfuse3")
+    require(modules=["pyfuse3"])
     code, text = mounted.mount("-odriver=pyfuse3").refusal()
     assert (code, "unmount and mount again" in text) == (Exit.MISSING_PREREQUISITE, True)
 

@@ -17,7 +17,7 @@ from tidefs.tests.three_users.model import TEAM, Permissions
 from tidefs.tests.three_users.system import QUOTA_BYTES, Status, decode_acl
 from tidefs.tests.three_users.workload import Workload
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.mount, pytest.mark.requires("users")]
 
 ROUNDS, STEPS = 5, 40
 

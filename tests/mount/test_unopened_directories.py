@@ -10,15 +10,13 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import islice
 
 import pytest
-from tidefs.client.fuse.callers import can_inspect_all
 from tidefs.client.modes import MODES
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.test_listings import LIBC, listed, make_files, read, stream
 from tidefs.tests.mount.test_locks import SHORT_LEASE, client_pid
 
 pytestmark = [
-    *(pytest.mark.mount, needs_fuse),
-    pytest.mark.skipif(not can_inspect_all(), reason="the kernel sends OPENDIR here"),
+    pytest.mark.mount,
+    pytest.mark.requires("system calls"),
 ]
 
 OWNER = 4242

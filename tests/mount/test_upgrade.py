@@ -14,11 +14,10 @@ from tidefs.fs.messages.hello import METASERVER
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.deploy.machines import fails
 from tidefs.tests.mount import busy
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
-pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.slow]
+pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
 SERVERS = ("chunk-1", "meta-1", "meta-2", "meta-3", "chunk-2", "chunk-3")
 """In this order, each server role runs together with the other role of both releases."""

@@ -16,12 +16,11 @@ import pytest
 from tidefs.deploy.commands import watch as command
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import TIDEFS, call
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import AS_ANOTHER
 from tidefs.tests.mount.posix import as_user
 from tidefs.tests.waiting import wait_until
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = pytest.mark.mount
 
 CHANGES = 10_000
 USER, GROUP = 1234, 4321
@@ -228,7 +227,7 @@ def test_the_command(make_cluster):
         assert (done.returncode, words in done.stderr) == (code, True), done.stderr
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as other users")
+@pytest.mark.requires("users")
 def test_another_user_watches_through_the_mount(make_cluster, tmp_path):
     point = make_cluster().mount("mnt")
     top, output = point / "top", tmp_path / "output"

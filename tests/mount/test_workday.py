@@ -7,12 +7,12 @@ done in a local directory, and both trees must be equal at the end.
 import contextlib
 import json
 import os
-import shutil
 import signal
 import subprocess
 from pathlib import Path
 
 import pytest
+from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import TIDEFS, clients
 from tidefs.tests.namespaces import Net
 
@@ -126,8 +126,7 @@ class Machines:
 
 @pytest.fixture
 def machines(tmp_path):
-    if os.geteuid() or not shutil.which("ip") or not shutil.which("git"):
-        pytest.skip("needs root, iproute2 and git")
+    require(programs=["git"])
     with Net(["home", "laptop"]) as net:
         found = Machines(tmp_path, net)
         with contextlib.closing(found):

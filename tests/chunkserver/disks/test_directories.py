@@ -11,6 +11,7 @@ from tidefs.fs.limits import KIB
 from tidefs.fs.messages.chunk import LocateChunk, ReadChunk, WriteChunk
 from tidefs.fs.messages.disks import ADD, DRAIN, FAILED, OK, ApplyToDisk, GetDisks
 from tidefs.fs.process.process import locked
+from tidefs.tests.capabilities import has
 
 
 @pytest.fixture(autouse=True)
@@ -63,7 +64,7 @@ async def test_unsuitable_directories_are_refused_before_anything_changes(open_h
             "/new\nline": "must be absolute",
             "/nul\0": "must be absolute",
         }
-        if os.geteuid() == 0:
+        if has("users"):
             os.chown(made(base / "theirs"), 1234, 1234)
             reasons[base / "theirs"] = "must belong to user 0"
         with locked(str(base / "busy"), "server"):

@@ -74,7 +74,7 @@ def test_a_missing_device_or_fusermount_is_reported(monkeypatch, tmp_path):
 
 
 @pytest.mark.mount
-@pytest.mark.skipif(os.geteuid() != 0, reason="mounts by mount(2)")
+@pytest.mark.requires("root")
 def test_the_device_does_not_block_and_is_not_inherited(tmp_path):
     device = attach(str(tmp_path), "x", parse_options([]))
     try:

@@ -208,7 +208,7 @@ def test_data_loss_at_shutdown_fails_the_unmount(how, server, monkeypatch):
     assert ("5 bytes are lost" if how == "lost" else "was killed") in str(one.failure)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="gives a folder to another user")
+@pytest.mark.requires("users")
 def test_the_runtime_directory_must_be_owned_by_the_user(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
     monkeypatch.setattr(status_file.os, "geteuid", lambda: 1234)

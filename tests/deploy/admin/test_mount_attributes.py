@@ -10,6 +10,7 @@ import pytest
 from tidefs.deploy.commands.stats import line, lines
 from tidefs.deploy.commands.why import lines as why_lines
 from tidefs.deploy.exits import Exit
+from tidefs.tests.mount.drivers import both_drivers
 
 STATS = {
     "mode": "nfs",
@@ -69,7 +70,7 @@ def test_cache_validity_as_text():
 
 
 @pytest.mark.mount
-@pytest.mark.parametrize("driver", ["kernel", "pyfuse3"])
+@both_drivers
 def test_a_mount_reports_statistics_and_cache_validity(driver, embedded, tidefs_command):
     point = embedded.mount("mnt", "-o", f"mode=nfs,driver={driver}")
     before = _stats(tidefs_command, point)

@@ -121,6 +121,7 @@ def test_signals_during_the_removal_do_not_stop_it(tmp_path, monkeypatch):
         ("size=10m", Exit.OK, "limited to 5 MiB"),
     ],
 )
+@pytest.mark.requires("mounts")
 def test_the_file_system_is_checked_first(options, code, message, tmp_path):
     script = 'mount -t tmpfs -o "$1" none "$2" && shift 2 && exec "$@"'
     command = [*TIDEFS, "bench", tmp_path, "--quick", "--only", "stream"]

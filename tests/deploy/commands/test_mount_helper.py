@@ -12,7 +12,7 @@ from tidefs.deploy.commands.install_helpers import LINKS
 from tidefs.deploy.exits import Exit
 from tidefs.tests.deploy.private_machine import USER, Machine
 
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root")
+as_root = pytest.mark.requires("root")
 
 
 class Cluster:

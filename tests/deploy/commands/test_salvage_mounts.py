@@ -1,7 +1,6 @@
 """An ordinary user loses changes on real mounts and in the Python API, and salvages them."""
 
 import json
-import os
 import re
 import shlex
 import sys
@@ -15,7 +14,7 @@ from tidefs.tests.waiting import wait_until
 pytestmark = [
     pytest.mark.full,
     pytest.mark.mount,
-    pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root"),
+    pytest.mark.requires("root"),
 ]
 
 EVICT = """

@@ -234,7 +234,7 @@ def test_an_interruption_prints_the_results_before_the_clean_up(make_cluster, no
 
 @pytest.mark.full
 @pytest.mark.mount
-@pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root")
+@pytest.mark.requires("root")
 def test_an_ordinary_user_tests_the_servers_at_an_address():
     with closing(Machine()) as machine:
         top = machine.directory
@@ -294,7 +294,7 @@ def test_tests_that_cannot_run_are_named(make_cluster):
 
 @pytest.mark.full
 @pytest.mark.mount
-@pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root")
+@pytest.mark.requires("root")
 def test_an_ordinary_user_gets_the_lesson():
     with closing(Machine()) as machine:
         top = machine.directory

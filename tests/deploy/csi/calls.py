@@ -11,6 +11,7 @@ from tidefs.deploy.kubernetes.csi import driver, rpc, spec
 from tidefs.deploy.kubernetes.csi.errors import CallError
 from tidefs.deploy.kubernetes.csi.init_process import children
 from tidefs.deploy.kubernetes.csi.settings import DRIVER_NAME, Role, Settings
+from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.inherited_mounts import without_foreign_mounts
 from tidefs.tests.waiting import wait_until
@@ -116,6 +117,7 @@ class Container:
         unshare += ["--propagation", "unchanged"]
         words = [*TIDEFS, "csi", *map(str, arguments)]
         if has_own_pids:
+            require("namespaces")
             words = [*unshare, *without_foreign_mounts(*words)]
         self.process = subprocess.Popen(words)
         self.pid = self.process.pid

@@ -14,6 +14,7 @@ import tidefs
 from tidefs.client.fuse.mountinfo import TYPE, Mount, mount_at
 from tidefs.deploy.kubernetes.csi import mount_service, roster
 from tidefs.deploy.kubernetes.csi.init_process import children
+from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import clear
 from tidefs.tests.deploy.csi.calls import Caller, Container, sockets, status
 from tidefs.tests.deploy.verifying_writer import VerifyingWriter
@@ -49,6 +50,7 @@ class Node:
 
 @pytest.fixture
 def node(live, stage):
+    require("root")
     (server,) = [one for one in live.status()["servers"] if one["role"] == "metaserver"]
     source = next(one for one in server["addresses"] if one.startswith("tcp:"))
     pods = stage / "pods"

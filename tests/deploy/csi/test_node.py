@@ -104,6 +104,7 @@ def test_pods_share_their_volume_and_see_no_other(csi, cluster, stage):
     assert list(stage.iterdir()) == []
 
 
+@pytest.mark.requires("mounts")
 def test_another_mount_on_the_target_stays(csi, live, stage):
     point = live.mount("by-hand")
     subprocess.run(["mount", "-t", "tmpfs", "none", stage], check=True)

@@ -3,6 +3,8 @@
 import shutil
 from contextlib import contextmanager
 
+from tidefs.tests.capabilities import require
+
 PHONE = {"viewport": {"width": 390, "height": 844}, "has_touch": True, "is_mobile": True}
 DESKTOP = {"viewport": {"width": 1360, "height": 900}}
 PATIENCE_MS = 90_000
@@ -11,10 +13,10 @@ PATIENCE_MS = 90_000
 @contextmanager
 def chromium():
     """A browser. Playwright runs an asyncio loop in this thread until the block ends."""
+    require(programs=["chromium"], modules=["playwright"])
     from playwright.sync_api import sync_playwright  # noqa: PLC0415 - not in the quick tier
 
     program = shutil.which("chromium")
-    assert program, "Chromium is missing: `make test-full` installs it"
     with sync_playwright() as playwright:
         # No name but localhost resolves, so the browser's own services reach nothing.
         offline = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost"

@@ -117,7 +117,7 @@ def test_holes_are_not_shown_as_chunks_without_replicas(read_only, fs, root):
     assert (chunk["index"], chunk["length"], len(chunk["replicas"])) == (1, MIB, 1)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to others")
+@pytest.mark.requires("users")
 def test_a_limited_access_reads_and_restores_only_its_own_files(make_cluster, tmp_path):
     cluster = make_cluster()
     cluster.call("access", "enable", cluster.directory, "--address", "127.0.0.1")

@@ -1,7 +1,6 @@
 """The chart, installed by helm in a real API server, with its containers run as processes."""
 
 import os
-import shutil
 
 import pytest
 from tidefs.tests.deploy.kubernetes import image
@@ -10,10 +9,7 @@ from tidefs.tests.deploy.kubernetes.control_plane import PROGRAMS, control_plane
 pytestmark = [
     pytest.mark.full,
     pytest.mark.mount,
-    pytest.mark.skipif(
-        not all(map(shutil.which, PROGRAMS)),
-        reason=f"needs {', '.join(PROGRAMS)} in PATH; Debian lacks them: see docs/contributing.md",
-    ),
+    pytest.mark.requires("root", "networks", programs=PROGRAMS),
 ]
 
 METASERVERS = ["meta-0", "meta-1", "meta-2"]

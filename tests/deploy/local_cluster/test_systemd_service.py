@@ -14,7 +14,7 @@ from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.deploy.local_cluster.systemd_service import unit_name
 
-with_systemd = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
+with_systemd = pytest.mark.requires(programs=["systemd-analyze"])
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def test_the_name_is_escaped_as_systemd_does():
     assert unit_name(Path(path)) == f"tidefs-{escaped}.service"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="changes an owner")
+@pytest.mark.requires("users")
 def test_the_service_runs_as_the_owner_of_the_directory(tmp_path, units):
     directory, nobody = created(tmp_path / "tide"), pwd.getpwnam("nobody")
     os.chown(directory, nobody.pw_uid, nobody.pw_gid)

@@ -1,7 +1,6 @@
 """Secured clusters of an ordinary user, 50 ms apart: the guide, a cut link, and bytes sent."""
 
 import json
-import os
 import re
 import shlex
 import sys
@@ -18,8 +17,7 @@ pytestmark = [
     pytest.mark.full,
     pytest.mark.mount,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(os.geteuid() != 0, reason="makes machines of its own, as root"),
-    pytest.mark.skipif(not os.path.exists("/dev/net/tun"), reason="needs TUN devices"),
+    pytest.mark.requires("root", "tun"),
 ]
 
 SMALL = " --metaservers 1 --chunkservers 1"

@@ -15,7 +15,7 @@ from tidefs.tests.mount.posix import a_list
 
 pytestmark = [
     pytest.mark.mount,
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to others"),
+    pytest.mark.requires("users"),
 ]
 
 NAMES = [*"abcde", os.fsdecode(b"\xff\n%41"), "-r *", "x" * 255, ".being-restored-1", "source"]

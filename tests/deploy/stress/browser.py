@@ -8,7 +8,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-import pytest
+from tidefs.tests.capabilities import require
 
 WIDTHS = (400, 1200)
 TIMEOUT_S = 120
@@ -58,7 +58,7 @@ def check_in_browser(report):
 def _measurements(report):
     chromium = shutil.which("chromium") or shutil.which("chromium-browser")
     if chromium is None:
-        pytest.skip("Chromium is not installed")
+        require(programs=["chromium"])
     frames = "".join(
         f'<iframe src="{report.absolute().as_uri()}" width="{width}" height="800"></iframe>'
         for width in WIDTHS

@@ -1,6 +1,5 @@
 """The sites of the workload ``reference`` on one real cluster, and programs for them."""
 
-import os
 import random
 import shutil
 import tempfile
@@ -12,6 +11,7 @@ from pathlib import Path, PurePath
 from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View
 from tidefs.deploy.fstest.stress.workloads.reference.generation import OTHER_USER, random_program
 from tidefs.deploy.fstest.stress.workloads.reference.traveller import Traveller
+from tidefs.tests.capabilities import has
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount.standing import link
 
@@ -58,7 +58,7 @@ class Sites:
         self.cluster = LiveCluster(top / "cluster").start()
         self._sites = {}
         (top / "local").mkdir()
-        user = OTHER_USER if os.geteuid() == 0 else None
+        user = OTHER_USER if has("users") else None
         self.comparer = stack.enter_context(closing(Comparer(top / "local", user)))
 
     def __getitem__(self, name):

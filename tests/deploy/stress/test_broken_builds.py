@@ -5,11 +5,10 @@ from typing import NamedTuple
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.fstest.testbed import disks
+from tidefs.tests.capabilities import require
 from tidefs.tests.deploy.builds import copy_product
 from tidefs.tests.deploy.stress.browser import check_in_browser
 from tidefs.tests.deploy.stress.runs import stress, violations
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.tidy.packages import ROOT
 
 
@@ -72,11 +71,10 @@ def test_the_text_to_break_exists_once(bug):
 
 @pytest.mark.full
 @pytest.mark.mount
-@needs_fuse
 @pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
 def test_the_bug_is_found(bug, tmp_path):
-    if bug.fault == "power-loss" and (reason := disks.obstacle()):
-        pytest.skip(reason)
+    if bug.fault == "power-loss":
+        require("loop")
     broken = copy_product(tmp_path / "build" / "tidefs") / bug.file
     broken.write_text(broken.read_text().replace(bug.right, bug.wrong))
     options = "--workload", bug.workload, "--fault", bug.fault, "--duration", "5m"

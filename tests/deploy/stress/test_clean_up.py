@@ -2,7 +2,6 @@
 where everything that remains is visible."""
 
 import json
-import os
 import signal
 import sys
 
@@ -14,7 +13,7 @@ from tidefs.tests.waiting import wait_until
 pytestmark = [
     pytest.mark.full,
     pytest.mark.mount,
-    pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root"),
+    pytest.mark.requires("root"),
 ]
 
 INTERRUPT = """if True:

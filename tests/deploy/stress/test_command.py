@@ -10,10 +10,10 @@ from click.testing import CliRunner
 from tidefs.client.modes import DEFAULT_MODE, MODES
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
+from tidefs.tests.capabilities import require
 from tidefs.tests.deploy.builds import build_wheel, copy_product
 from tidefs.tests.deploy.stress.browser import check_in_browser
 from tidefs.tests.deploy.stress.runs import TIDEFS, stress, violations
-from tidefs.tests.mount.drivers import needs_fuse
 
 
 @pytest.fixture(scope="module")
@@ -28,7 +28,6 @@ def installed(tmp_path_factory):
 
 @pytest.mark.full
 @pytest.mark.mount
-@needs_fuse
 @pytest.mark.parametrize(
     ("mode", "duration", "kinds_min"),
     [
@@ -52,7 +51,6 @@ def test_each_mode_passes_from_a_wheel(mode, duration, kinds_min, installed, tmp
 
 
 @pytest.mark.mount
-@needs_fuse
 def test_nfs_does_not_give_the_guarantees_of_strict(tmp_path):
     options = "--mode", "nfs", "--as-if", "strict", "--workload", "registers", "--fault", "none"
     code, result = stress(tmp_path, *options)
@@ -72,7 +70,6 @@ def test_a_local_directory_passes(tmp_path):
 
 
 @pytest.mark.mount
-@needs_fuse
 def test_an_existing_cluster_gets_no_faults_and_is_left_as_it_was(make_cluster, stage):
     cluster = make_cluster(chunkservers=3, replicas=3)
     pids = cluster.pids()
@@ -120,8 +117,7 @@ def test_a_mistake_is_refused_before_anything_is_created(
 @pytest.fixture
 def small_directory(tmp_path):
     """A file system of 200 KiB."""
-    if os.geteuid() != 0:
-        pytest.skip("mounts a tmpfs, as root")
+    require("mounts")
     (point := tmp_path / "small").mkdir()
     subprocess.run(["mount", "-ttmpfs", "-osize=200k", "tmpfs", point], check=True)
     yield point
@@ -136,7 +132,6 @@ def test_a_full_file_system_is_no_violation(small_directory, tmp_path):
 
 
 @pytest.mark.mount
-@needs_fuse
 def test_a_small_temporary_directory_is_refused(small_directory):
     environment = {**os.environ, "TMPDIR": str(small_directory)}
     done = subprocess.run([*TIDEFS, "stress"], env=environment, capture_output=True, check=False)

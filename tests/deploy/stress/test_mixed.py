@@ -6,8 +6,8 @@ import signal
 import subprocess
 
 import pytest
-from tidefs.deploy.fstest.stress.workloads.mixed.users import MADE_UP, acting_as
 from tidefs.deploy.local_cluster.processes import command_line
+from tidefs.deploy.user_ids import MADE_UP, acting_as
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount
@@ -25,6 +25,7 @@ def assert_untouched(cluster, point):
     assert "snapshot-" not in cluster.call("snapshot", "list", cluster.directory).stdout
 
 
+@pytest.mark.requires("users")
 def test_a_thread_loses_the_rights_of_root_only_within_the_block(tmp_path):
     (tmp_path / "secret").touch(0o600)
     with acting_as(MADE_UP[0]), pytest.raises(PermissionError):

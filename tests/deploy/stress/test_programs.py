@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 from contextlib import suppress
@@ -219,7 +218,7 @@ def test_programs_end_when_the_workload_is_killed(tmp_path):
 
 
 @pytest.mark.full
-@pytest.mark.skipif(shutil.which("fio") is None, reason="fio is not installed")
+@pytest.mark.requires(programs=["fio"])
 def test_no_fault_excuses_a_verification_failure_of_fio(tmp_path, monkeypatch):
     job = Fio.job
 
@@ -241,7 +240,7 @@ def test_no_fault_excuses_a_verification_failure_of_fio(tmp_path, monkeypatch):
 
 
 @pytest.mark.full
-@pytest.mark.skipif(shutil.which("stress-ng") is None, reason="stress-ng is not installed")
+@pytest.mark.requires(programs=["stress-ng"])
 def test_stress_ng_accepts_the_options_of_every_stressor(tmp_path):
     with local_round("stress-ng", tmp_path, mounts=1) as round_:
         round_.run(len(StressNg.STRESSORS))

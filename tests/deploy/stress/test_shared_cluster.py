@@ -14,11 +14,11 @@ from tidefs.deploy.fstest.stress.model import Verdict
 from tidefs.deploy.fstest.stress.testbed import RECOVERS, STAYS_UP
 from tidefs.deploy.fstest.testbed.health import Health
 from tidefs.fs.limits import MIB
+from tidefs.tests.capabilities import require
 from tidefs.tests.deploy.stress.runs import TIDEFS, stress
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 
-pytestmark = [pytest.mark.full, pytest.mark.mount, needs_fuse]
+pytestmark = [pytest.mark.full, pytest.mark.mount]
 
 SHORT = "--duration", "1s"
 BENCH = "--quick", "--only", "stream"
@@ -55,8 +55,7 @@ def assert_refused(cluster, words, *arguments):
 @pytest.fixture
 def enrol(stage, monkeypatch):
     """Return the mount point and the SOURCE of a new machine. Commands then run as that machine."""
-    if os.geteuid() != 0:
-        pytest.skip("makes a machine of its own, as root")
+    require("root")
 
     def enrol(cluster, *limits):
         laptop = Laptop(stage, "laptop")

@@ -19,7 +19,7 @@ from tidefs.client.mount.status_file import began, runtime_directory
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.stress.model import Plan, Verdict
 from tidefs.deploy.fstest.stress.testbed import open_testbed
-from tidefs.deploy.fstest.testbed import bitflips, disks, effects
+from tidefs.deploy.fstest.testbed import bitflips, effects
 from tidefs.deploy.fstest.testbed.janitor import employed
 from tidefs.deploy.fstest.testbed.network import CUT
 from tidefs.deploy.local_cluster.cluster import open_cluster
@@ -29,7 +29,7 @@ from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.tests.waiting import wait_until
 
 PLAN = Plan("", [], "uncached", "uncached", 1, [], [], [], 1, 1)
-needs_disks = pytest.mark.skipif(bool(disks.obstacle()), reason="needs root and loop devices")
+needs_disks = pytest.mark.requires("loop")
 
 
 @pytest.fixture

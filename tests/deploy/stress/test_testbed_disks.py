@@ -11,9 +11,8 @@ from ...metaserver.live import until
 
 
 @pytest.mark.full
+@pytest.mark.requires("loop")
 async def test_a_disk_reboots_once_a_reader_has_closed_its_file(tmp_path):
-    if reason := disks.obstacle():
-        pytest.skip(reason)
     point, data = tmp_path / "disk", tmp_path / "data"
     disk = disks.Disk(point, data)
     await disk.create()

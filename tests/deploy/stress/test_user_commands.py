@@ -13,7 +13,6 @@ from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.testbed import user_command
 from tidefs.tests.deploy.stress.runs import TIDEFS, stress, violations
 from tidefs.tests.deploy.stress.test_programs import is_alive
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.full
@@ -39,7 +38,6 @@ def crash_test_of_the_guide(directory, method, *options):
 
 
 @pytest.mark.mount
-@needs_fuse
 def test_the_check_catches_a_rewrite_in_place(tmp_path):
     """Most crashes show the bug, and the test ends at the first that does."""
     code, result = crash_test_of_the_guide(tmp_path, "in-place", "--duration=5m")
@@ -49,7 +47,6 @@ def test_the_check_catches_a_rewrite_in_place(tmp_path):
 
 
 @pytest.mark.mount
-@needs_fuse
 def test_the_check_passes_fsync_and_rename(tmp_path):
     code, result = crash_test_of_the_guide(tmp_path, "rename", "--duration=40s")
     assert [check for check in result["checks"] if check["verdict"] != "passed"] == []

@@ -332,6 +332,7 @@ CUT = """if True:
 """
 
 
+@pytest.mark.requires("networks", programs=["ip"])
 def test_a_connection_with_data_in_flight_fails_soon_after_the_network():
     """Runs in a separate network namespace, whose loopback interface goes down."""
     done = subprocess.run(

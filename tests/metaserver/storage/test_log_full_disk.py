@@ -10,6 +10,7 @@ from tidefs.fs.limits import MIB
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.metaserver.raft.contract import Record
 from tidefs.metaserver.storage.log import Log
+from tidefs.tests.capabilities import require
 
 from ..fake_disk import SMALL_SEGMENT_BYTES, FakeDisk
 
@@ -82,12 +83,9 @@ async def fill(log: Log) -> int:
 @contextmanager
 def small_disk(directory, size: str):
     """Mount a small tmpfs for the duration of the block."""
+    require("mounts")
     directory.mkdir()
-    found = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)], check=False
-    )
-    if found.returncode:
-        pytest.skip("mounting a tmpfs needs root")
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", directory], check=True)
     try:
         yield directory
     finally:

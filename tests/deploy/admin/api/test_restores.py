@@ -30,7 +30,7 @@ SHARED = acl.encode(
     ]
 )
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to others")
+pytestmark = pytest.mark.requires("users", "devices")
 
 
 @pytest.fixture(scope="module")
