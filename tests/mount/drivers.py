@@ -19,6 +19,13 @@ from tidefs.tests.capabilities import has
 from tidefs.tests.mount.memory_file_system import Late, MemoryFileSystem
 
 T = TypeVar("T")
+
+
+def privileged_options() -> str:
+    """The mount options that only root may use, with a comma; empty for other users."""
+    return "suid,dev," if has("root") else ""
+
+
 NEEDS_PYFUSE3 = pytest.mark.requires(modules=["pyfuse3"])
 both_drivers = pytest.mark.parametrize(
     "driver", ["kernel", pytest.param("pyfuse3", marks=NEEDS_PYFUSE3)]

@@ -9,6 +9,7 @@ import pytest
 from tidefs.client.options import DriverName
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount import test_posix
+from tidefs.tests.mount.drivers import privileged_options
 
 pytestmark = test_posix.pytestmark
 here, pair = test_posix.here, test_posix.pair
@@ -28,7 +29,9 @@ def mounts(tmp_path_factory, _clean_machine):
     directory.chmod(0o755)
     stage = Stage(directory)
     cluster = LiveCluster(directory / "cluster").start()
-    point = cluster.mount("mnt", "-o", f"mode=coda,suid,dev,cache_dir={directory / 'cache'}")
+    point = cluster.mount(
+        "mnt", "-o", f"mode=coda,{privileged_options()}cache_dir={directory / 'cache'}"
+    )
     os.listdir(point)
     cluster.call("disconnect", point)
     with contextlib.chdir(directory):

@@ -399,6 +399,7 @@ def access_list(*entries: tuple[int, int, int]) -> bytes:
 
 
 @needs("access lists")
+@pytest.mark.requires("users")
 async def test_acls_are_enforced_by_the_kernel(mount: Mount) -> None:
     nobody = 0xFFFFFFFF
     user_obj, user, group_obj, mask, other = 1, 2, 4, 0x10, 0x20
@@ -485,6 +486,7 @@ async def test_ioctl_is_unsupported_and_poll_reports_ready(mount: Mount) -> None
     await mount.run(work)
 
 
+@pytest.mark.requires("root")
 async def test_files_are_opened_by_handle(tmp_path: Path, driver_name: DriverName) -> None:
     """As an NFS server does: "." and ".." are looked up by inode number."""
     async with mounted(tmp_path / "mnt", MemoryFileSystem(), driver_name) as mount:
@@ -618,6 +620,7 @@ async def test_unmount_completes_while_a_notification_waits_for_a_request(tmp_pa
 
 
 @needs("cut off")
+@pytest.mark.requires("root")
 async def test_an_aborted_connection_ends_the_mount(tmp_path: Path) -> None:
     async with mounted(tmp_path / "mnt", MemoryFileSystem(), DriverName.KERNEL) as mount:
         file = await mount.run(lambda path: (path / "file").open("wb", buffering=0))

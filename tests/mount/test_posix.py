@@ -16,7 +16,7 @@ from tidefs.client.options import DriverName
 from tidefs.fs import linux
 from tidefs.tests import tiers
 from tidefs.tests.conftest import LiveCluster, Stage
-from tidefs.tests.mount.drivers import needs
+from tidefs.tests.mount.drivers import needs, privileged_options
 from tidefs.tests.mount.posix import (
     ACCESS,
     DEFAULT,
@@ -51,7 +51,7 @@ def mounts(request, tmp_path_factory, _clean_machine):
     def get(driver):
         if driver not in made:
             for name, mode in modes.items():
-                options = f"driver={driver},suid,dev,mode={mode}"
+                options = f"driver={driver},{privileged_options()}mode={mode}"
                 cluster.mount(f"{driver}-{name}", "-o", options)
             made[driver] = Path(f"{driver}-here"), Path(f"{driver}-there")
         return made[driver]

@@ -21,7 +21,7 @@ from tidefs.deploy.cli import tidefs
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.released.source import AS_DATA, LAST_RELEASE, RELEASES
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]  # the stored files are root's
 
 ARCHIVES = Path(__file__).parents[1] / "released"
 WITH_BACKUP = [one for one in RELEASES if one not in ("0.1", "0.2")]
