@@ -7,22 +7,19 @@ import shutil
 import subprocess
 
 import pytest
+import yaml
 from tidefs import __version__
-from tidefs.tests.capabilities import required_module
 from tidefs.tests.deploy.kubernetes import image
 from tidefs.tests.deploy.kubernetes.control_plane import CHART, IMAGE
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.tidy.test_source import product
 
 needs_helm = pytest.mark.requires(programs=["helm"])
-
-
-def read_yaml(name):
-    return required_module("yaml").safe_load((CHART / name).read_text())
+VALUES = yaml.safe_load((CHART / "values.yaml").read_text())
 
 
 def test_the_chart_has_the_version_of_the_product():
-    chart = read_yaml("Chart.yaml")
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == __version__
 
 
@@ -33,7 +30,7 @@ def test_the_schema_has_exactly_the_keys_of_the_values():
             if value and "properties" in schema["properties"][key]:
                 compare(value, schema["properties"][key])
 
-    compare(read_yaml("values.yaml"), json.loads((CHART / "values.schema.json").read_text()))
+    compare(VALUES, json.loads((CHART / "values.schema.json").read_text()))
 
 
 def test_the_dockerfile_copies_the_product_and_installs_extras_that_exist():
@@ -45,7 +42,7 @@ def test_the_dockerfile_copies_the_product_and_installs_extras_that_exist():
     setup.read(ROOT / "setup.cfg")
     (extras,) = re.findall(r"'\.\[(.+)\]'", steps[-1][1])
     assert set(extras.split(",")) <= set(setup["options.extras_require"])
-    assert read_yaml("values.yaml")["podSecurityContext"]["runAsUser"] == image.UID
+    assert VALUES["podSecurityContext"]["runAsUser"] == image.UID
 
 
 def helm(*words, values=(), chart=CHART):
@@ -57,7 +54,7 @@ def helm(*words, values=(), chart=CHART):
 def render(*values):
     done = helm("template", "tidefs", values=values)
     assert done.returncode == 0, done.stderr
-    return [one for one in required_module("yaml").safe_load_all(done.stdout) if one]
+    return [one for one in yaml.safe_load_all(done.stdout) if one]
 
 
 @needs_helm
