@@ -162,6 +162,7 @@ class LiveCluster:
 
     def mount(self, name="mnt", *options):
         """``tidefs mount`` on a sibling of the cluster directory, which is created if missing."""
+        capabilities.require("fuse")
         point = self.directory.parent / name
         with contextlib.suppress(FileExistsError):
             point.mkdir()

@@ -78,6 +78,7 @@ def test_a_sparse_file_is_compressed(url, fs, tmp_path):
     assert gzip.decompress(fs.read_bytes("file")) == bytes(200_000)
 
 
+@pytest.mark.full  # only that tier has numpy
 def test_an_array_of_dates_is_written_as_its_bytes(url, fs):
     np = required_module("numpy")
     dates = np.arange(6).astype("datetime64[s]").reshape(2, 3)

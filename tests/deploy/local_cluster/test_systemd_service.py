@@ -59,6 +59,7 @@ def test_systemd_accepts_the_unit_and_reads_the_path(tmp_path, units, name, dump
 
 
 @with_systemd
+@pytest.mark.full  # only that tier installs systemd
 def test_the_name_is_escaped_as_systemd_does():
     path = "/.srv/a-b c/é.d"
     escaped = subprocess.check_output(["systemd-escape", "--path", path], text=True).strip()
