@@ -10,7 +10,7 @@ from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.mount.test_limited_access import LARGE, USER, WORK, as_user
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]
 
 VOLUME = ("--volume", "projects")
 BOTH_SIDES = """

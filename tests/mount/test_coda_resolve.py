@@ -449,6 +449,7 @@ def check_new_inodes(directory):
 
 
 @pytest.mark.parametrize("way", ["paused", "denied", "resolved offline"])
+@pytest.mark.requires("users")
 def test_refused_creations_get_their_owner_or_change_nothing(desk, standing, way):
     cluster, name = standing.cluster, f"v{next(NAMES)}"
     cluster.call("volume", "create", cluster.directory, name)
@@ -473,6 +474,7 @@ def test_refused_creations_get_their_owner_or_change_nothing(desk, standing, way
     check_new_inodes(desk.there)
 
 
+@pytest.mark.requires("root")
 def test_root_resolves_for_a_machine_that_is_limited_to_a_user(embedded):
     office, laptop, _ = offline_laptop(embedded, "--volume", "projects", "--user", USER.pw_name)
     desk = Desk(laptop.point, laptop.point, office)

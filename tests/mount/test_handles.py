@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from tidefs.tests.mount.standing import Standing
 
-pytestmark = pytest.mark.mount
+pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]
 
 AT_FDCWD = -100
 HANDLE_BYTES = 128
