@@ -161,7 +161,7 @@ def test_read_only_opens_cause_no_read_requests(mount):
     assert requests(point)["read"] > before
 
 
-@pytest.mark.parametrize("access", ["ro", "rw"])
+@pytest.mark.parametrize("access", [pytest.param("ro", marks=pytest.mark.requires("root")), "rw"])
 def test_each_version_keeps_its_data_and_its_passthrough(mount, access):
     one, two = mount("one", f"-o{access}"), mount("two")
     path, contents = one / "file", [b"%d" % n * (n + 1) * 1_000 for n in range(5)]
