@@ -74,12 +74,9 @@ def check_rights(options: MountOptions) -> None:
 
 def may_call_mount() -> bool:
     """Whether the kernel lets this process call mount(2). It checks the privilege before it rejects
-    the empty type of this call (path_mount in fs/namespace.c)."""
-    try:
-        _mount("", "/", "", 0, "")
-    except OSError as error:
-        return error.errno != errno.EPERM
-    return True
+    this call for its lack of a type (path_mount and do_new_mount in fs/namespace.c)."""
+    ctypes.CDLL(None, use_errno=True).mount(None, b"/", None, ctypes.c_ulong(0), None)
+    return ctypes.get_errno() != errno.EPERM
 
 
 def has_fusermount() -> bool:
