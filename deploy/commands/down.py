@@ -13,7 +13,7 @@ from ..local_cluster.supervisor import supervisor_of
 
 
 @click.command()
-@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path, readable=False))
 @click.option(
     "--force",
     is_flag=True,
