@@ -39,6 +39,7 @@ def compare(fs, directory, calls):
 
 
 @pytest.mark.parametrize("seed", seeds(5, quick=1))
+@pytest.mark.requires("root")  # for trusted attributes
 def test_random_calls(fs, tmp_path, seed):
     outcomes = compare(fs, tmp_path, (seed, CALLS))
     assert {"EACCES", "EPERM", "ENOTDIR"} <= {one[0] for one in outcomes if type(one) is tuple}
