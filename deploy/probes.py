@@ -71,10 +71,7 @@ def _mount_fuse(point: Path) -> Obstacle | None:
         os.close(attach.attach(str(point), "probe", MountOptions()))
         attach.detach(str(point), lazy=True)
     except TideError as error:
-        return Obstacle(
-            error.detail.replace(str(point), "a temporary directory"),
-            f"if this is a container, start it with {FUSE_IN_DOCKER}",
-        )
+        return Obstacle(error.detail, f"if this is a container, start it with {FUSE_IN_DOCKER}")
     return None
 
 
