@@ -13,11 +13,10 @@ import tidefs
 from tidefs.client.wholefile.cache_dir import default_directory
 from tidefs.tests.conftest import LiveCluster, Stage, call
 from tidefs.tests.deploy.several_clusters import states
-from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.released.source import AS_DATA
 from tidefs.tests.released.write_sites import CLUSTERS, archive_of, content
 
-pytestmark = [pytest.mark.mount, needs_fuse]
+pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]  # the stored files are root's
 
 
 @pytest.fixture(scope="module")
