@@ -60,7 +60,8 @@ def _print(context: click.Context, option: click.Parameter, name: str | None) ->
     help="Compare sequential, close-to-open and session semantics with litmus tests: small"
     " experiments that show when one mount sees the changes of another.\n\nWithout arguments, the"
     " command starts a temporary cluster, and shows the three semantics side by side. --file runs"
-    " your own experiment, and --path examines any other file system.\n\nWith SOURCE, it tests the"
+    " your own experiment, and --path examines any other file system. Where FUSE is not available,"
+    " the same clients and servers run without the kernel.\n\nWith SOURCE, it tests the"
     " guarantees of each consistency mode on that cluster. The output begins with a"
     " table of tests by modes. For each test it then lists the outcomes and their frequencies, how"
     " long stale data was visible, and how many requests to the servers the steps needed. Tests"
@@ -170,6 +171,7 @@ def semantics(
         )
     is_temporary = source is None and not paths
     named = _named_tests(only, files, permute)
+    no_fuse = None if paths else probes.fuse()
     tests = named or _default_tests(source, paths)
     wanted = _checked(
         Selection(
@@ -180,17 +182,19 @@ def semantics(
             may_kill=kill_leader or is_temporary,
             paths=paths,
             disk_cache=disk_cache,
+            without_fuse=no_fuse.cause if no_fuse else "",
         )
     )
     is_futile = bool(paths) and all(map(wanted.obstacle, named))
     for test in named:
         if (reason := wanted.obstacle(test)) and (test.is_own or is_futile):
-            raise Failure(Exit.USAGE, f"{test.permutes or test.name} is {reason}")
+            problem = f"{test.permutes or test.name} is {reason}"
+            if no_fuse and test.uses("map"):
+                raise Failure(Exit.MISSING_PREREQUISITE, f"{problem}, but {no_fuse}")
+            raise Failure(Exit.USAGE, problem)
         if not any(test in wanted.tests_in(mode) for mode in wanted.modes):
             echo(f"{test.name} is left out: it needs mode {' or '.join(test.guarantees)}")
     target = None if source is None else _target(source, kill_leader)
-    if not paths:
-        probes.refuse_mounts(probes.fuse())
     if report is not None:
         check_writable(report)
     directory = target.cluster.directory if target and target.cluster else None
@@ -208,11 +212,13 @@ def semantics(
         elif report is not None:
             now = datetime.fromtimestamp(_clock.wall_ns() // 10**9, UTC)
             fit = [*screens.conclusion(results)] if wanted.paths else []
-            heading = Heading(subject, now.strftime("%Y-%m-%d %H:%M UTC"), wanted.rounds, fit)
+            when = now.strftime("%Y-%m-%d %H:%M UTC")
+            heading = Heading(subject, when, wanted.rounds, fit, wanted.notes)
             write_safely(report.absolute(), page(heading, results))
             show(f"the report is in {report}", err=True)
         if target:
-            show("unmounting, and removing the test files ...", err=True)
+            ending = "ending the clients" if no_fuse else "unmounting"
+            show(f"{ending}, and removing the test files ...", err=True)
 
     is_quiet = is_lesson and not in_json
     execution = Execution(wanted, target, kills_often=kill_leader, is_quiet=is_quiet)
@@ -340,10 +346,11 @@ def _text(
     yield from screen(results)
     if wanted.paths:
         yield from screens.conclusion(results)
+    yield from screens.notes(wanted.notes)
 
 
 def _json(results: Sequence[Result], wanted: Selection) -> str:
-    document: dict[str, object] = {"results": as_json(results)}
+    document: dict[str, object] = {"results": as_json(results), "notes": wanted.notes}
     if wanted.paths:
         fit = fit_of(results)
         ruled_out = {name: one._asdict() for name, one in fit.ruled_out.items()}

@@ -1,5 +1,4 @@
-"""Executes the steps of one mount in a litmus test: real system calls, and the requests of
-``tidefs disconnect`` and ``tidefs reconnect``."""
+"""Executes the steps of one machine in a litmus test, as system calls and faults."""
 
 import errno
 import fcntl
@@ -8,64 +7,15 @@ import mmap
 import os
 import tempfile
 from collections import defaultdict
-from contextlib import suppress
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
-import trio
-
-from ....client.coda.disconnected.connectivity import Order
-from ....fs.flight_recorder import DIRECTORY_VARIABLE
 from ....fs.limits import KIB
-from ....fs.messages.mount import OrderConnection
-from ...admin.mounts.client import MountClient, with_mount
-from ...admin.offline.reintegration import send_all
-from ...console import count
-from ...exits import Exit, Failure
-from ..testbed.clients import Client
-from ..testbed.janitor import environment
-from ..testbed.recordings import RINGS
 from . import contents
+from .calls import Calls
+from .machines import Machine
 from .model import ERROR_PREFIX, UNSUPPORTED
 from .steps import BLOCK_BYTES, NAMES, Action, File
-
-
-class Link:
-    """Injects the faults of one mount, for the thread of a test. Failure if a request fails."""
-
-    def __init__(self, client: Client) -> None:
-        self.recorder = str(client.directory)
-        self._client = client
-        self._point = client.point
-        self._token = trio.lowlevel.current_trio_token()
-
-    def kill(self) -> None:
-        """Kill the client."""
-        trio.from_thread.run(self._client.kill, trio_token=self._token)
-
-    def restart(self) -> None:
-        """Mount in place of the killed client."""
-        with environment({DIRECTORY_VARIABLE: RINGS}):
-            trio.from_thread.run(self._client.start, trio_token=self._token)
-
-    def cut(self, *, weak: bool) -> None:
-        """Take the mount offline, or make it weakly connected."""
-        order = Order.WEAK if weak else Order.DISCONNECT
-        with_mount(self._point, lambda mount: mount.call(OrderConnection(order.value)))
-
-    def join(self) -> None:
-        """Reconnect the mount, and wait until its offline log is empty."""
-
-        async def reconnect(mount: MountClient) -> int:
-            await mount.call(OrderConnection(Order.NONE.value))
-            return (await send_all(mount, lambda text: None)).refused
-
-        if refused := with_mount(self._point, reconnect):
-            raise Failure(
-                Exit.PARTIAL,
-                f"the servers refused {count(refused, 'offline change')} of a test: check the free"
-                " space with `tidefs status`, and the quotas",
-            )
-
 
 NUMBER_BYTES = 8
 READ_BYTES = 1_020 * KIB
@@ -80,16 +30,13 @@ lseek(2) for ESPIPE."""
 
 
 class Actor:
-    """Executes actions in ``directory``, the test directory as seen through one mount. Only
-    faults need a ``link``."""
+    """Executes actions in ``directory``, the path of the test directory from the root."""
 
-    def __init__(
-        self, who: int, directory: Path, files: tuple[File, ...], link: Link | None
-    ) -> None:
+    def __init__(self, who: int, machine: Machine, directory: str, files: tuple[File, ...]) -> None:
         self._who = who
-        self._path = directory
-        self._link = link
-        self._directory = -1
+        self._root, self._link = machine
+        self._directory = directory
+        self._entered: Calls | None = None
         self._block_bytes = defaultdict(
             lambda: BLOCK_BYTES, {file.name: file.block_bytes for file in files}
         )
@@ -100,14 +47,20 @@ class Actor:
 
     def prepare(self, files: tuple[File, ...]) -> None:
         """Create the directory and the files that exist before the first step."""
-        self._path.mkdir()
+        self._root.mkdir(self._directory)
         for file in files:
-            block = contents.block(file.word, file.block_bytes)
-            (self._path / file.name).write_bytes(block * file.blocks)
+            data = contents.block(file.word, file.block_bytes) * file.blocks
+            write_file(self._root, f"{self._directory}/{file.name}", data, os.O_EXCL)
 
     def enter(self) -> None:
         """Open the directory, so that a step looks up only its own name and not a whole path."""
-        self._directory = os.open(self._path, os.O_PATH | os.O_DIRECTORY)
+        self._entered = self._root.enter(self._directory)
+
+    @property
+    def _calls(self) -> Calls:
+        if self._entered is None:  # a blocked step has resumed after the end of its run
+            raise OSError(errno.EBADF, "the run has ended")
+        return self._entered
 
     def do(self, action: Action) -> str:
         """Execute an action. Returns its observation, or the error of a failed call."""
@@ -119,7 +72,7 @@ class Actor:
             return f"{ERROR_PREFIX}an earlier step has failed to open or map the file"
 
     def leave(self) -> None:
-        """Close everything, and reconnect: the next test needs a connected mount."""
+        """Close everything, and reconnect: the next test needs a connected client."""
         self.close()
         if self._is_cut:
             self._reconnect()
@@ -130,100 +83,96 @@ class Actor:
             with suppress(BufferError):  # a blocked store still uses it
                 mapping.close()
         self._maps.clear()
-        for descriptor in (*self._files.values(), self._directory):
+        for descriptor in self._files.values():
             with suppress(OSError):
-                os.close(descriptor)
+                self._root.close(descriptor)
         self._files.clear()
-        self._directory = -1
-
-    def _opened(self, name: str, flags: int) -> int:
-        try:
-            return os.open(name, flags | os.O_NOFOLLOW, 0o644, dir_fd=self._directory)
-        except OSError as error:
-            if error.errno == errno.EINVAL and flags & os.O_DIRECT:  # open(2)
-                raise OSError(errno.EOPNOTSUPP, "O_DIRECT") from None
-            raise
+        with suppress(OSError):
+            self._calls.leave()
+        self._entered = None
 
     # --- names
 
     def _look_up(self, name: str) -> str:
         try:
-            os.stat(name, dir_fd=self._directory)
+            self._calls.stat(name)
         except FileNotFoundError:
             return "absent"
         return "there"
 
     def _size(self, name: str) -> str:
-        size = os.stat(name, dir_fd=self._directory).st_size / self._block_bytes[name]
+        size = self._calls.stat(name).size_bytes / self._block_bytes[name]
         return f"{size:g} block{'' if size == 1 else 's'}"
 
     def _create(self, name: str) -> None:
-        os.close(self._opened(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL))
+        write_file(self._calls, name, b"", os.O_EXCL)
 
     def _make(self, name: str, word: str) -> None:
-        with open(self._opened(name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC), "wb") as file:
-            file.write(contents.block(word, self._block_bytes[name]))
+        write_file(self._calls, name, self._block(name, word), os.O_TRUNC)
 
     def _publish(self, name: str, word: str, blocks: int) -> None:
         temporary = f".{name}.{NAMES[self._who]}"
-        with open(self._opened(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL), "wb") as file:
-            file.write(contents.block(word, self._block_bytes[name]) * blocks)
+        write_file(self._calls, temporary, self._block(name, word) * blocks, os.O_EXCL)
         self._rename(temporary, name)
 
     def _rename(self, old: str, new: str) -> None:
-        os.rename(old, new, src_dir_fd=self._directory, dst_dir_fd=self._directory)
+        self._calls.rename(old, new)
 
     def _delete(self, name: str) -> None:
-        os.unlink(name, dir_fd=self._directory)
+        self._calls.unlink(name)
 
     # --- open files
 
+    def _block(self, name: str, word: str) -> bytes:
+        return contents.block(word, self._block_bytes[name])
+
     def _open(self, name: str, to_write: bool, to_append: bool) -> None:
         append = os.O_APPEND | os.O_WRONLY if to_append else 0
-        self._files[name] = self._opened(name, append or (os.O_RDWR if to_write else os.O_RDONLY))
+        flags = append or (os.O_RDWR if to_write else os.O_RDONLY)
+        self._files[name] = self._calls.open(name, flags)
 
     def _close_file(self, name: str) -> None:
-        os.close(self._files.pop(name))
+        self._calls.close(self._files.pop(name))
 
     def _write(self, name: str, word: str, first: int, blocks: int) -> None:
-        block = contents.block(word, self._block_bytes[name])
+        block = self._block(name, word)
         for number in range(first, first + blocks):
-            os.pwrite(self._files[name], block, number * len(block))
+            self._calls.pwrite(self._files[name], block, number * len(block))
 
     def _read(self, name: str) -> str:
-        return contents.described(_all(self._files[name]), self._block_bytes[name])
+        return contents.described(_all(self._calls, self._files[name]), self._block_bytes[name])
 
     def _sync(self, name: str) -> None:
-        os.fsync(self._files[name])
+        self._calls.fsync(self._files[name])
 
     def _append(self, name: str, records: int) -> None:
         for number in itertools.islice(self._record_numbers, records):
-            os.write(self._files[name], contents.record(NAMES[self._who], number))
+            self._calls.append(self._files[name], contents.record(NAMES[self._who], number))
 
     def _add_one(self, name: str) -> str:
-        number = _number(os.pread(self._files[name], NUMBER_BYTES, 0))
-        os.pwrite(self._files[name], b"%0*d" % (NUMBER_BYTES, number + 1), 0)
+        number = _number(self._calls.pread(self._files[name], NUMBER_BYTES, 0))
+        self._calls.pwrite(self._files[name], b"%0*d" % (NUMBER_BYTES, number + 1), 0)
         return f"{number} to {number + 1}"
 
     def _lock(self, name: str) -> None:
-        fcntl.flock(self._files[name], fcntl.LOCK_EX)
+        self._calls.flock(self._files[name], fcntl.LOCK_EX)
 
     def _try_lock(self, name: str) -> str:
         try:
-            fcntl.flock(self._files[name], fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self._calls.flock(self._files[name], fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return "refused"
         return "got it"
 
     def _unlock(self, name: str) -> None:
-        fcntl.flock(self._files[name], fcntl.LOCK_UN)
+        self._calls.flock(self._files[name], fcntl.LOCK_UN)
 
     # --- whole files
 
     def _peek(self, name: str, direct: bool = False, beside: bool = False) -> str:
         if not (found := self._beside(name) if beside else name):
             return NONE
-        data = self._content(found, os.O_DIRECT if direct else 0)
+        data = read_file(self._calls, found, os.O_DIRECT if direct else 0)
         return contents.described(data, self._block_bytes[name])
 
     def _try_peek(self, name: str) -> str:
@@ -235,38 +184,28 @@ class Actor:
             raise
 
     def _read_number(self, name: str) -> str:
-        return str(_number(self._content(name)))
+        return str(_number(read_file(self._calls, name)))
 
     def _count_records(self, name: str, beside: bool) -> str:
         found = self._beside(name) if beside else name
-        return contents.counted(self._content(found)) if found else NONE
-
-    def _content(self, name: str, flags: int = 0) -> bytes:
-        descriptor = self._opened(name, os.O_RDONLY | flags)
-        try:
-            return _all(descriptor)
-        finally:
-            os.close(descriptor)
+        return contents.counted(read_file(self._calls, found)) if found else NONE
 
     def _beside(self, name: str) -> str:
         """Return the name of the conflict copy of a file (`client/coda/disconnected/conflicts.py`);
         empty if there is none."""
-        names = (other for other in os.listdir(self._path) if other.startswith(f"{name} (conflict"))
-        return next(names, "")
+        names = self._calls.listdir(".")
+        return next((other for other in names if other.startswith(f"{name} (conflict")), "")
 
     # --- mappings, and the link
 
     def _map(self, name: str) -> None:
-        try:
-            self._maps[name] = mmap.mmap(self._files[name], self._block_bytes[name])
-        except ValueError:
-            raise OSError("the file is shorter than one block") from None
+        self._maps[name] = self._calls.mmap(self._files[name], self._block_bytes[name])
 
     def _store(self, name: str, word: str) -> None:
         """A read(2) into the mapping fails with EFAULT where an assignment would raise SIGBUS, as
         after another mount's truncation (mmap(2))."""
         with tempfile.TemporaryFile(buffering=0) as source:
-            source.write(contents.block(word, self._block_bytes[name]))
+            source.write(self._block(name, word))
             os.preadv(source.fileno(), [self._maps[name]], 0)
 
     def _sync_mapping(self, name: str) -> None:
@@ -298,18 +237,37 @@ def seen_of(error: OSError) -> str:
     return UNSUPPORTED if error.errno in _LACKING else f"{ERROR_PREFIX}{error.strerror or error}"
 
 
+@contextmanager
+def _opened(calls: Calls, path: str, flags: int) -> Iterator[int]:
+    descriptor = calls.open(path, flags)
+    try:
+        yield descriptor
+    finally:
+        calls.close(descriptor)
+
+
+def write_file(calls: Calls, path: str, data: bytes, flags: int) -> None:
+    """Open a file with O_CREAT and ``flags``, write the data, and close the file."""
+    with _opened(calls, path, os.O_WRONLY | os.O_CREAT | flags) as descriptor:
+        if data:
+            calls.pwrite(descriptor, data, 0)
+
+
+def read_file(calls: Calls, path: str, flags: int = 0) -> bytes:
+    """Open, read and close a file."""
+    with _opened(calls, path, os.O_RDONLY | flags) as descriptor:
+        return _all(calls, descriptor)
+
+
 def _number(data: bytes) -> int:
     if data and not data.isdigit():
-        raise OSError("the file is neither empty nor a number")
+        raise OSError(errno.EINVAL, "the file is neither empty nor a number")
     return int(data or b"0")
 
 
-def _all(descriptor: int) -> bytes:
+def _all(calls: Calls, descriptor: int) -> bytes:
     """The whole content of an open file."""
-    pieces: list[bytes] = []
-    with mmap.mmap(-1, READ_BYTES) as memory:  # page-aligned, as O_DIRECT requires
-        while length := os.preadv(descriptor, [memory], len(pieces) * READ_BYTES):
-            pieces.append(memory[:length])
-            if length < READ_BYTES:
-                break
+    pieces = [calls.pread(descriptor, READ_BYTES, 0)]
+    while len(pieces[-1]) == READ_BYTES:
+        pieces.append(calls.pread(descriptor, READ_BYTES, len(pieces) * READ_BYTES))
     return b"".join(pieces)

@@ -17,7 +17,7 @@ from ..testbed.servers import TEMPORARY, Servers
 from .formatting import observed
 from .leader_kills import LeaderKills
 from .model import NOT_EXERCISED, Result
-from .mounts import Site, mounted
+from .mounts import Equipment, Site, running
 from .paths import entered
 from .plan import Plan, plan_of
 from .schedule import Schedule
@@ -87,24 +87,16 @@ class Execution:
             async with entered(self._wanted.paths, plans[0], echo) as site:
                 yield site, None
             return
-        given, times = self._target, count(sum(plan.mounts for plan in plans), "time")
-        if given is None:
-            echo(f"starting a temporary cluster, and mounting it {times} ...")
-        else:  # without a leader, a mount would block
+        given, wanted = self._target, self._wanted
+        equipment = Equipment(given is None, not wanted.without_fuse, wanted.disk_cache)
+        if given is not None:  # without a leader, a client would block
             await Health(given).ask(lambda observer: observer.wait_leader(STATUS_TIMEOUT_MS))
-            echo(f"mounting {given.name} {times} ...")
+        echo(_announcement(given, sum(plan.mounts for plan in plans), equipment))
         directory = given.cluster.directory if given and given.cluster else None
         async with employed(NAME, directory, echo) as janitor:
             target = given or await self._start_temporary(janitor)
             async with (
-                mounted(
-                    target,
-                    plans,
-                    janitor.layout,
-                    echo,
-                    is_temporary=given is None,
-                    disk_cache=self._wanted.disk_cache,
-                ) as site,
+                running(target, plans, janitor.layout, echo, equipment) as site,
                 trio.open_nursery() as restarts,
             ):
                 faults = LeaderKills(Health(target), janitor, restarts, often=self._kills_often)
@@ -126,3 +118,12 @@ class Execution:
                 f"the temporary cluster lacks {', '.join(missing)}: check the space in $TMPDIR",
             )
         return target
+
+
+def _announcement(given: Target | None, clients: int, equipment: Equipment) -> str:
+    if not equipment.has_mounts:
+        cluster = f"for {given.name}" if given else "and a temporary cluster"
+        return f"starting {count(clients, 'client')} {cluster} ..."
+    if given is None:
+        return f"starting a temporary cluster, and mounting it {count(clients, 'time')} ..."
+    return f"mounting {given.name} {count(clients, 'time')} ..."

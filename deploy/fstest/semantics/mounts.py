@@ -1,9 +1,10 @@
-"""Mounts one cluster temporarily, several times in each mode.
+"""Runs temporary clients of one cluster, several in each mode, with mounts or without.
 
-On exit, the mounts are always unmounted, and the test files are removed, also from the trash.
+On exit, the clients are always ended, and the test files are removed, also from the trash.
 """
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+import os
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
@@ -13,21 +14,26 @@ import trio
 
 from ....fs.errors import TideError
 from ....fs.flight_recorder import DIRECTORY_VARIABLE
+from ....fs.limits import DISK_CACHE_MIN_BYTES
 from ....fs.log import set_up
 from ....fs.ports.randomness import RealRandomness
 from ...admin.leader.session import open_session
 from ...admin.leader.target import Target
+from ...admin.mounts.client import with_mount
 from ...local_cluster.cluster_directory import Echo
 from ...local_cluster.processes import last_log_line
-from ..testbed.clients import Client, mount_all, unmount_all, unwritable_root
+from ..testbed.clients import STARTS_PER_CPU, Client, unwritable_root
 from ..testbed.janitor import environment
 from ..testbed.layout import Layout
 from ..testbed.recordings import RINGS
-from .actor import Link
+from ..testbed.together import together
+from .calls import Calls, KernelCalls
 from .lanes import Lane, result_of
+from .machines import AnyClient, Link, Machine
 from .plan import Plan
 from .removal import purge_tree, remove_tree
 from .steps import NAMES
+from .unmounted import UnmountedCalls, UnmountedClient
 
 DIRECTORY_PREFIX = "tidefs-semantics-"
 """The name prefix of the test directory in the root of the file system."""
@@ -37,90 +43,107 @@ REQUEST_MAX_MS = 30_000
 
 
 class Site(NamedTuple):
-    """The mount points of each mode, and the name of the test directory in the root. For the
-    other fields, see ``Runner``."""
+    """The machines of each mode, and the name of the test directory in the root. For
+    ``is_foreign``, see ``Runner``."""
 
-    points: Mapping[str, Sequence[Path]]
+    machines: Mapping[str, Sequence[Machine]]
     directory: str
-    link_of: Callable[[Path], Link] | None = None
     is_foreign: bool = False
 
 
+class Equipment(NamedTuple):
+    """How the clients run. ``is_temporary``: the cluster is, so the janitor removes everything."""
+
+    is_temporary: bool
+    has_mounts: bool
+    disk_cache: bool
+
+
 @asynccontextmanager
-async def mounted(
-    target: Target,
-    plans: Sequence[Plan],
-    layout: Layout,
-    echo: Echo,
-    *,
-    is_temporary: bool,
-    disk_cache: bool,
+async def running(
+    target: Target, plans: Sequence[Plan], layout: Layout, echo: Echo, equipment: Equipment
 ) -> AsyncIterator[Site]:
-    """Yield the mounts of SOURCE that the plans need, with a new directory in the root of the file
-    system and a subdirectory for each share.
+    """Yield the machines that the plans need, with a new directory in the root of the file system
+    and a subdirectory for each share.
 
     The root and the new directory do not change until the end. A change would recall the leases of
-    all mounts, and add round trips to their steps. Failure if mounting or creating a directory
-    fails. If the cluster ``is_temporary``, the janitor removes everything.
+    all clients, and add round trips to their steps. Failure if a client does not start, or if a
+    directory cannot be created.
     """
-    clients = [
-        Client(
-            f"{plan.mode}-{name}",
-            plan.mode,
-            target.source,
-            layout,
-            uses_cache_home=True,
-            disk_cache=disk_cache,
-        )
+    by_mode = {
+        plan.mode: [
+            _client(name, plan.mode, target, layout, equipment) for name in NAMES[: plan.mounts]
+        ]
         for plan in plans
-        for name in NAMES[: plan.mounts]
-    ]
-    points = {
-        plan.mode: [Path(one.point) for one in clients if one.mode == plan.mode] for plan in plans
     }
-    links = {Path(one.point): Link(one) for one in clients}
+    clients = [client for of_mode in by_mode.values() for client in of_mode]
     with environment({DIRECTORY_VARIABLE: RINGS}):
-        await mount_all(clients)
-    directory = Path(clients[0].point, DIRECTORY_PREFIX + RealRandomness().bytes(4).hex())
-    root = None
+        starts_max = STARTS_PER_CPU * len(os.sched_getaffinity(0))
+        await together((client.start for client in clients), starts_max)
+    machines = {mode: [*map(_machine, of_mode)] for mode, of_mode in by_mode.items()}
+    first = machines[plans[0].mode][0].calls
+    directory, root = DIRECTORY_PREFIX + RealRandomness().bytes(4).hex(), None
     try:
         with closing(Lane("files")) as lane:
-            root = await result_of(lane.start(partial(_inode_of, directory.parent)))
-            await result_of(lane.start(partial(_create, directory, plans)))
-        yield Site(points, directory.name, links.__getitem__)
+            root = await result_of(lane.start(partial(_root_inode, first)))
+            await result_of(lane.start(partial(_create, first, directory, plans)))
+        yield Site(machines, directory)
     finally:
-        if not is_temporary:
-            with trio.CancelScope(shield=True):
+        with trio.CancelScope(shield=True):
+            if equipment.is_temporary:
+                await together(one.kill for one in clients if isinstance(one, UnmountedClient))
+            else:
                 await _end(clients, echo)  # first, so that the removal recalls no leases
                 if root is not None:
-                    await _remove(target, root, directory.name, echo)
+                    await _remove(target, root, directory, echo)
 
 
-def _inode_of(point: Path) -> int:
-    """The root of a mount depends on the machine's access. The ``st_ino`` of a live inode is its
-    number (client/fuse/st_ino.py)."""
+def _client(
+    letter: str, mode: str, target: Target, layout: Layout, equipment: Equipment
+) -> AnyClient:
+    name, disk_cache = f"{mode}-{letter}", equipment.disk_cache
+    if equipment.has_mounts:
+        return Client(
+            name, mode, target.source, layout, uses_cache_home=True, disk_cache=disk_cache
+        )
+    options = [f"mode={mode}"]
+    if disk_cache:
+        options += [f'disk_cache="{layout.disk_cache}"', f"disk_cache_size={DISK_CACHE_MIN_BYTES}"]
+    return UnmountedClient(name, target.source, options, layout)
+
+
+def _machine(client: AnyClient) -> Machine:
+    if isinstance(client, UnmountedClient):
+        return Machine(UnmountedCalls(client, client.root), Link(client, client.control))
+    return Machine(KernelCalls(Path(client.point)), Link(client, partial(with_mount, client.point)))
+
+
+def _root_inode(calls: Calls) -> int:
+    """The root of a client depends on the machine's access."""
     try:
-        return point.stat().st_ino
+        return calls.stat(".").inode
     except OSError as error:
         raise unwritable_root(error.strerror or str(error)) from None
 
 
-def _create(directory: Path, plans: Sequence[Plan]) -> None:
+def _create(calls: Calls, directory: str, plans: Sequence[Plan]) -> None:
     try:
-        directory.mkdir(mode=0o700)
+        calls.mkdir(directory)
         for share in (share for plan in plans for share in plan.shares):
-            (directory / share.directory).mkdir()
+            calls.mkdir(f"{directory}/{share.directory}")
     except OSError as error:
         raise unwritable_root(error.strerror or str(error)) from None
 
 
-async def _end(clients: Sequence[Client], echo: Echo) -> None:
-    await unmount_all(clients, END_MAX_S)
+async def _end(clients: Sequence[AnyClient], echo: Echo) -> None:
+    """The janitor ends the clients that take too long."""
+    with trio.move_on_after(END_MAX_S):
+        await together(client.stop for client in clients)
     for client in clients:
         if client.is_running:
-            echo(f"killing the client of {client.point}: it did not stop")
+            echo(f"killing the client {client.name}: it did not stop")
         elif client.exit_code:
-            echo(f"the client of {client.point} failed: {last_log_line(client.log, 0)}")
+            echo(f"the client {client.name} failed: {last_log_line(client.log, 0)}")
 
 
 async def _remove(target: Target, root: int, name: str, echo: Echo) -> None:

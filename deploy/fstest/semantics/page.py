@@ -76,12 +76,14 @@ _Row: TypeAlias = Mapping[str, Result]
 
 class Heading(NamedTuple):
     """The cluster, the time and the number of rounds. ``fit``: for another file system, the lines
-    that say which semantics it has; an indented line continues the previous one."""
+    that say which semantics it has; an indented line continues the previous one. ``notes``:
+    see ``Selection``."""
 
     source: str
     when: str
     rounds: int
     fit: Sequence[str] = ()
+    notes: Sequence[str] = ()
 
 
 def page(heading: Heading, results: Sequence[Result]) -> str:
@@ -127,10 +129,12 @@ def _front(title: str, heading: Heading, results: Sequence[Result]) -> Iterator[
     yield f"<header><h1>{title}</h1>"
     yield (
         "<p>Several computers use the same files. When does one of them see what another has"
-        " changed? Each row is a small experiment on real mounts.</p>"
+        " changed? Each row is a small experiment that has really run.</p>"
     )
     yield _conclusion(results)
     yield f"<p><small>{escaped(heading.source)}, {escaped(heading.when)}, {rounds}</small></p>"
+    for note in heading.notes:
+        yield f"<p>{escaped(note)}</p>"
     for sentence in "\n".join(heading.fit).replace("\n ", " ").splitlines():
         yield f'<p class="fit">{escaped(sentence)}</p>'
     yield "</header>"

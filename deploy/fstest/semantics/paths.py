@@ -12,7 +12,9 @@ import trio
 from ....fs.ports.randomness import RealRandomness
 from ...exits import Exit, Failure
 from ...local_cluster.cluster_directory import Echo
+from .calls import KernelCalls
 from .lanes import Lane, result_of
+from .machines import Machine
 from .model import NOT_EXERCISED, UNSUPPORTED, Litmus
 from .mounts import DIRECTORY_PREFIX, Site
 from .plan import Plan
@@ -51,7 +53,7 @@ async def entered(paths: Sequence[Path], plan: Plan, echo: Echo) -> AsyncIterato
                     f"--path {path}: {reason}; give the same writable directory on each mount",
                 )
         points = [*paths, *[paths[-1]] * (len(NAMES) - len(paths))]
-        yield Site({PATH: points}, name, is_foreign=True)
+        yield Site({PATH: [Machine(KernelCalls(point)) for point in points]}, name, is_foreign=True)
     finally:
         with trio.CancelScope(shield=True):
             await _remove_all([path / name for path in used], echo)
@@ -77,7 +79,7 @@ def _create(top: Path, shares: Sequence[str]) -> None:
 def _find(top: Path, shares: Sequence[str]) -> None:
     with suppress(FileExistsError):  # see Runner._until_found
         top.mkdir(mode=0o700)
-    if not becomes_visible(top / shares[-1], threading.Event()):
+    if not becomes_visible(KernelCalls(top), shares[-1], threading.Event()):
         raise OSError(f"a new directory of the first path is still missing after {FOUND_MAX_S} s")
 
 

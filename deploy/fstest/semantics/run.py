@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import threading
@@ -10,51 +9,40 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from ....fs.errors import Code, TideError
 from ...exits import Exit, Failure
 from ..testbed.time_source import now_s
-from .actor import Actor, Link, seen_of
+from .actor import Actor, read_file, seen_of, write_file
+from .calls import Calls
 from .lanes import LANE_MAX_S, BlockedError, Lane, at_once
 from .leader_kills import LeaderKills
+from .machines import Machine
 from .messages import BACKGROUND, messages_of
 from .model import BLOCKED, Event, Litmus, Run, Trips, is_trouble, outcome_of
 from .races import delays_ms
 from .steps import LEADER_DIES, NAMES, KillLeader, Race, Step, Until
 
-ATTRIBUTE = "user.tidefs.stats"
-
 
 class Meter:
     """Counts the round trips of one mount between two samples.
 
-    Reading the attribute itself causes round trips if the kernel has no cached attributes for the
-    permission check. The attribute is therefore read twice at first, and the difference is
+    Reading the counts itself causes round trips if the kernel has no cached attributes for the
+    permission check. The counts are therefore read twice at first, and the difference is
     subtracted from each sample.
     """
 
-    def __init__(self, point: Path) -> None:
-        self._point = point
-        first = _read_counts(point)
-        self._last = _read_counts(point)
+    def __init__(self, calls: Calls) -> None:
+        self._calls = calls
+        first = calls.round_trips()
+        self._last = calls.round_trips()
         self._cost = between(first, self._last)
 
     def read(self) -> Trips | None:
         """Return the requests since the last sample; None if unknown."""
-        before, self._last = self._last, _read_counts(self._point)
+        before, self._last = self._last, self._calls.round_trips()
         return between(self._cost, between(before, self._last))
-
-
-def _read_counts(point: Path) -> Trips | None:
-    """How often each request was sent since the mount."""
-    try:
-        fields = json.loads(os.getxattr(point, ATTRIBUTE))
-    except (OSError, ValueError):
-        return None
-    trips = fields.get("round_trips") if isinstance(fields, dict) else None
-    return trips if isinstance(trips, dict) else None
 
 
 def between(before: Trips | None, after: Trips | None) -> Trips | None:
@@ -92,12 +80,12 @@ class StoppedError(Exception):
 
 
 class Stage(NamedTuple):
-    """The environment of a run: a lane and an actor for each mount, and the ``points`` whose round
-    trips are counted. ``blocked_s``: see BLOCKED_S; None if a blocked step is an error."""
+    """The environment of a run: a lane and an actor for each mount, and the roots whose round
+    trips are ``metered``. ``blocked_s``: see BLOCKED_S; None if a blocked step is an error."""
 
     lanes: Sequence[Lane]
     actors: Sequence[Actor]
-    points: Sequence[Path]
+    metered: Sequence[Calls]
     faults: LeaderKills | None
     stop: threading.Event
     directory: str
@@ -184,8 +172,8 @@ class OneRun:
             observation = self._stage.do(step.who, partial(self._execute, step))
             self._note(step._replace(seen=""), observation)
         self._meters = [
-            self._stage.do(who, partial(Meter, point))
-            for who, point in enumerate(self._stage.points)
+            self._stage.do(who, partial(Meter, calls))
+            for who, calls in enumerate(self._stage.metered)
         ]
         self._began_s = now_s()
 
@@ -281,10 +269,18 @@ def pause(stop: threading.Event, duration_ms: float) -> None:
 FOUND_MAX_S = 20
 
 
-def becomes_visible(directory: Path, stop: threading.Event) -> bool:
+def _exists(calls: Calls, path: str) -> bool:
+    try:
+        calls.stat(path)
+    except FileNotFoundError:
+        return False
+    return True
+
+
+def becomes_visible(calls: Calls, directory: str, stop: threading.Event) -> bool:
     """Wait for a directory that another mount has created: a negative entry may be cached."""
     began_s = now_s()
-    while not directory.exists():
+    while not _exists(calls, directory):
         if now_s() - began_s > FOUND_MAX_S:
             return False
         pause(stop, POLL_MS)
@@ -292,28 +288,26 @@ def becomes_visible(directory: Path, stop: threading.Event) -> bool:
 
 
 class Runner:
-    """Runs tests on the mounts ``points``, with one lane for each mount until ``close``.
+    """Runs tests on ``machines``, with one lane for each until ``close``.
 
     ``directory``: an existing directory for the tests, relative to the root. Setting ``stop``
-    abandons the runs. ``link_of`` returns the ``Link`` of a mount point. ``is_foreign``: the file
-    system is unknown, so nothing but the steps may touch it.
+    abandons the runs. ``is_foreign``: the file system is unknown, so nothing but the steps may
+    touch it.
     """
 
     def __init__(
         self,
-        points: Sequence[Path],
+        machines: Sequence[Machine],
         directory: str,
         faults: LeaderKills | None,
         stop: threading.Event,
-        link_of: Callable[[Path], Link] | None = None,
         *,
         is_foreign: bool = False,
     ) -> None:
-        self._points = points
+        self._machines = machines
         self._directory = directory
-        self._link_of = link_of
         self._faults = faults
-        self._lanes = [Lane(name) for name in NAMES[: len(points)]]
+        self._lanes = [Lane(name) for name in NAMES[: len(machines)]]
         self._stop = stop
         self._runs = 0
         self._settle_s: float | None = None
@@ -356,25 +350,21 @@ class Runner:
     def _replace_lanes(self) -> None:
         """Abandon the threads: a system call cannot be cancelled."""
         self.close()
-        self._lanes = [Lane(name) for name in NAMES[: len(self._points)]]
+        self._lanes = [Lane(name) for name in NAMES[: len(self._machines)]]
 
     def _stage(self, test: Litmus) -> Stage:
         directory = f"{self._directory}/{re.sub('[^a-z-]', '_', test.name)[:40]}-{self._runs}"
-        points = self._points[: test.mounts]
-        links = [self._link_of(point) if self._link_of else None for point in points]
+        machines = self._machines[: test.mounts]
         blocked_s = BLOCKED_WITH_FAULTS_S if test.has_faults or self._faults else BLOCKED_S
         return Stage(
             lanes=self._lanes[: test.mounts],
-            actors=[
-                Actor(who, point / directory, test.files, links[who])
-                for who, point in enumerate(points)
-            ],
-            points=() if self._is_foreign else points,
+            actors=[Actor(who, one, directory, test.files) for who, one in enumerate(machines)],
+            metered=[] if self._is_foreign else [machine.calls for machine in machines],
             faults=self._faults,
             stop=self._stop,
             directory=directory,
             prepared_s=now_s(),
-            recorders=tuple(link.recorder for link in links if link and link.recorder),
+            recorders=tuple(link.recorder for _, link in machines if link and link.recorder),
             blocked_s=blocked_s if test.is_own or self._is_foreign else None,
             durations=self._durations,
         )
@@ -389,8 +379,8 @@ class Runner:
                     self._settle_s = self._measure_settling()
                 pause(self._stop, self._settle_s * 1000)
             for who in range(1, test.mounts):
-                directory = self._points[who] / stage.directory
-                stage.do(who, partial(self._until_found, directory), FOUND_MAX_S)
+                calls = self._machines[who].calls
+                stage.do(who, partial(self._until_found, calls, stage.directory), FOUND_MAX_S)
             for who, actor in enumerate(stage.actors):
                 stage.do(who, actor.enter)
         except OSError as error:
@@ -404,33 +394,35 @@ class Runner:
     def _measure_settling(self) -> float:
         """Some file systems upload a file long after its close. Polling for the files of a test
         would fill the caches under test, so each attempt uses a directory of its own. Failure."""
+        first, *others = (machine.calls for machine in self._machines)
 
-        def write(directory: Path) -> None:
-            directory.mkdir()
-            (directory / "x").write_bytes(b"probe")
+        def write(directory: str) -> None:
+            first.mkdir(directory)
+            write_file(first, f"{directory}/x", b"probe", os.O_EXCL)
 
-        def has_arrived(directory: Path) -> bool:
-            self._until_found(directory)
-            return (directory / "x").exists() and (directory / "x").read_bytes() == b"probe"
+        def has_arrived(calls: Calls, directory: str) -> bool:
+            self._until_found(calls, directory)
+            path = f"{directory}/x"
+            return _exists(calls, path) and read_file(calls, path) == b"probe"
 
         for attempt, wait_s in enumerate(SETTLE_S):
-            name = f"{self._directory}/probe.{self._runs}.{attempt}"
-            first, *others = (point / name for point in self._points)
-            self._lanes[0].do(partial(write, first), BLOCKED_S)
+            name, lane = f"{self._directory}/probe.{self._runs}.{attempt}", self._lanes[0]
+            lane.do(partial(write, name), BLOCKED_S)
             pause(self._stop, wait_s * 1000)
-            if all(self._lanes[0].do(partial(has_arrived, one), FOUND_MAX_S) for one in others):
+            if all(lane.do(partial(has_arrived, calls, name), FOUND_MAX_S) for calls in others):
                 return wait_s
         raise Failure(
             Exit.FAILURE,
-            f"a file that is closed on {self._points[0]} does not reach the other paths within"
+            f"a file that is closed on {first} does not reach the other paths within"
             f" {SETTLE_S[-1]} s, so none of the three semantics fits; shorten the write-back delay",
         )
 
-    def _until_found(self, directory: Path) -> None:
-        if self._is_foreign and not directory.exists():
+    def _until_found(self, calls: Calls, directory: str) -> None:
+        if self._is_foreign and not _exists(calls, directory):
             with suppress(FileExistsError):  # passes a listing that is cached for minutes
-                directory.mkdir()
-        if not becomes_visible(directory, self._stop):
+                calls.mkdir(directory)
+        if not becomes_visible(calls, directory, self._stop):
             raise TideError(
-                Code.TIMED_OUT, f"{directory} was created by another mount and is not visible here"
+                Code.TIMED_OUT,
+                f"{calls}/{directory} was created by another mount and is not visible here",
             )

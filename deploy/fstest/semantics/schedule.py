@@ -57,16 +57,10 @@ class Schedule:
             await result_of(self._started[-1])
 
     def _run_share(self, mode: str, share: Share) -> None:
-        points = [self._site.points[mode][index] for index in share.mounts]
-        directory = f"{self._site.directory}/{share.directory}"
-        runner = Runner(
-            points,
-            directory,
-            self._faults,
-            self._stop,
-            self._site.link_of,
-            is_foreign=self._site.is_foreign,
-        )
+        site = self._site
+        machines = [site.machines[mode][index] for index in share.mounts]
+        directory = f"{site.directory}/{share.directory}"
+        runner = Runner(machines, directory, self._faults, self._stop, is_foreign=site.is_foreign)
         try:
             for test in share.tests:
                 result = self._trial(runner, test, mode)

@@ -123,6 +123,11 @@ def conclusion(results: Sequence[Result]) -> Iterator[str]:
         yield f"The observations fit {fit.fits[0]} semantics."
 
 
+def notes(sentences: Iterable[str]) -> Iterator[str]:
+    """How the experiments have run, if not on mounts with the default options."""
+    return (line for sentence in sentences for line in _wrapped(sentence))
+
+
 def _step(step: Step, row: Sequence[Result], prefix: str) -> list[str]:
     seen = ({run.seen.get(step.seen, "") for run in result.runs} - {""} for result in row)
     cells = (" or ".join(sorted(values)) for values in seen)

@@ -18,7 +18,8 @@ FILE_MAX_BYTES = 64 * KIB
 
 class Selection(NamedTuple):
     """The tests to run. ``judge``: the mode whose guarantees apply; None: each mode is checked
-    against its own. ``may_kill``: whether a step may kill the leader. ``paths``: see ``--path``."""
+    against its own. ``may_kill``: whether a step may kill the leader. ``paths``: see ``--path``.
+    ``without_fuse``: why the clients run without mounts; empty if they have mounts."""
 
     tests: Sequence[Litmus]
     modes: Sequence[str]
@@ -27,6 +28,7 @@ class Selection(NamedTuple):
     may_kill: bool = False
     paths: Sequence[Path] = ()
     disk_cache: bool = False
+    without_fuse: str = ""
 
     def tests_in(self, mode: str) -> list[Litmus]:
         """Return the tests that can be run and evaluated in a mode. Not every mode can work
@@ -39,6 +41,13 @@ class Selection(NamedTuple):
         """The number of results of a complete run."""
         return sum(len(self.tests_in(mode)) for mode in self.modes)
 
+    @property
+    def notes(self) -> list[str]:
+        """How the clients differ from mounts with the default options."""
+        if not self.without_fuse:
+            return []
+        return [f"Real clients and servers ran without FUSE: {self.without_fuse}."]
+
     def in_order(self, results: Sequence[Result]) -> list[Result]:
         """Sort results by test, and then by mode."""
         return sorted(
@@ -49,6 +58,8 @@ class Selection(NamedTuple):
         """Why a test cannot run; empty if it can."""
         if self.paths and (reason := obstacle(test, len(self.paths))):
             return reason
+        if self.without_fuse and test.uses("map"):
+            return f"{UNSUPPORTED}: a mapping needs FUSE"
         return "not tried: give --kill-leader" if test.kills and not self.may_kill else ""
 
     def trial(self, runner: Runner, test: Litmus, mode: str) -> Result:

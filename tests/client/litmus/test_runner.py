@@ -5,8 +5,10 @@ import threading
 from concurrent.futures import wait
 
 import pytest
+from tidefs.deploy.fstest.semantics.calls import KernelCalls
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.lanes import Lane, at_once
+from tidefs.deploy.fstest.semantics.machines import Machine
 from tidefs.deploy.fstest.semantics.model import FAILED, Result
 from tidefs.deploy.fstest.semantics.run import LEADER_DIES, Runner, between
 from tidefs.deploy.fstest.semantics.steps import (
@@ -63,7 +65,9 @@ def on_local_disk(tmp_path):
 
     def make(faults=None, link=None):
         stop, link = threading.Event(), link or NoLink()
-        runner = Runner([tmp_path] * 4, "here", faults or Deaths(), stop, lambda point: link)
+        runner = Runner(
+            [Machine(KernelCalls(tmp_path), link)] * 4, "here", faults or Deaths(), stop
+        )
         runners.append(runner)
         return runner
 

@@ -13,7 +13,6 @@ import pytest
 from click.testing import CliRunner
 from tidefs.client.fuse.mountinfo import mounts
 from tidefs.client.wholefile.cache_dir import ELSEWHERE
-from tidefs.deploy import probes
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
@@ -268,11 +267,6 @@ def test_invalid_arguments(tmp_path):
     assert "there is no test 'telepathy'; choose from own-write," in refused(
         Exit.USAGE, address, *only("own-write", "telepathy")
     )
-
-
-def test_a_machine_without_fuse(tmp_path, monkeypatch):
-    monkeypatch.setattr(probes, "FUSE_DEVICE", str(tmp_path / "fuse"))
-    assert "modprobe fuse" in refused(Exit.MISSING_PREREQUISITE, "127.0.0.1:1")
 
 
 @pytest.mark.mount

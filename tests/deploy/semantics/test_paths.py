@@ -12,9 +12,11 @@ from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.semantics import run
+from tidefs.deploy.fstest.semantics.calls import KernelCalls
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.fit import fit_of
 from tidefs.deploy.fstest.semantics.lesson import TOPICS
+from tidefs.deploy.fstest.semantics.machines import Machine
 from tidefs.deploy.fstest.semantics.model import BLOCKED, FAILED, UNSUPPORTED, Result, Run
 
 LOCKS = "file x contains old\nA opens x\nB opens x\nA locks x\nB locks x"
@@ -121,7 +123,9 @@ def test_a_run_waits_until_its_files_have_reached_the_other_mount(tmp_path, monk
             shutil.copytree(a, b, dirs_exist_ok=True)
 
     monkeypatch.setattr(run, "pause", pause)
-    runner = run.Runner([a, b], ".", None, threading.Event(), is_foreign=True)
+    runner = run.Runner(
+        [Machine(KernelCalls(top)) for top in (a, b)], ".", None, threading.Event(), is_foreign=True
+    )
     runs = [runner.run(CATALOGUE["read-after-close"], at, measure=False) for at in range(2)]
     wait(runner.close())
     assert [one.outcome for one in runs] == ["old", "old"]

@@ -5,7 +5,9 @@ from concurrent.futures import wait
 
 import pytest
 from tidefs.deploy.fstest.semantics import run
+from tidefs.deploy.fstest.semantics.calls import KernelCalls
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.fstest.semantics.machines import Machine
 from tidefs.deploy.fstest.semantics.model import NOT_EXERCISED, Event, Result, Run
 from tidefs.deploy.fstest.semantics.races import delays_ms, is_exercised
 from tidefs.deploy.fstest.semantics.selection import Selection
@@ -15,7 +17,7 @@ from tidefs.deploy.fstest.semantics.syntax import parse
 
 @pytest.fixture
 def runner(tmp_path):
-    runner = run.Runner([tmp_path] * 2, ".", None, threading.Event())
+    runner = run.Runner([Machine(KernelCalls(tmp_path))] * 2, ".", None, threading.Event())
     yield runner
     wait(runner.close())
 

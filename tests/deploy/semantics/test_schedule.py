@@ -7,7 +7,9 @@ import pytest
 import trio
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.semantics import run
+from tidefs.deploy.fstest.semantics.calls import KernelCalls
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.fstest.semantics.machines import Machine
 from tidefs.deploy.fstest.semantics.model import Result
 from tidefs.deploy.fstest.semantics.mounts import Site
 from tidefs.deploy.fstest.semantics.plan import plan_of
@@ -23,7 +25,7 @@ def execute(directory, trial, *, overlap=True):
     plans = [plan_of(mode, TESTS, overlap=overlap) for mode in MODES]
     for share in (share for plan in plans for share in plan.shares):
         (directory / "here" / share.directory).mkdir(parents=True)
-    site = Site({mode: [directory] * 4 for mode in MODES}, "here")
+    site = Site({mode: [Machine(KernelCalls(directory))] * 4 for mode in MODES}, "here")
     results = []
     trio.run(partial(Schedule(site, None, trial, results.append).run, plans, overlap=overlap))
     return results

@@ -8,7 +8,7 @@ import { liveBox } from "../lib/live.js";
 import { badge, button, card, empty, errorBox, facts, heading, notice, sentence } from "../lib/widgets.js";
 
 const INTRODUCTION =
-  "A litmus test shows when one mount sees the changes of another. It runs on real mounts of a temporary cluster on" +
+  "A litmus test shows when one mount sees the changes of another. It runs on real clients of a temporary cluster on" +
   " the dashboard's machine, and does not touch your cluster.";
 const TONES = { allowed: "good", forbidden: "bad", observed: "plain" };
 const FIRST_TEST = "already-open";
