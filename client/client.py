@@ -22,7 +22,8 @@ from .coda.disconnected.phases import State
 from .feed.closes import FeedLink
 from .modes import Mode, mode_named
 from .options import OFFLINE_AFTER_MS, AccessTimes, MountOptions
-from .salvage_store import SalvageStore
+from .salvage import NoSalvage
+from .salvage_store import SalvageStore, StoredSalvage
 from .servers.chunkserver import ChunkClient
 from .servers.connection_pool import Connections
 from .servers.counters import Counters
@@ -325,7 +326,7 @@ def assemble(
         emulation=NoEmulation() if servers is None else persistent.OfflineEmulation(servers),
         overview=overview,
         feed=feed,
-        salvage=(lambda change: None) if store is None else partial(store.add, tasks),
+        salvage=NoSalvage() if store is None else StoredSalvage(store, tasks),
     )
     vfs = _saving_vfs(environment, foundation)
     starter.start_soon(vfs.run)

@@ -1,10 +1,31 @@
-"""The changes that a mount has acknowledged and cannot send, for `tidefs salvage`."""
+"""The changes that a mount has acknowledged and cannot apply as made, for `tidefs salvage`."""
 
-from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from enum import IntEnum
+from typing import Any, NamedTuple, Protocol
 
 from ..fs.errors import TideError
 from ..fs.messages.meta import Change, MakeSymlink, Rename, SetAttributes
+
+
+class Outcome(IntEnum):
+    """What has become of a change. The numbers are stored."""
+
+    LOST = 0
+    """It was not applied."""
+    WAITING = 1
+    """Its data waits for space on the chunkservers."""
+    COPIED = 2
+    """Its file is a conflict copy."""
+    MERGED = 3
+    """Another client has created the same directory."""
+    RESTRICTED = 4
+    """Its inode has other permissions, so that no data gets more readers."""
+
+    @property
+    def label(self) -> str:
+        """The value of ``LostChange.what`` for a change that was applied in another way."""
+        return {self.COPIED: "conflict copy", self.MERGED: "merge"}.get(self, "permissions")
 
 
 class LostChange(NamedTuple):
@@ -24,10 +45,39 @@ class LostChange(NamedTuple):
     """A sentence with what else a user needs to repeat the change."""
     is_link: bool = False
     """``entry`` is a further name of the inode."""
+    outcome: Outcome = Outcome.LOST
 
 
-Salvage = Callable[[LostChange], None]
-"""Receives a lost change, before the caches forget its names. It does not wait."""
+class Salvage(Protocol):
+    """Saves the lost changes of one client."""
+
+    def add(self, change: LostChange) -> None:
+        """Receive a change, before the caches forget its names. This does not wait."""
+
+    def withdraw(self, inode: int) -> None:
+        """Delete the WAITING change of a file, once all earlier changes are saved."""
+
+    async def wait_saved(self) -> None:
+        """Wait until each change is on stable storage, or has failed."""
+
+    @property
+    def unsaved_writes(self) -> int:
+        """The number of changes whose data could not be saved."""
+
+
+class NoSalvage:
+    """Implements ``Salvage`` for a caller that retains what it writes."""
+
+    unsaved_writes = 0
+
+    def add(self, change: LostChange) -> None:
+        pass
+
+    def withdraw(self, inode: int) -> None:
+        pass
+
+    async def wait_saved(self) -> None:
+        pass
 
 
 def arguments_of(request: Change[Any]) -> str:

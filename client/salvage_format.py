@@ -41,6 +41,8 @@ class SavedChange(Message):
     size: int | None = None
     pieces: list[Piece] = []  # noqa: RUF012
     container: str = ""
+    outcome: int = 0
+    """An ``Outcome``."""
 
 
 class Batch(Message):

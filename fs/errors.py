@@ -77,6 +77,7 @@ class Code(IntEnum):
     BAD_CONFIG = 81
     FOREIGN_FOLDER = 82
     NOT_CACHED = 83
+    MERGED = 84
     INTERNAL = 99
 
 
@@ -145,6 +146,7 @@ TABLE: dict[Code, Row] = {
     Code.BAD_CONFIG: Row(errno.EINVAL, False, "the configuration is not valid"),
     Code.FOREIGN_FOLDER: Row(errno.EINVAL, False, "the directory does not belong to this server"),
     Code.NOT_CACHED: Row(errno.ENONET, False, "not cached, and no server is reachable"),
+    Code.MERGED: Row(errno.ESTALE, False, "the directory was merged with that of another client"),
     Code.INTERNAL: Row(errno.EIO, False, "an internal error; this is a bug in TideFS"),
 }
 assert set(TABLE) == set(Code), "every code has a row"

@@ -1,7 +1,7 @@
 """Decides about uncommitted data whose session has expired (`docs/design/outages.md`).
 
 Such data is *late*. It is neither pushed nor committed until a flush has called ``prepare``. The
-write-back log decides about deferred data (`client/modlog/replay.py`).
+write-back log decides about deferred data (`client/modlog/rule.py`).
 """
 
 from collections.abc import Awaitable, Callable

@@ -12,9 +12,20 @@ saves the file would stop after its truncation. Errors that were never reported 
 unmount.
 """
 
+import errno
 from collections.abc import Callable, Collection, Iterable
 
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
+
+_OF_WRITES = frozenset(
+    {errno.EIO, errno.ENOSPC, errno.EDQUOT, errno.ESTALE, errno.EACCES, errno.EROFS}
+)
+
+
+def as_write_error(error: TideError) -> TideError:
+    """The error of a lost change, for write(2), fsync(2) and close(2). Their callers expect no
+    error about names, such as EEXIST."""
+    return error if error.errno in _OF_WRITES else TideError(Code.DEVICE_ERROR, str(error))
 
 
 class _Loss:

@@ -76,7 +76,7 @@ class Fencing:
         ):
             if lost:
                 raise fenced(f"{NAMES[opcode]} of inode {inode}")
-            if process.held:
+            if process.held or process in self._processes.lingering:
                 holders.append(process)
         if not holders:
             return call(header, arguments)

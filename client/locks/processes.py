@@ -3,6 +3,9 @@
 A lock often protects other files than the locked one, such as the journal of a database. So every
 change of a process that holds a lock is *bound* to its locks, and is never applied after one of
 them is lost. `client/fuse/fencing.py` reports the calls of these processes.
+
+A cached lock can be lost after its release, together with the buffered changes under it. So the
+process *lingers* until these are sent: its further changes are bound too, and never outlive them.
 """
 
 from collections import Counter
@@ -40,6 +43,7 @@ class Process:
         self.lost: set[Acquired] = set()
         self.files: set[int] = set()
         self.calls: dict[Callable[[], None], int] = {}
+        self.has_changed = False
 
     def forfeit(self) -> set[int]:
         return {lock.holder.inode for lock in self.held}
@@ -53,9 +57,14 @@ class LockingProcesses:
         is_open: Callable[[int], bool],
         discard: Callable[[int], None],
         check_use: CheckUse | None,
+        unsent_until: Callable[[], int],
     ) -> None:
         """``is_open``: whether an inode is open as a file. ``discard`` drops the uncommitted data
-        of an inode, and reports the loss. ``check_use``: None except in mode ``coda``."""
+        of an inode, and reports the loss. ``check_use``: None except in mode ``coda``.
+        ``unsent_until``: the position of the end of the write-back log; 0 if it is empty."""
+        self.lingering: dict[Process, int] = {}
+        """The processes that linger, each until this position of the log."""
+        self._unsent_until = unsent_until
         self.by_pid: dict[int, Process] = {}
         self.flocks: dict[int, set[Acquired]] = {}
         """The held and the lost locks of flock(2), by handle."""
@@ -138,7 +147,19 @@ class LockingProcesses:
         if not process.held:
             for inode in list(process.files):
                 self._remove_file(process, inode)
-            if not process.lost:
+            if process.has_changed and (position := self._unsent_until()):
+                self.lingering[process] = position
+            elif not process.lost:
+                self.lingering.pop(process, None)
+                del self.by_pid[process.pid]
+        for changed in self._listeners:
+            changed()
+
+    def sent(self, position: int) -> None:
+        """Record that the write-back log has no change before this position."""
+        for process in [one for one, until in self.lingering.items() if until <= position]:
+            del self.lingering[process]
+            if not (process.held or process.lost):
                 del self.by_pid[process.pid]
         for changed in self._listeners:
             changed()
@@ -146,7 +167,7 @@ class LockingProcesses:
     # --- changes
 
     def begin_call(self, process: Process, inode: int, fail: Callable[[], None]) -> None:
-        process.calls[fail] = inode
+        process.calls[fail], process.has_changed = inode, True
         self.bind(inode, process)
 
     def end_call(self, process: Process, fail: Callable[[], None]) -> None:

@@ -48,6 +48,8 @@ from ...fs.messages.meta import (
     Unlink,
 )
 from ...fs.messages.modlog import CREATING_CHANGES, Ancestor, BatchedChange, BatchedClose
+from ..cache.intervals import IntervalSet
+from ..permissions import Permissions
 from ..salvage import LostChange, arguments_of
 from ..servers.interface import LockOwner
 
@@ -114,6 +116,8 @@ T = TypeVar("T")
 
 Pieces = list[tuple[int, bytes]]
 """Written data, each piece with its offset."""
+EntryKey = tuple[int, bytes]
+"""A directory, and a name in it."""
 
 _CALLS: dict[type, str] = {
     Create: "create",
@@ -171,6 +175,8 @@ class Record(msgspec.Struct, eq=False):
     """The directories above a deleted name, whose names and permissions the trash records."""
     is_append: bool = False
     """Whether all writes of the change were made with O_APPEND."""
+    linked_from: int = 0
+    """For a link, a directory in which its inode already has a name; 0: unknown."""
     detached: Pieces | None = None
     """The data of a write to ``file``, once it has left the cache of that file."""
 
@@ -241,21 +247,71 @@ class Record(msgspec.Struct, eq=False):
         return [self.before, *gone]
 
     @property
-    def writes(self) -> bool:
-        """Whether the change has file data."""
-        return self.request is None or isinstance(self.request, Commit | Publish)
+    def directories(self) -> list[Attributes]:
+        """The previous versions of the directories whose entries change, the receiving one last.
+        Only their versions and permissions are exact."""
+        changed = self.after[1:3]
+        changes = 2 if len(changed) == 2 and changed[0].inode == changed[1].inode else 1
+        return [
+            replace(after, change=after.change - changes, data_version=after.data_version - changes)
+            for after in changed
+        ]
 
     @property
-    def overwrites(self) -> bool:
-        """Whether the change removes or replaces file data."""
-        request, size = self.request, 0 if self.before is None else self.before.size
-        if request is None:
-            return bool(self.file.overwrites(size))
-        if isinstance(request, Commit):
-            return any(patch.offset < size for patch in request.patches)
-        if isinstance(request, Publish):
-            return size > 0 and not self.is_append
-        return isinstance(request, SetAttributes) and self.after[0].size < size
+    def source(self) -> EntryKey | None:
+        """The entry that the change removes."""
+        if isinstance(self.request, Unlink | RemoveDirectory | Rename):
+            return self.request.parent, self.request.name
+        return None
+
+    @property
+    def target(self) -> EntryKey | None:
+        """The entry that the change gives to its inode."""
+        request = self.request
+        if isinstance(request, Rename):
+            return request.new_parent, request.new_name
+        if isinstance(request, (*CREATING_CHANGES, Link)):
+            return request.parent, request.name
+        return None
+
+    @property
+    def old_directory(self) -> int:
+        """The directory of the name that a rename or a link starts from; 0: unknown."""
+        return self.request.parent if isinstance(self.request, Rename) else self.linked_from
+
+    @property
+    def crosses_directories(self) -> bool:
+        """Whether an existing inode may get a name in another directory."""
+        is_named = isinstance(self.request, Rename | Link)
+        return is_named and self.old_directory != self.after[1:3][-1].inode
+
+    @property
+    def changes_contents(self) -> bool:
+        """Whether the change writes or truncates a file."""
+        request = self.request
+        is_truncation = isinstance(request, SetAttributes) and request.size is not None
+        return is_truncation or request is None or isinstance(request, Commit | Publish)
+
+    @property
+    def replaces_contents(self) -> bool:
+        """Whether the record has all that its file contains afterwards."""
+        if isinstance(self.request, Publish) or not self.after[0].size:
+            return True
+        written = IntervalSet((offset, offset + len(data)) for offset, data in self.pieces)
+        return self.before is not None and not written.gaps(0, self.before.size)
+
+    @property
+    def restricts(self) -> bool:
+        """Whether the change takes readers from its inode, and leaves the contents alone."""
+        if self.before is None or self.changes_contents:
+            return False
+        before, after = Permissions.of(self.before, {}), Permissions.of(self.after[0], {})
+        return before.exceeds(after)
+
+    @property
+    def arguments(self) -> str:
+        """See ``LostChange.arguments``."""
+        return "" if self.request is None else arguments_of(self.request)
 
     def made(self, request: Change[Any], *, is_exclusive: bool) -> BatchedChange:
         """The change in wire form. ``is_exclusive``: its names are certainly as predicted."""
@@ -270,21 +326,14 @@ class Record(msgspec.Struct, eq=False):
         request, after = self.request, self.after[0]
         if request is None:
             return LostChange(after.inode, "write", cause, self.pieces, after.size)
-        change = LostChange(
-            after.inode, _CALLS[type(request)], cause, arguments=arguments_of(request)
-        )
+        change = LostChange(after.inode, _CALLS[type(request)], cause, arguments=self.arguments)
         if isinstance(request, Publish):
             return change._replace(pieces=[(0, self.payload)], size=after.size)
         if isinstance(request, Commit):
             return change._replace(pieces=self.pieces, size=after.size)
         if isinstance(request, SetAttributes):
             return change._replace(size=request.size)
-        if isinstance(request, Rename):
-            return change._replace(entry=(request.new_parent, request.new_name))
-        assert isinstance(request, (*CREATING_CHANGES, Link, Unlink, RemoveDirectory))
-        return change._replace(
-            entry=(request.parent, request.name), is_link=isinstance(request, Link)
-        )
+        return change._replace(entry=self.target or self.source, is_link=isinstance(request, Link))
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
         """Translate the inode numbers of the record."""
@@ -294,6 +343,7 @@ class Record(msgspec.Struct, eq=False):
             self.before = _renumbered(self.before, numbers)
         self.after = tuple(_renumbered(attributes, numbers) for attributes in self.after)
         new = numbers.get
+        self.linked_from = new(self.linked_from, self.linked_from)
         self.ancestors = tuple(
             replace(one, inode=new(one.inode, one.inode), parent=new(one.parent, one.parent))
             for one in self.ancestors
@@ -511,10 +561,31 @@ class WriteBackLog:
             inode = one.after[0].inode
             return one in bound or (one.request is None and (inode in written or inode in files))
 
-        found = [one for one in self._records if one.loss is None and is_void(one)]
-        for record in found:
-            record.loss = TideError(Code.FENCED, "it was made under a lock that is lost")
-        return found
+        return self._lose(is_void, TideError(Code.FENCED, "it was made under a lock that is lost"))
+
+    def give_up(self, error: TideError) -> None:
+        """Mark all changes as lost, as in a crash. The parked data of existing files stays."""
+
+        def is_given_up(record: Record) -> bool:
+            inode = record.after[0].inode
+            return record.request is not None or inode not in self.parked or self.is_new(inode)
+
+        self._lose(is_given_up, error)
+
+    def _lose(self, is_lost: Callable[[Record], bool], error: TideError) -> list[Record]:
+        """Mark changes as lost, and return them. Two kinds are spared, because other programs may
+        rely on them: a restriction of access, and a new directory in which a change remains."""
+        found: list[Record] = []
+        used: set[int] = set()
+        for record in reversed(self._records):
+            if record.loss is not None:
+                continue
+            if is_lost(record) and not (record.restricts or record.created_inode in used):
+                record.loss = error
+                found.append(record)
+            else:
+                used.update(directory.inode for directory in record.after[1:3])
+        return found[::-1]
 
     def park(self, inode: int, error: TideError) -> list[Record]:
         """Let the buffered data of a file outlive its records, and return these."""
@@ -555,7 +626,7 @@ class WriteBackLog:
         return list(self._made)
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
-        """Translate the numbers of inodes that the log creates."""
+        """Give inodes numbers that the log does not use yet."""
         for record in self._records:
             record.renumber(numbers)
         made = [numbers.get(inode, inode) for inode in self._made]

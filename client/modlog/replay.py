@@ -1,145 +1,236 @@
-"""Selects the batches of a write-back log whose predictions may be wrong (`guards.py`).
+"""Gathers the facts for the rule for late changes (`rule.py`), and prepares what it decides.
 
-A *replay* begins when the log becomes late, or a change is lost or parked, and ends when the log is
-empty. Its batches are transactions, so no change is applied after one that the servers refuse.
+A *replay* begins when the log becomes late, or a change is lost or parked. It ends when the log is
+empty and its losses are saved. Its batches are transactions, so no change is applied after one that
+the servers refuse.
 
-A late log holds no lease, except on the one file whose data it is writing in place.
+A late log holds no lease, except on the one file whose data it is writing. No other recall waits
+for the replay, so it cannot deadlock with a reader or with another replay.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cache
 from itertools import takewhile
+from typing import Any, TypeVar
 
 import trio
+from msgspec.structs import replace
 
+from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
+from ...fs.limits import REINTEGRATED_AT_ONCE_MAX
+from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Claim, Claimed
-from ...fs.messages.meta import GetAttributes, GetContent
+from ...fs.messages.meta import GetAttributes, GetContent, GetXattr
 from ...fs.messages.modlog import TRANSACTIONS_VERSION, Guard
+from ..cache.dentries import Places
 from ..leases import LeaseTable
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.retry import request_until
-from .guards import Guards
+from .decisions import Decision, Facts, MakeCopy, Question, UnknownFactError, Write
 from .log import Detached, Record, Staged, WriteBackLog
+from .rule import Rule
+
+R = TypeVar("R", bound=Message)
 
 _GONE = frozenset({Code.STALE_HANDLE, Code.ACCESS_DENIED, Code.NOT_PERMITTED})
 """The inode was deleted, or is out of reach of this machine."""
+_ABSENT = _GONE | {Code.NO_ENTRY, Code.NO_ATTRIBUTE, Code.NOT_A_DIRECTORY}
+_REFUSALS = _GONE | {Code.EXISTS, Code.NO_ENTRY, Code.NO_SPACE, Code.OVER_QUOTA, Code.READ_ONLY}
+"""The errors that concern one change. After any other error, the attempt is repeated."""
 
 
 class Replay:
     """One replay."""
 
-    def __init__(self, meta: MetaServers, log: WriteBackLog, leases: LeaseTable) -> None:
-        self.guards = Guards(log.is_new)
-        self.queried: Collection[int] = ()
-        """The inodes whose queries must not wait for the log."""
+    def __init__(
+        self,
+        meta: MetaServers,
+        log: WriteBackLog,
+        leases: LeaseTable,
+        host: str,
+        places: Callable[[], Places],
+    ) -> None:
+        self.rule = Rule(log, host)
+        self.requests: list[Request[Any]] = []
+        """The requests in progress, which must not wait for the log."""
         self.mispredicted: set[int] = set()
         """The inodes to drop from the caches once the log has no change of them."""
         self._meta = meta
         self._log = log
         self._leases = leases
+        self._places = cache(places)  # it scans the dentry cache
+        self._batch_max = REINTEGRATED_AT_ONCE_MAX
         self._leased = 0
         self._returned = trio.Event()
 
+    # --- changes that are sent as they were made
+
     async def select(self, records: Sequence[Record], session: int) -> list[Record]:
-        """The first of these records that can be sent together; none if the first is lost. Call
-        ``return_lease`` after the attempt."""
-        is_alone = self._meta.cluster_version < TRANSACTIONS_VERSION or self._is_alone(records[0])
-        together = takewhile(lambda one: not self._is_alone(one), records)
-        batch = [records[0]] if is_alone else list(together)
-        if self._log.is_late and self.guards.judge(batch[0]) is None:
-            if self._meta.cluster_version < TRANSACTIONS_VERSION:
-                self.guards.outdated()
-            try:
-                await self._observe(batch, session)
-            finally:
-                self.queried = ()
-        batch = list(takewhile(lambda one: self.guards.judge(one) is None, batch))
-        if batch and self.guards.moves(batch[0]):
-            return batch[:1]
-        return list(takewhile(lambda one: not self.guards.moves(one), batch))
-
-    async def move_append(self, record: Record, detached: Detached, session: int) -> Staged | None:
-        """Prepare the Commit of an append at the current end of its file. None: the record is lost,
-        or has no data left."""
-        inode = record.after[0].inode
-        if record.request is None and record.detached is None:
-            self._log.detach(inode, await detached.detach(record.file))
-        if not (pieces := record.pieces):
-            return None
-        self.queried = {inode}
-        try:
-            await self._acquire_lease(inode)
-            target, content = await self._meta.exchange(GetContent(inode, 0), session=session)
-            shift = target.attributes.size - pieces[0][0]
-            moved = [(offset + shift, data) for offset, data in pieces]
-            return await detached.stage(target, content, moved, session=session)
-        except TideError as error:
-            if error.code not in _GONE | {Code.NO_SPACE, Code.OVER_QUOTA}:
-                raise
-            record.loss = error
-            return None
-        finally:
-            self.queried = ()
-
-    def conditions(self, batch: Sequence[Record]) -> list[Guard] | None:
-        """``Reintegrate.guards`` for a selected batch."""
-        return self.guards.of(batch) if self._meta.cluster_version >= TRANSACTIONS_VERSION else None
+        """The first of these records that can be sent together; none if the first needs a
+        decision. Call ``return_lease`` after the attempt."""
+        together = takewhile(lambda one: not self._is_alone(one), records[: self._batch_max])
+        batch = list(together) or [records[0]]
+        if self._log.is_late:
+            await self._observe(batch, session)
+        return list(takewhile(self.rule.is_plain, batch))
 
     def _is_alone(self, record: Record) -> bool:
-        """Whether a record needs a lease, or changes the verdicts of later records."""
-        is_parked = record.request is None and record.file.inode in self._log.parked
-        return is_parked or self._needs_lease(record)
+        return self._meta.cluster_version < TRANSACTIONS_VERSION or self._needs_lease(record)
 
     def _needs_lease(self, record: Record) -> bool:
-        if record.request is not None or not self._log.is_late:
+        """Whether a change writes to the existing chunks of a file."""
+        if record.request is not None or record.detached is not None or not self._log.is_late:
             return False
         return not (self._log.is_new(record.file.inode) or record.file.inode in self._log.parked)
 
+    def guards(self, batch: Iterable[Record]) -> list[Guard] | None:
+        """``Reintegrate.guards`` for a batch."""
+        if self._meta.cluster_version < TRANSACTIONS_VERSION:
+            return None
+        inodes = (inode for record in batch for inode in self.rule.inodes_of(record))
+        return self.rule.versions.guards(inodes)
+
+    def note_batch(self, length: int, *, is_refused: bool) -> None:
+        """Adapt the size of batches. Each refusal has its whole batch staged and sent again, so
+        many conflicts would otherwise take quadratic time."""
+        grown = min(REINTEGRATED_AT_ONCE_MAX, 2 * self._batch_max)
+        self._batch_max = max(1, length) if is_refused else grown
+
     async def _observe(self, batch: Sequence[Record], session: int) -> None:
-        unknown = self.guards.unknown(batch)
-        needs_lease = self._needs_lease(batch[0])
-        inodes = [batch[0].file.inode] if needs_lease else unknown
-        self.queried = set(inodes)
+        versions = self.rule.versions
+        if self._meta.cluster_version < TRANSACTIONS_VERSION:
+            versions.outdate()
+        if self._needs_lease(batch[0]):
+            await self._lease(batch[0].file.inode)
         failures: list[TideError] = []
 
         async def observe(inode: int) -> None:
             try:
-                if needs_lease:
-                    await self._acquire_lease(inode)
-                else:
-                    reply = await self._meta.call(GetAttributes(inode), session=session)
-                    self.guards.observe(inode, reply.attributes)
+                reply = await self._call(GetAttributes(inode), session)
             except TideError as error:
-                if error.data.is_moved:
-                    self.guards.moved(inode, error)
-                elif error.code in _GONE:
-                    self.guards.observe(inode, None)
-                else:
+                if not self._is_gone(inode, error):
                     failures.append(error)
+            else:
+                versions.observe(inode, reply.attributes)
 
+        inodes = (inode for record in batch for inode in self.rule.inodes_of(record))
         async with trio.open_nursery() as nursery:
-            for inode in inodes:
+            for inode in versions.unobserved(inodes):
                 nursery.start_soon(observe, inode)
         if failures:
             raise failures[0]
 
+    def _is_gone(self, inode: int, error: TideError) -> bool:
+        """Whether an error shows that an inode is out of reach. If so, that is recorded."""
+        if error.data.is_moved:
+            self.rule.versions.observe_move(inode, error)
+        elif error.code in _GONE:
+            self.rule.versions.observe(inode, None)
+        return error.data.is_moved or error.code in _GONE
+
+    # --- changes that need a decision
+
+    async def decide(self, record: Record, session: int) -> Decision | None:
+        """See ``Rule.decide``. A ``Write`` is decided under the write lease of its file."""
+        self.rule.versions.outdate()  # after a batch, the attributes are only predictions
+        await self._observe([record], session)
+        facts = Facts(self._places)
+        while True:
+            try:
+                decision = self.rule.decide(record, facts)
+            except UnknownFactError as unknown:
+                facts.answers[unknown.question] = await self._ask(unknown.question, session)
+                continue
+            if not isinstance(decision, Write) or self._leased == decision.inode:
+                return decision
+            await self._lease(decision.inode)
+
+    async def _ask(self, question: Question, session: int) -> Attributes | bytes | None:
+        try:
+            if isinstance(question, GetXattr):
+                return (await self._call(question, session)).value
+            if isinstance(question, GetAttributes):
+                return (await self._call(question, session)).attributes
+            return (await self._call(question, session)).attributes
+        except TideError as error:
+            if error.code not in _ABSENT:
+                raise
+            return None
+
+    async def make_copy(self, record: Record, decision: MakeCopy, session: int) -> bool:
+        """Create a conflict copy, and return whether that has succeeded. A batch cannot do that:
+        the inode numbers of a log must ascend, and later changes have taken theirs."""
+        try:
+            reply = await self._call(decision.request, session)
+        except TideError as error:
+            if error.code not in _REFUSALS:
+                raise
+            self.rule.refused(record, error)
+            return False
+        self.rule.copied(record, decision, reply.attributes)
+        return True
+
+    async def stage(
+        self, record: Record, decision: Write, detached: Detached, session: int
+    ) -> Staged | None:
+        """Prepare the Commit of a ``Write``. None: the servers have refused the data."""
+        pieces, request = record.pieces, GetContent(decision.inode, 0)
+        self.requests.append(request)
+        try:
+            target, content = await self._meta.exchange(request, session=session)
+            mtime_ns = record.after[0].mtime_ns
+            if decision.appends:
+                shift = target.attributes.size - pieces[0][0]
+                pieces = [(offset + shift, data) for offset, data in pieces]
+                mtime_ns = max(mtime_ns, target.attributes.mtime_ns + 1)
+            staged = await detached.stage(target, content, pieces, session=session)
+        except TideError as error:
+            if error.code not in _REFUSALS:
+                raise
+            self.rule.refused(record, error)
+            return None
+        finally:
+            self.requests.remove(request)
+        return replace(staged, request=replace(staged.request, mtime_ns=mtime_ns, written_ns=None))
+
+    async def _call(self, request: Request[R], session: int) -> R:
+        self.requests.append(request)
+        try:
+            return await self._meta.call(request, session=session)
+        finally:
+            self.requests.remove(request)
+
     # --- the lease of a late log
 
-    async def _acquire_lease(self, inode: int) -> None:
+    async def _lease(self, inode: int) -> None:
+        """Acquire a write lease and observe the file under it, unless the file is gone."""
+        if self._leased == inode:
+            return
+        self.return_lease()
+        request = Claim(inode)
+
         def learn(reply: Claimed) -> None:
-            self.guards.observe(inode, reply.attributes)
+            self.rule.versions.observe(inode, reply.attributes)
             if reply.leased:
                 self._leased, self._returned = inode, trio.Event()
                 self._leases.granted_write(inode, reply.leased)
                 self._leases.recalled(inode)  # the lease only finishes these changes
 
         async def ask() -> None:
-            await then(self._meta.start(Claim(inode)), learn)
+            await then(self._meta.start(request), learn)
 
-        await request_until(lambda: self._leased == inode, ask)
+        self.requests.append(request)
+        try:
+            await request_until(lambda: self._leased == inode, ask)
+        except TideError as error:
+            if not self._is_gone(inode, error):
+                raise
+        finally:
+            self.requests.remove(request)
 
     def return_lease(self) -> None:
         if self._leased:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Container, Iterable, Sequence
+from itertools import takewhile
 from typing import NamedTuple, Protocol
 
 import trio
@@ -14,11 +15,8 @@ from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
 from ...fs.internal_errors import log_bug
-from ...fs.messages.meta import (
-    Link,
-    Rename,
-    SetAttributes,
-)
+from ...fs.messages.base import to_wire
+from ...fs.messages.meta import Link, Publish, Rename, SetAttributes
 from ...fs.messages.modlog import (
     Ancestor,
     BatchedChange,
@@ -26,8 +24,12 @@ from ...fs.messages.modlog import (
     Refused,
     Reintegrated,
 )
+from ..cache.dentries import Places
 from ..leases import LeaseTable
+from ..salvage import LostChange, Salvage
 from ..servers.interface import LockOwner, MetaServers
+from .aftermath import Aftermath
+from .decisions import Detach, Drop, MakeCopy, Merge, Send, Write
 from .in_place_sync import InPlaceSyncs
 from .log import Detached, LoggedCloses, Record, Stage, Staged, WriteBackLog
 from .replay import Replay
@@ -53,25 +55,40 @@ class WriteBackUsers(Protocol):
     @property
     def detached(self) -> Detached: ...
 
+    @property
+    def salvage(self) -> Salvage: ...
+
+    @property
+    def host(self) -> str: ...
+
+    def places(self) -> Places:
+        """The last known entry of each inode."""
+
+    def diverted(self, inode: int) -> None:
+        """Called when the changes of a file begin to go to a conflict copy."""
+
     def accepted(self, records: Iterable[Record]) -> None:
         """Called when the servers have applied changes as predicted."""
 
     def report_closes(self, inodes: list[int]) -> None:
         """Called with the closed files that no batch will report."""
 
-    def lost(self, record: Record, cause: TideError) -> bool:
-        """Report a change that was not applied. Returns whether anybody can miss it."""
+    def lost(self, record: Record, cause: TideError) -> None:
+        """Report a change that was not applied."""
 
     async def store_parked(self, request: Rename | Link) -> None:
         """Store the parked data of the file that a request names, or raise TideError."""
 
 
 class _Batch(NamedTuple):
-    """``staged``: the Commits of buffered data, by position. ``guards``: of a transaction."""
+    """``staged``: the Commits of buffered data, by position. ``guards``: of a transaction.
+    ``decision``: what is sent instead of the only record."""
 
     records: Sequence[Record]
     staged: dict[int, Staged]
     guards: list[Guard] | None
+    is_of_replay: bool = True
+    decision: Send | Write | None = None
 
     def changes(self, *, is_exclusive: bool) -> list[BatchedChange]:
         """The wire form. Of parked data, it has only the mtime."""
@@ -80,12 +97,25 @@ class _Batch(NamedTuple):
             request = self.staged[at].request if at in self.staged else record.request
             if request is None:
                 request = SetAttributes(record.file.inode, mtime_ns=record.after[0].mtime_ns)
-            made = record.made(request, is_exclusive=is_exclusive)
-            found.append(replace(made, payload_bytes=len(self.payload(at))))
+            found.append(record.made(request, is_exclusive=is_exclusive))
         return found
 
-    def payload(self, at: int) -> bytes:
-        return self.staged[at].payload if at in self.staged else self.records[at].payload
+    def decided(self, made: BatchedChange) -> tuple[list[BatchedChange], list[bytes]]:
+        """The changes of the decision and their payload. ``made``: the record's own wire form."""
+        if not isinstance(self.decision, Send):
+            data = self.staged[0].payload
+            return [replace(made, payload_bytes=len(data))], [data]
+        changes = [
+            replace(
+                made,
+                method=request.METHOD,
+                fields=list(to_wire(request)),
+                inode=self.decision.inode,
+                payload_bytes=made.payload_bytes if isinstance(request, Publish) else 0,
+            )
+            for request in self.decision.requests
+        ]
+        return changes, [self.records[0].payload]
 
     def give_up(self) -> None:
         """Report that the Commits were not executed, or are in doubt."""
@@ -113,8 +143,10 @@ class Transmission:
     ) -> None:
         """``uses_space`` is called before a batch uses space on the chunkservers."""
         self.replay: Replay | None = None
-        self.losses = 0
-        """The number of changes that were reported as lost."""
+        self.aftermath = Aftermath()
+        """That of the last replay that has ended."""
+        self.merged: set[int] = set()
+        """The new directories that were never created, because they were merged."""
         self.writes_again = False
         """Whether the data of the next batch must be pushed once more."""
         # Mode coda does not translate the inode numbers within a Compound.
@@ -131,6 +163,8 @@ class Transmission:
         self._only_whole_files = only_whole_files
         self._in_doubt: _Batch | None = None
         """The batch that was sent, until its outcome is known."""
+        self._unsaved_writes = 0
+        """``Salvage.unsaved_writes`` when the replay began."""
 
     async def attempt(self) -> None:
         """Take one step towards an empty log."""
@@ -141,32 +175,102 @@ class Transmission:
             if replay is not None:
                 replay.return_lease()
 
+    async def wait_saved(self, replay: Replay) -> None:
+        """Wait until the losses of a replay are durable, and end it if the log is empty. No change
+        may be applied earlier: it could be the removal of the original of a lost copy."""
+        salvage = self._users.salvage
+        await salvage.wait_saved()
+        await end_if_stopped()
+        is_given_up = salvage.unsaved_writes > self._unsaved_writes
+        if is_given_up:
+            detail = "an earlier change was neither applied nor saved on the local disk"
+            self._log.give_up(TideError(Code.DEVICE_ERROR, detail))
+        if not self._log.count and self.replay is replay:
+            rule, self.replay = replay.rule, None
+            inodes = frozenset((*rule.damaged, *rule.copies))
+            self.aftermath = Aftermath(frozenset(rule.disputed), inodes, is_given_up)
+
     async def _send_next(self) -> None:
         session, replay = self._meta.session, self.replay
+        if replay is not None:
+            await self.wait_saved(replay)
         records = self._log.next_batch()
         if not records:
             return
-        selected = records if replay is None else await replay.select(records, session)
-        await end_if_stopped()
-        if replay is not None and not selected:
+        if replay is None:
+            await self._send_plain(_Batch(records, {}, None, is_of_replay=False), session)
+        elif replay.rule.loss(records[0]):
             self._drop_lost(replay, records)
-            return
-        guards = None if replay is None else replay.conditions(selected)
-        batch, parked = _Batch(selected, {}, guards), len(self._log.parked)
-        try:
-            if replay is not None and replay.guards.moves(selected[0]):
-                if moved := await replay.move_append(selected[0], self._users.detached, session):
-                    batch.staged[0] = moved
-            else:
-                await self._stage(batch, session)
+        elif selected := await replay.select(records, session):
             await end_if_stopped()
-            if len(self._log.parked) > parked or any(one.loss for one in selected):
+            await self._send_plain(_Batch(selected, {}, replay.guards(selected)), session)
+        else:
+            await self._send_decided(replay, records[0], session)
+
+    async def _send_plain(self, batch: _Batch, session: int) -> None:
+        """Send changes as they were made."""
+        parked = len(self._log.parked)
+        try:
+            await self._stage(batch, session)
+            await end_if_stopped()
+            if len(self._log.parked) > parked or any(one.loss for one in batch.records):
                 self.begin_replay()
             else:
                 await self._send_batch(batch, session)
         finally:
             if self._in_doubt is not batch:
                 batch.give_up()
+
+    async def _send_decided(self, replay: Replay, record: Record, session: int) -> None:
+        """Take one step for the first change, which is not plain."""
+        decision = await replay.decide(record, session)
+        await end_if_stopped()
+        match decision:
+            case None:
+                await self._send_plain(_Batch([record], {}, replay.guards([record])), session)
+            case Drop():
+                self._drop(replay, [(record, decision.error)])
+            case Detach():
+                self._log.detach(record.file.inode, await self._users.detached.detach(record.file))
+            case Merge():
+                self._merge(replay, record, decision)
+            case MakeCopy():
+                if await replay.make_copy(record, decision, session):
+                    self._notify(decision.notices)
+                    self._users.diverted(record.after[0].inode)
+                    self._after_batch({decision.request.parent}, set())
+            case Send() | Write():
+                batch = _Batch([record], {}, replay.guards([record]), decision=decision)
+                await self._send_instead(replay, batch, session)
+
+    async def _send_instead(self, replay: Replay, batch: _Batch, session: int) -> None:
+        record, detached = batch.records[0], self._users.detached
+        try:
+            if isinstance(batch.decision, Write):
+                staged = await replay.stage(record, batch.decision, detached, session)
+                if staged is None:
+                    return
+                batch.staged[0] = staged
+                await end_if_stopped()
+            if record.loss is None:  # its lock may have been lost meanwhile
+                await self._send_batch(batch, session)
+        finally:
+            if self._in_doubt is not batch:
+                batch.give_up()
+
+    def _merge(self, replay: Replay, record: Record, decision: Merge) -> None:
+        self._notify(decision.notices)
+        self._closes.begin_batch(self._log.taken, 0)
+        self._log.done([record])
+        replay.rule.merge(record, decision.directory)
+        self.merged.add(record.created_inode)
+        self._after_batch(
+            {after.inode for after in record.after} | {decision.directory.inode}, set()
+        )
+
+    def _notify(self, notices: Iterable[LostChange]) -> None:
+        for notice in notices:
+            self._users.salvage.add(notice)
 
     async def _stage(self, batch: _Batch, session: int) -> None:
         if any(record.request is None for record in batch.records):
@@ -182,11 +286,15 @@ class Transmission:
         changes = batch.changes(is_exclusive=self.replay is None)
         if not self._only_whole_files:  # mode coda has its own inode numbers and versions
             _state_ancestors(records, changes, is_exclusive=not self._log.is_late)
+        payload = [record.payload for record in records if record.payload]
+        if batch.decision is not None:
+            changes, payload = batch.decided(changes[0])
         overwritten = self._in_place.next_batch(more=len(records) < self._log.count)
         self._closes.begin_batch(self._log.taken, len(records))
         closes = [one for one in self._closes.for_request() if one.inode not in self._log.parked]
+        if batch.decision is not None:  # positions count changes, which are not the records here
+            closes = [replace(close, before=close.before * len(changes)) for close in closes]
         request = replace(self._sender.request(changes, overwritten, closes), guards=batch.guards)
-        payload = [data for data in map(batch.payload, range(len(records))) if data]
         self._in_doubt = batch
         try:
             reply = await self._meta.call(request, payload, session=session)
@@ -210,8 +318,16 @@ class Transmission:
             self.begin_replay()
         return records
 
+    def park(self, inode: int, error: TideError) -> list[Record]:
+        """See ``WriteBackLog.park``."""
+        self.begin_replay()
+        return self._log.park(inode, error)
+
     def begin_replay(self) -> Replay:
-        self.replay = self.replay or Replay(self._meta, self._log, self._leases)
+        if self.replay is None:
+            users = self._users
+            self.replay = Replay(self._meta, self._log, self._leases, users.host, users.places)
+            self._unsaved_writes = users.salvage.unsaved_writes
         return self.replay
 
     def late_lease_among(self, inodes: Collection[int]) -> trio.Event | None:
@@ -248,44 +364,50 @@ class Transmission:
         self._in_place.done()
         if reply.is_disk_full:
             self._sender.is_disk_full = True
-        if batch.guards is not None and reply.refused:
+        # Without transactions, a replay sends one record at a time.
+        if self.replay is not None and reply.refused and batch.is_of_replay:
             batch.give_up()
-            self._transaction_refused(batch, reply.refused[0])
+            self._refused(self.replay, batch, reply.refused[0])
         else:
             self.writes_again = False
             self._applied(batch, reply)
 
-    def _transaction_refused(self, batch: _Batch, refused: Refused) -> None:
-        if refused.at == len(batch.records):
-            self.begin_replay().guards.outdated()
+    def _refused(self, replay: Replay, batch: _Batch, refused: Refused) -> None:
+        """Handle a transaction that was not applied."""
+        changes = batch.decision.requests if isinstance(batch.decision, Send) else batch.records
+        if refused.at == len(changes):  # a guard
+            replay.rule.versions.outdate()
         elif refused.code == Code.LAYOUT_CHANGED and not self.writes_again:
             self.writes_again = True
         else:
-            batch.records[refused.at].loss = TideError(Code(refused.code), refused.detail)
+            at = 0 if batch.decision else refused.at
+            replay.rule.refused(batch.records[at], TideError(Code(refused.code), refused.detail))
+            replay.note_batch(at, is_refused=True)
 
     def _applied(self, batch: _Batch, reply: Reintegrated) -> None:
         records, was_exact = batch.records, self.replay is None
         refused = {one.at: TideError(Code(one.code), one.detail) for one in reply.refused}
         versions = {inode: (change, data) for inode, change, data in reply.versions}
         if self.replay is not None:
-            self.replay.guards.applied(records, versions)
-            if records[0].request is None and (
-                error := self._log.parked.get(records[0].file.inode)
-            ):
-                self.replay.guards.parked(records[0].file.inode, error)
+            self.replay.rule.applied(records, versions, batch.decision)
+            self.replay.note_batch(len(records), is_refused=False)
+        if isinstance(batch.decision, Send):
+            self._notify(batch.decision.notices)
         self._log.done(records)
         for at, one in batch.staged.items():
             one.done(None if at in refused else records[at].after[0])
         batch.staged.clear()
         for at, error in refused.items():
             if records[at].request is not None or not was_exact:  # else a flush writes it again
-                self._lose(records[at], error)
+                self._lose(self.begin_replay(), records[at], error)
         predicted = {seen.inode: seen for record in records for seen in record.after}
         differ = {
             inode
             for inode, version in versions.items()
-            if (predicted[inode].change, predicted[inode].data_version) != version
+            if batch.decision or (predicted[inode].change, predicted[inode].data_version) != version
         }
+        if batch.decision is not None:
+            differ.update(predicted)
         if differ and was_exact and not refused:
             log_bug(log, f"inodes {sorted(differ)} are not as predicted")
         differ.update(one.inode for at in refused for one in records[at].after)
@@ -296,21 +418,25 @@ class Transmission:
 
     def _drop_lost(self, replay: Replay, records: Sequence[Record]) -> None:
         """Remove the lost changes at the front of the log."""
+        # Each verdict is computed after the previous change has been dropped.
+        verdicts = ((record, replay.rule.loss(record)) for record in records)
+        self._drop(replay, takewhile(lambda verdict: verdict[1] is not None, verdicts))
+
+    def _drop(self, replay: Replay, verdicts: Iterable[tuple[Record, TideError | None]]) -> None:
+        """Remove the first changes, each with the error to report."""
         self._closes.begin_batch(self._log.taken, 0)
         inodes: set[int] = set()
-        for record in records:
-            if (error := replay.guards.judge(record)) is None:
-                break
+        for record, error in verdicts:
             self._log.done([record])
-            self._lose(record, error)
-            inodes.update(one.inode for one in record.after)
-        self._after_batch(inodes, {one.inode for one in self._closes.for_request()})
+            self._lose(replay, record, error)
+            inodes.update(after.inode for after in record.after)
+        self._after_batch(inodes, {close.inode for close in self._closes.for_request()})
 
-    def _lose(self, record: Record, cause: TideError) -> None:
+    def _lose(self, replay: Replay, record: Record, cause: TideError | None) -> None:
         """Report a change that has left the log without being applied."""
-        if self._users.lost(record, cause):
-            self.losses += 1
-            self.begin_replay().guards.lost(record, cause)
+        replay.rule.dropped(record, cause)
+        if cause is not None:
+            self._users.lost(record, cause)
 
     def _after_batch(self, differ: set[int], incomplete: set[int]) -> None:
         """``differ``: the inodes that are not as predicted. Applications see the predictions until
@@ -319,8 +445,6 @@ class Transmission:
             replay.mispredicted |= differ
             differ = {one for one in replay.mispredicted if not self._log.touches(one)}
             replay.mispredicted -= differ
-        if not self._log.count:
-            self.replay = None
         if differ:
             self._mispredicted(sorted(differ), None)
         closed = self._closes.end_batch(

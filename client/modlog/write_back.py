@@ -15,8 +15,9 @@ before the batch that refers to it is sent.
 Under a quota, a change is applied locally only if this mount's budgets cover it (`budgets.py`).
 
 The log outlives the session. When the session expires, other clients may change the same inodes.
-The log is then *late*, and is sent with guards (`replay.py`). A change that cannot be applied is
-lost. It is reported to the open files and when the mount ends, and its data is saved.
+The log is then *late*, and `rule.py` decides about each change. A change that cannot be applied is
+lost. It is reported to the open files, and its data is saved. So that little is at risk, the log
+accepts no changes while it is overdue.
 
 Metaservers forget a log that is unused for WRITE_BACK_LOG_RETENTION_MS; some do so even while its
 session lives. So a log that has been unused for hours is replaced before it takes more changes. If
@@ -62,8 +63,6 @@ from ...fs.messages.meta import (
     Change,
     Commit,
     Create,
-    GetAttributes,
-    GetContent,
     GetLayout,
     GetSpace,
     Link,
@@ -91,7 +90,7 @@ from ..servers.retry import NS_PER_MS
 from ..servers.write_window import WriteWindow
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
 from .in_place_sync import InPlaceSyncs
-from .log import BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
+from .log import INODE_FIELDS, BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
 from .predict import PREDICTORS, ExclusiveView, Prediction
 from .sender import BatchSender
 from .single_flight import SingleFlight, end_if_stopped
@@ -115,6 +114,10 @@ GATHER_PAUSES_MAX = 6
 """Each lasts half a round trip. A batch with new chunks takes three round trips."""
 GATHER_PAUSE_MIN_MS = 5
 """On a shorter link, it is faster to send while the program writes."""
+OVERDUE_MS = WRITE_BACK_MS + 500
+"""The age, beyond OVERDUE_ROUND_TRIPS, at which an unanswered change makes further ones wait."""
+OVERDUE_ROUND_TRIPS = 4
+"""A batch with new chunks takes three."""
 RENEWED_MS = WRITE_BACK_LOG_RETENTION_MS // 8
 """A log that is unused for this long is replaced."""
 
@@ -124,6 +127,10 @@ Renumbered = Callable[[Mapping[int, int]], None]
 
 class WriteBack:
     """Applies changes locally, and sends the write-back log of one mount."""
+
+    _overdue_ns = 0
+    """When the log is overdue, by the wall clock, if it has changes."""
+    _patience_ns = OVERDUE_MS * NS_PER_MS
 
     def __init__(
         self,
@@ -155,7 +162,7 @@ class WriteBack:
         self._mispredicted, self._renumbered = mispredicted, renumbered
         self._log = changes
         self.touches, self.relies_on = changes.touches, changes.relies_on
-        self.park, self.parked = changes.park, changes.parked
+        self.parked = changes.parked
         self.is_new = changes.is_new
         self.note_append = changes.note_append
         self._in_place = InPlaceSyncs()
@@ -174,7 +181,8 @@ class WriteBack:
             only_whole_files=only_whole_files,
         )
         self.staging, self.void = transmission.staging, transmission.void
-        self.late_lease_among = transmission.late_lease_among
+        self.park, self.late_lease_among = transmission.park, transmission.late_lease_among
+        self._merged = transmission.merged
         self._batches = SingleFlight(nursery)
         self._only_whole_files = only_whole_files
         self._bypassing: list[int] = []
@@ -216,6 +224,8 @@ class WriteBack:
             record.ancestors, unleased = self._view.ancestors(directory)
             if unleased:
                 return None
+        elif type(request) is Link:
+            record.linked_from = self._view.directory_of(request.inode)
         creates = record.before is None
         scope = self._view.scope(record.after[1 if creates else 0].inode)
         if scope.quotas:
@@ -392,7 +402,8 @@ class WriteBack:
     def _accepts(self) -> bool:
         """Whether the log accepts changes. It does not without a connection, because a recall would
         not arrive, nor after the session lease, nor if the servers would not wait for this session
-        to send the log. If they may have forgotten the log, a new one is begun."""
+        to send the log, nor while it is overdue. If they may have forgotten the log, a new one is
+        begun."""
         accepts = (
             self.enabled
             and self._begun_in == self._meta.session
@@ -404,11 +415,16 @@ class WriteBack:
             and self._log.bytes < WRITE_BACK_LOG_MAX_BYTES
             and self._meta.is_linked
         )
-        if accepts and not 0 <= self._clock.wall_ns() - self._used_ns < RENEWED_MS * NS_PER_MS:
+        if not accepts:
+            return False
+        now_ns = self._clock.wall_ns()
+        if not 0 <= now_ns - self._used_ns < RENEWED_MS * NS_PER_MS:
             self._begun_in = 0
             self._more.set()
             return False
-        return accepts and self._view.is_valid()
+        if not self._log.count:  # the caller may add the first change
+            self._overdue_ns = now_ns + self._patience_ns
+        return now_ns <= self._overdue_ns and self._view.is_valid()
 
     # --- the content of the log ----------------------------------------------------------------
 
@@ -419,8 +435,10 @@ class WriteBack:
 
     @property
     def is_full(self) -> bool:
-        """Whether the log has no space for more file data."""
-        return self._log.bytes >= WRITE_BACK_LOG_MAX_BYTES
+        """Whether the log takes no more file data until it has been sent."""
+        if self._log.bytes >= WRITE_BACK_LOG_MAX_BYTES:
+            return True
+        return self._log.count > 0 and self._clock.wall_ns() > self._overdue_ns
 
     @property
     def is_late(self) -> bool:
@@ -442,7 +460,9 @@ class WriteBack:
 
     def precedes(self, request: Request[Any]) -> bool:
         """Whether the log must be sent before this request."""
-        if not self._log.count:
+        if self._merged and self._names_merged(request):
+            return True
+        if not self._log.count and self._transmission.replay is None:
             return bool(self.parked) and isinstance(request, Rename | Link)
         if self._is_for_sending(request):
             return False
@@ -460,18 +480,29 @@ class WriteBack:
         if isinstance(request, GetLayout):  # data is also written before its batch
             is_early = request.write and not self._log.is_new(request.inode)
             return is_early or request.inode in self.staging.inodes
-        if isinstance(request, GetAttributes | GetContent | Claim):
-            replay = self._transmission.replay
-            return replay is not None and request.inode in replay.queried
+        replay = self._transmission.replay
+        if replay is not None and request in replay.requests:
+            return True
         return isinstance(request, _NEVER_WAIT) or request in _ABOUT_SPACE
 
+    def _names_merged(self, request: Request[Any]) -> bool:
+        return any(getattr(request, field, 0) in self._merged for field in INODE_FIELDS)
+
     async def flush_before(self, request: Request[Any]) -> None:
-        """Send the log. As in the log, a removal does not follow a change that is lost meanwhile,
-        and a name does not overtake its data."""
-        losses = self._transmission.losses
+        """Send the log. Raises TideError if the request depends on a change that was not applied as
+        predicted (`aftermath.py`), and if it would give parked data a name."""
+        transmission = self._transmission
+        earlier = transmission.aftermath
         await self.flush()
-        if self._transmission.losses != losses and _may_destroy(request):
-            raise TideError(Code.DEVICE_ERROR, "an earlier change of this mount is lost")
+        while transmission.replay is not None:  # its losses are being saved
+            await self._batches.start(self._send)
+        if self._merged and self._names_merged(request):
+            # After ESTALE, the kernel resolves the path again (``retry_estale`` in fs/namei.c).
+            raise TideError(Code.MERGED)
+        if (aftermath := transmission.aftermath) is not earlier:
+            entry = aftermath.entry_to_resolve(request)
+            found = 0 if entry is None else (await self._meta.call(Lookup(*entry))).attributes.inode
+            aftermath.check(request, found)
         if self.parked and isinstance(request, Rename | Link):
             await self._users.store_parked(request)
 
@@ -616,8 +647,11 @@ class WriteBack:
         else:
             if self._sender.batch != batch:
                 self._used_ns, self._is_new_log = began_ns, False
+                self._overdue_ns = began_ns + self._patience_ns
             if self._sender.is_disk_full:
                 self._more.set()
+        if self._transmission.replay is not None:
+            await self._transmission.wait_saved(self._transmission.replay)
 
     def _refresh_free_space(self) -> None:
         """Query the free space beside a batch. After an error, the next batch repeats the query."""
@@ -631,6 +665,9 @@ class WriteBack:
         now_ns = self._clock.monotonic_ns()
         self._free_until_ns = now_ns + WRITE_BACK_SPACE_TTL_MS * NS_PER_MS
         self._query_times_ms.append(min((now_ns - began_ns) // NS_PER_MS, ROUND_TRIP_MAX_MS))
+        self._patience_ns = (
+            OVERDUE_MS + OVERDUE_ROUND_TRIPS * min(self._query_times_ms)
+        ) * NS_PER_MS
 
     def _round_trip_ms(self) -> int:
         """The round trip to the leader. The queries of the free space measure it just when the
@@ -662,6 +699,8 @@ class WriteBack:
         self._mispredicted(self._log.touched(), None)
         self._log.renumber(numbers)
         self.closes.renumber(numbers)
+        if self._transmission.replay is not None:
+            self._transmission.replay.rule.renumbered()
         self._renumbered(numbers)
 
     def _give_up(self, error: TideError) -> None:
@@ -699,12 +738,6 @@ def _record_of(
     elif isinstance(request, Commit | Publish):  # gives this ctime at every cluster version
         now_ns = predicted.after[0].ctime_ns
     return Record(request, b"".join(payload), now_ns, predicted.before, predicted.after)
-
-
-def _may_destroy(request: Request[Any]) -> bool:
-    """Whether a request can remove a name, or truncate a file."""
-    is_truncation = isinstance(request, SetAttributes) and request.size is not None
-    return is_truncation or isinstance(request, Unlink | RemoveDirectory | Rename)
 
 
 def _is_partial(request: Change[Any]) -> bool:

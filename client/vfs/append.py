@@ -1,7 +1,7 @@
 """O_APPEND: each write goes to the end of the file, even when several clients append.
 
 The only writer of a file defers its appends under a write lease, which any other appender recalls
-first. If the lease ends in an outage, they go to the new end (`client/modlog/replay.py`).
+first. If the lease ends in an outage, they go to the new end (`client/modlog/rule.py`).
 
 Other appends are made under the append lock (LockKind.APPEND), whose grant carries the size.
 Appended data is committed before the lock is released. Each acquisition costs two entries of the

@@ -18,6 +18,7 @@ from ...fs.limits import CACHE_BYTES
 from ...fs.messages.meta import Link, Rename
 from ...fs.ports.clock import Clock
 from ..cache.atimes import AtimeUpdates
+from ..cache.dentries import Places
 from ..feed.closes import CloseReports, FeedLink
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
@@ -100,13 +101,13 @@ class Core:
         self.meta = meta
         self.clock = clock
         self.nursery = nursery
-        self.host = environment.host
+        self.host, self.salvage = environment.host, environment.salvage
         self.fsync_publishes = environment.fsync_publishes
         self.emulation = environment.emulation
         processes = self.locking_processes = LockingProcesses(
-            self._is_open, self._discard, self.emulation.check_use
+            self._is_open, self._discard, self.emulation.check_use, self._unsent_until
         )
-        changes = WriteBackLog(processes.bound)
+        changes = self._changes = WriteBackLog(processes.bound)
         handles = HandleTables()
         lease_table = LeaseTable(self._is_in_use)
         self.kernel = Kernel(leases=mode.leases)
@@ -291,17 +292,28 @@ class Core:
 
     def accepted(self, records: Iterable[Record]) -> None:
         self.emulation.accepted(records)
+        if self.locking_processes.lingering:
+            self.locking_processes.sent(self._changes.taken)
 
     def report_closes(self, inodes: list[int]) -> None:
         if inodes:
             assert self.closes is not None, "it has logged them"
             self.closes.all_closed(inodes)
 
-    def lost(self, record: Record, cause: TideError) -> bool:
-        return self.lost_changes.report(record, cause)
+    def lost(self, record: Record, cause: TideError) -> None:
+        self.lost_changes.report(record, cause)
+
+    def diverted(self, inode: int) -> None:
+        self.lost_changes.diverted(inode)
+
+    def places(self) -> Places:
+        return self.metadata.names.places()
 
     async def store_parked(self, request: Rename | Link) -> None:
         await store_named(self.meta, self.files, request)
+
+    def _unsent_until(self) -> int:
+        return self._changes.end if self._changes.count else 0
 
     def _discard(self, inode: int) -> None:
         self.locks.discard(inode)

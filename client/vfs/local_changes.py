@@ -106,7 +106,7 @@ class WriteLeases:
         creates = isinstance(request, Create | MakeDirectory)
         if creates and self._exclusive.lacks_default_acl(directory):
             return self._fetch_default_acl(directory)
-        if self._write_back.is_full and isinstance(request, Create) and self._meta.is_linked:
+        if isinstance(request, Create) and self._write_back.is_full and self._meta.is_linked:
             return self._write_back.flush()  # a file that the servers create is written through
         is_uncontended = (
             self._clock.monotonic_ns() < self._uncontended_until_ns and self._meta.is_linked

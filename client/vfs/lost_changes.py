@@ -1,9 +1,10 @@
-"""Reports the changes of the write-back log that were not applied (`client/modlog/guards.py`)."""
+"""Reports the changes of the write-back log that were not applied (`client/modlog/rule.py`)."""
 
 import logging
 
 from ...fs.errors import Code, TideError
 from ..file_io.file_table import FileTable
+from ..file_io.writeback_errors import as_write_error
 from ..file_io.writer import Writer
 from ..modlog.log import Record, WriteBackLog
 from ..salvage import Salvage
@@ -32,18 +33,17 @@ class LostChanges:
         self._locks = locks
         self._salvage = salvage
 
-    def report(self, record: Record, cause: TideError) -> bool:
-        """Return whether anybody can miss the change. Nobody can if this mount has deleted and
-        closed its file."""
+    def report(self, record: Record, cause: TideError) -> None:
+        """Nobody misses a change if this mount has deleted and closed its file."""
         after = record.after[0]
         file = self._files.peek(after.inode)
         is_open = file is not None and file.openings > 0
         is_missed = bool(is_open or after.links or record.deletes_in)
-        error = cause.copy(f"{record}: {cause.detail}")
+        error = as_write_error(cause.copy(f"{record}: {cause.detail}"))
         if record.request is None and record.detached is None:
             self._writer.lose(record.file, cause, reported=True, saves=is_missed)
         elif is_missed:
-            self._salvage(record.for_salvage(cause))
+            self._salvage.add(record.for_salvage(cause))
             if file is not None and file.half_written and not record.is_reported:
                 self._writer.lose(file, error, reported=True)  # a call that waits for the log
         if is_missed:
@@ -54,14 +54,25 @@ class LostChanges:
                 self._metadata.report_loss([one.inode for one in record.after], error)
             if cause.code is not Code.FENCED:
                 self._locks.forfeit(record.owners)
-        return is_missed
+
+    def diverted(self, inode: int) -> None:
+        """Fail the writers of a file whose changes go to a conflict copy. Their further writes
+        would change the version of another client."""
+        file = self._files.peek(inode)
+        if file is not None and file.writers:
+            error = TideError(Code.DEVICE_ERROR, f"the writes to inode {inode} are in a copy")
+            if file.half_written:
+                self._writer.lose(file, error, reported=True)
+            file.report_loss(error)
 
     def save_unsent(self, cause: TideError) -> None:
         """Save what the mount still buffers when it ends. The servers may have a part of it."""
         for record in self._changes:
             if record.request is not None or record.detached:
-                self._salvage(record.for_salvage(cause))
+                self._salvage.add(record.for_salvage(cause))
         for file in self._files.modified():
             is_missed = file.lost is None and not self._metadata.is_unlinked(file.inode)
             if is_missed and self._writer.is_acknowledged(file):
                 self._writer.save(file, cause)
+            if file.parked is not None:
+                self._salvage.withdraw(file.inode)

@@ -48,6 +48,7 @@ from ..cache.kernel_listings import KernelListings
 from ..cache.listings import Listings
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
+from ..file_io.writeback_errors import as_write_error
 from ..leases import LeaseTable
 from ..modes import Mode, ValidityBasis
 from ..modlog.log import WriteBackLog
@@ -430,6 +431,7 @@ class Metadata:
 
     def report_loss(self, inodes: Sequence[int], error: TideError) -> None:
         """Report a lost change to the files and directories that are open on its inodes."""
+        error = as_write_error(error)
         self._files.errors.add(inodes, error)
         if self._kernel.leased is not None:
             self._kernel.leased.lost(inodes, error)

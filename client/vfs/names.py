@@ -426,7 +426,8 @@ class Names:
         changes = 2 if parent == new_parent else 1
         self._metadata.absorb(reply.parent, own=changes)
         self._metadata.absorb(reply.new_parent, own=changes)
-        self._metadata.absorb(reply.attributes, own=True)
+        if (cached := self._metadata.absorb(reply.attributes, own=True)) is not None:
+            cached.parent = new_parent
         moved, displaced = reply.attributes.inode, reply.displaced
         both_stay = displaced is not None and displaced.inode == moved
         exchanged = displaced if flags & RenameFlags.EXCHANGE or both_stay else None

@@ -9,7 +9,8 @@ delete the file, or to list its directory. The data is then treated as after the
 session: it is stored under a new write lease, unless another client has changed the file. If
 fsync(2) has reported the error, the data is dropped instead, so that all mounts read the same.
 
-`client/modlog/guards.py` decides about the changes that follow the data in the log.
+The salvage store has a copy of the data while it is parked, so that later changes may be applied
+(`client/modlog/rule.py`).
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.write_state import Quiesced
 from ..file_io.writer import HANDLED_BY_FLUSH, Writer
+from ..salvage import LostChange, Outcome
 from ..servers.interface import MetaServers
 from .leases import Leases
 from .metadata import Metadata
@@ -68,6 +70,8 @@ class ParkedData:
         self.owners = frozenset(owner for one in records for owner in one.owners)
         self._return_at = trio.current_time() + PARKED_LEASE_MS / 1000
         file.parked = self
+        waiting = LostChange(file.inode, "write", error, file.changed_data(), file.size)
+        backend.salvage.add(waiting._replace(outcome=Outcome.WAITING))
         log.warning("the last writes to inode %d wait for free space: %s", file.inode, error)
         backend.nursery.start_soon(self._store_eventually)
 
@@ -172,6 +176,7 @@ class ParkedData:
     def _end(self) -> None:
         self._file.parked = None
         self._file.writes.clear_failure()
+        self._backend.salvage.withdraw(self._file.inode)
         self._backend.write_back.unpark(self._file.inode)
         self.over.set()
 

@@ -16,6 +16,7 @@ from tidefs.client.client import mount_parts, new_vfs
 from tidefs.client.coda.contents.emulation import OfflineEmulation
 from tidefs.client.file_io import read
 from tidefs.client.modes import MODES
+from tidefs.client.salvage import NoSalvage
 from tidefs.client.servers.counters import Counters
 from tidefs.client.servers.open_gate import OpenGate
 from tidefs.client.vfs.core import Environment
@@ -593,7 +594,7 @@ def show_parts(vfs):
 
 def vfs_on(meta, chunks, clock, mode, nursery, containers=None, *, local=None, **options):
     """A vfs without status reports or a change feed."""
-    options.setdefault("salvage", lambda change: None)
+    options.setdefault("salvage", NoSalvage())
     emulation = NoEmulation() if local is None else OfflineEmulation(local)
     environment = Environment(
         meta, chunks, clock, mode, nursery, emulation, overview=None, feed=None, **options

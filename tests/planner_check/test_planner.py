@@ -6,8 +6,8 @@ import pytest
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
 from tidefs.client.coda.planner import privacy
 from tidefs.client.coda.planner.draft import Draft
-from tidefs.client.coda.planner.permissions import Permissions
 from tidefs.client.coda.reintegration.channel import Channel
+from tidefs.client.permissions import Permissions
 from tidefs.metaserver.state.operations import reintegrate
 from tidefs.tests.planner_check.check import Case, check, random_cases, run, short_cases
 from tidefs.tests.planner_check.histories import PATHS, random_history

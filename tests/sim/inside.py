@@ -10,7 +10,7 @@ from unittest import mock
 
 import trio
 from tidefs.client.modlog.log import Record
-from tidefs.client.salvage import LostChange
+from tidefs.client.salvage import LostChange, Outcome
 from tidefs.client.vfs.core import Core, Environment
 from tidefs.fs.codec import checksum, convert, pack
 from tidefs.fs.errors import TideError
@@ -122,14 +122,18 @@ def _losses_noted(expiries: Expiries) -> Iterator[None]:
         return for_salvage(self, cause)
 
     def seen_begin(self: Core, environment: Environment, *more: Any) -> None:
-        def salvage(change: LostChange) -> None:
+        salvage, add = environment.salvage, environment.salvage.add
+
+        def seen_add(change: LostChange) -> None:
             subjects = {change.inode, change.entry or change.inode, *replaced}
             replaced.clear()
-            loss = Loss(trio.current_time(), change, frozenset(subjects))
-            expiries.losses[environment.host].append(loss)
-            environment.salvage(change)
+            if change.outcome is not Outcome.WAITING:
+                loss = Loss(trio.current_time(), change, frozenset(subjects))
+                expiries.losses[environment.host].append(loss)
+            add(change)
 
-        begin(self, environment._replace(salvage=salvage), *more)
+        salvage.add = seen_add
+        begin(self, environment, *more)
 
     with (
         mock.patch.object(Core, "__init__", seen_begin),

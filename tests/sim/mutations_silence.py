@@ -5,7 +5,7 @@ from typing import Any
 import trio
 from tidefs.client.file_io.file import File
 from tidefs.client.modlog import write_back
-from tidefs.client.modlog.guards import Guards
+from tidefs.client.modlog.rule import Rule
 from tidefs.client.modlog.write_back import WriteBack
 from tidefs.client.servers.maybe_awaitable import MaybeAwaitable
 from tidefs.client.vfs.append import Appender
@@ -111,10 +111,10 @@ CONTESTED_MOVES = all_of(
 
 BROKEN_SILENCE: dict[str, Mutation] = {
     "removes-after-a-loss": Mutation(
-        patched=patching(Guards, "_follows_loss", nothing), options=MOVING, set_up=CONTESTED_MOVES
+        patched=patching(Rule, "_lacks", nothing), options=MOVING, set_up=CONTESTED_MOVES
     ),
     "removes-unseen-versions": Mutation(
-        patched=patching(Guards, "_is_unseen", nothing), options=MOVING, set_up=CONTESTED_MOVES
+        patched=patching(Rule, "_conflicts", nothing), options=MOVING, set_up=CONTESTED_MOVES
     ),
     "forgets-who-was-idle": Mutation(
         patched=patching(WriteBack, "_move_to_new_log", _gives_up),

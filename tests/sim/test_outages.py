@@ -2,58 +2,39 @@
 
 import errno
 import os
-from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from tidefs.client.vfs.interface import LockRange
 from tidefs.client.vfs.lost_changes import LostChanges
-from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import KIB, LOCK_END, SESSION_LEASE_MS
+from tidefs.fs.errors import Code
+from tidefs.fs.limits import KIB, LOCK_END
 from tidefs.metaserver.replication.pause_aware_clock import PauseAwareClock
 from tidefs.tests.tiers import exhaustive
 
 from .fuse_threads import processes
+from .outage_scenes import (
+    APPEND,
+    LOCK,
+    OUTAGE_S,
+    SIZES,
+    WHOLE,
+    A,
+    B,
+    buffering,
+    contents,
+    error_of,
+    outage,
+    tree_of,
+)
 from .stage import play
 from .test_full_replicas import fill
 from .test_parked_data import PARKED_S, add_space
 from .test_shared_names import MODES, create, exists, fails_with
 
-OUTAGE_S = 2 * SESSION_LEASE_MS / 1000
-WHOLE = LockRange(exclusive=True, start=0, end=LOCK_END, pid=1)
-A, B, LOCK = (b"a",), (b"b",), (b"lock",)
-SIZES = [10, 40 * KIB]
-APPEND = os.O_WRONLY | os.O_APPEND
-
-
-@asynccontextmanager
-async def outage(stage, *, only_replies=False):
-    """Cut c0 off, during the body and until its session has expired."""
-    network = stage.cluster.network
-    links = [(one.host, "c0") for one in stage.cluster.servers()]
-    links += [] if only_replies else [link[::-1] for link in links]
-    until_s = trio.current_time() + OUTAGE_S
-    for link in links:
-        network.block(*link, hold=True)
-    yield
-    await trio.sleep_until(until_s)
-    for link in links:
-        network.open(*link)
-
-
-async def contents(user, path):
-    return (await user.read_all(path))[1]
-
 
 async def store(file):
     await file.write(0, b"later")
     await file.fsync()
-
-
-async def error_of(call):
-    with pytest.raises(TideError) as caught:
-        await call
-    return caught.value.code
 
 
 @pytest.fixture
@@ -67,20 +48,6 @@ def lost(monkeypatch):
 
     monkeypatch.setattr(LostChanges, "report", spy)
     return found
-
-
-async def buffering(stage, mode="strict", size=10):
-    """A mount with write leases on the root and on the synced files A, B and LOCK."""
-    user = await stage.mount("c0", mode)
-    await trio.sleep(2)
-    for name in (b"1", b"2", b"3"):
-        await user.mkdir((name,), 0o755)
-        await trio.sleep(0.5)
-    await user.entries(())
-    for path in (A, B, LOCK):
-        await create(user, path, b"o" * size)
-    await user.sync_directory(())
-    return user
 
 
 # --- calls in progress
@@ -313,8 +280,8 @@ def test_a_waiting_request_gets_its_lock_after_the_outage(released_s):
 
 @pytest.mark.smoke
 @pytest.mark.parametrize("is_contested", [False, True])
-def test_a_removal_does_not_outlive_the_copy_before_it(is_contested, lost):
-    """`flock lock cp a b && rm a`."""
+def test_only_the_changes_under_a_contested_lock_are_lost(is_contested, lost):
+    """`flock lock cp a b; rm a`. `test_late_changes.py` shows that the copy is saved first."""
 
     async def scene(stage):
         user, other = await buffering(stage), await stage.mount("c1")
@@ -331,9 +298,9 @@ def test_a_removal_does_not_outlive_the_copy_before_it(is_contested, lost):
         await user.vfs.core.write_back.flush()
         for reader in (user, other):
             assert (await contents(reader, B)).startswith(b"copy") != is_contested
-            assert await exists(reader, A) == is_contested
+            assert not await exists(reader, A)
             assert await exists(reader, (b"unrelated",))
-        assert len(lost) == (2 if is_contested else 0)
+        assert len(lost) == is_contested
 
     play(scene)
 
@@ -353,9 +320,14 @@ def test_a_late_removal_spares_a_version_that_it_has_not_seen(mode, call, size, 
         await user.vfs.core.write_back.flush()
         for reader in (user, other):
             assert (await contents(reader, path)).startswith(b"new work")
-            assert await contents(reader, B) == b"o" * size
-        assert len(lost) == 1
-        assert await error_of(user.vfs.close()) in (Code.STALE_VERSION, Code.EXISTS)
+            kept = {name: data for (name,), data in (await tree_of(reader)).items() if data}
+            (name,) = kept.keys() - {b"a", b"new", b"lock"}
+            assert (kept[name], name == b"b") == (b"o" * size, call == "unlink")
+        if call == "unlink":
+            assert len(lost) == 1
+            assert await error_of(user.vfs.close()) is Code.STALE_VERSION
+        else:
+            assert not lost
 
     play(scene)
 
@@ -391,9 +363,7 @@ def test_a_file_can_be_saved_after_a_lost_change(mode, flags, lost):
     async def scene(stage):
         user, other = await buffering(stage, mode), await stage.mount("c1")
         async with outage(stage):
-            mine = await user.open(A)
-            await mine.write(1, b"mine")
-            await mine.close()
+            await user.unlink(A)
             await (await other.open(A)).write(0, b"theirs")
         await user.vfs.core.write_back.flush()
         assert lost

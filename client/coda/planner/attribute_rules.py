@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from ....fs import acl
 from ....fs.attributes import MODE_XATTR, Kind
 from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr
+from ...permissions import Permissions
 from ..disconnected.conflicts import Kind as ConflictKind
 from .draft import Draft
-from .permissions import Permissions
 from .placement import entry_of, report
 from .privacy import conceal_superseded, has_remote_work, lacks_protection
 from .units import Item

@@ -4,12 +4,12 @@ from collections.abc import Container
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.limits import MERGED_MAX_BYTES
+from ...permissions import may_still_write
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.file_sets import SUFFIXES, FileSet
 from ..disconnected.records import EntryKey
 from .attribute_rules import change_attributes
 from .draft import Ask, Draft
-from .permissions import may_still_write
 from .placement import CHANGED_TOO, REMOVED, Placement, entry_of, report
 from .privacy import may_receive
 from .units import Item

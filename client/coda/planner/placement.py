@@ -1,7 +1,6 @@
 """Finds a remote directory and a free name for a local inode, and creates and lists copies."""
 
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from itertools import count
 from typing import Any
 
@@ -10,7 +9,6 @@ from msgspec.structs import replace
 from ....fs import acl
 from ....fs.attributes import Attributes, Kind, referral_epoch
 from ....fs.errors import Code, TideError
-from ....fs.limits import NAME_MAX_BYTES
 from ....fs.messages.meta import (
     Create,
     MakeDirectory,
@@ -19,13 +17,14 @@ from ....fs.messages.meta import (
     SetAttributes,
     SetXattr,
 )
+from ...conflict_names import conflict_date, conflict_name
+from ...permissions import OWNER_ONLY, may_still_write
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.git_directory import git_directory_of
 from ..disconnected.records import EntryKey
 from ..disconnected.tree import DEPTH_MAX, NO_VERSION, Tree, path_of
 from .draft import Ask, Draft, Listed
-from .permissions import OWNER_ONLY, may_still_write
 from .privacy import opened_ancestor
 
 CHANGED_TOO = "another client changed it as well"
@@ -96,50 +95,13 @@ def _is_own_work(draft: Draft, theirs: Attributes | None, entry: EntryKey) -> bo
     return is_ours and draft.tree.was_written_locally(inode, theirs.data_version)
 
 
-def conflict_name(
-    name: bytes, host: str, date: str, attempt: int, *, reserved: int = 0, is_ref: bool = False
-) -> bytes:
-    """A name for the local version of a file: ``report (conflict, laptop 2026-12-21).txt``.
-
-    Each ``attempt``, from 1 on, gives a different name. ``reserved``: the length of a suffix that
-    must still fit. ``is_ref``: the name must be valid as a Git reference, which has no space and no
-    two dots in a row (git-check-ref-format(1)): ``main.conflict-laptop-2026-12-21-143005``.
-    """
-    stem, dot, suffix = name.rpartition(b".")
-    if not stem or len(suffix) > 16:
-        stem, dot, suffix = name, b"", b""
-    again = [str(attempt)] if attempt > 1 else []
-    allowed = "-_" if is_ref else "-_."
-    clean = "".join(c if c.isascii() and (c.isalnum() or c in allowed) else "_" for c in host)[:64]
-    if is_ref:
-        note = "-".join([".conflict", clean, date, *again]).encode()
-    else:
-        note = f" (conflict, {' '.join([clean, date, *again])})".encode()
-    space = max(1, NAME_MAX_BYTES - len(note) - len(dot) - len(suffix) - reserved)
-    return _shortened(stem, space) + note + dot + suffix
-
-
 def conflict_name_at(
     tree: Tree, entry: EntryKey, host: str, time_ns: int, attempt: int, reserved: int = 0
 ) -> bytes:
     """The ``conflict_name`` for an entry of the local tree."""
     is_ref = git_directory_of(tree, entry[0]) is not None
-    # Git may have packed an earlier copy of the same day, which a file of its name would hide.
-    form = "%Y-%m-%d-%H%M%S" if is_ref else "%Y-%m-%d"
-    date = datetime.fromtimestamp(time_ns // 10**9, UTC).strftime(form)
+    date = conflict_date(time_ns, is_ref=is_ref)
     return conflict_name(entry[1], host, date, attempt, reserved=reserved, is_ref=is_ref)
-
-
-def is_conflict_name(name: bytes) -> bool:
-    """Whether a name has one of the forms of ``conflict_name``."""
-    return b" (conflict, " in name or b".conflict-" in name
-
-
-def _shortened(stem: bytes, length: int) -> bytes:
-    """At most ``length`` bytes, without splitting a UTF-8 sequence."""
-    while 0 < length < len(stem) and stem[length] & 0xC0 == 0x80:
-        length -= 1
-    return stem[:length]
 
 
 RECREATED = "another client removed this directory; it was recreated for the local changes in it"

@@ -6,9 +6,9 @@ A merge that is safe has guards on the remote inodes that make it so.
 from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import SetAttributes
 from ....fs.replicated_limits import GUARDS_MAX
+from ...permissions import OWNER_ONLY
 from ..disconnected.tree import path_of
 from .draft import Ask, Draft
-from .permissions import OWNER_ONLY
 
 GUARDED_MAX = GUARDS_MAX // 8
 """The guards of one subtree or path. An exchange has two of each, besides its other guards."""

@@ -14,7 +14,7 @@ from pathlib import Path
 from ....client.coda.disconnected.conflicts import Action
 from ....client.coda.disconnected.conflicts import Kind as Why
 from ....client.coda.disconnected.file_sets import SUFFIXES
-from ....client.coda.planner.permissions import Permissions
+from ....client.permissions import Permissions
 from ....fs import acl
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError

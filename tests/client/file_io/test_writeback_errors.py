@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 import trio
 from tidefs.client.file_io.writeback_errors import WritebackErrors
+from tidefs.client.salvage import NoSalvage
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, ErrorData, TideError
 from tidefs.fs.limits import APPEND_LOCK_HOLD_MS, WRITE_BACK_MS
@@ -128,7 +129,7 @@ async def test_fsync_of_a_directory_reports_a_refused_rename(autojump_clock, clu
         await rename_too_late(mount, cluster)
         after = (await mount.opendir(ROOT)).handle
         for handle in (before, after):
-            assert await refused(mount.fsyncdir, handle) in (Code.NO_ENTRY, Code.STALE_VERSION)
+            assert await refused(mount.fsyncdir, handle) is Code.STALE_VERSION
             await mount.fsyncdir(handle)
     assert (
         "Rename of 'draft' in directory 1, which was already applied locally, is refused"
@@ -144,7 +145,7 @@ async def test_a_later_directory_fsync_receives_an_unreported_error(
         await rename_too_late(mount, cluster)
         await trio.sleep(2 * WRITE_BACK_MS / 1000)
         handle = (await mount.opendir(ROOT)).handle
-        assert await refused(mount.fsyncdir, handle) in (Code.NO_ENTRY, Code.STALE_VERSION)
+        assert await refused(mount.fsyncdir, handle) is Code.STALE_VERSION
         await mount.fsyncdir(handle)
     caplog.clear()
 
@@ -153,7 +154,7 @@ async def test_the_unmount_reports_unreported_errors(autojump_clock, cluster, on
     async with on("strict", write_back=True) as mount:
         await rename_too_late(mount, cluster)
         await trio.sleep(2 * WRITE_BACK_MS / 1000)
-        assert await refused(mount.close) in (Code.NO_ENTRY, Code.STALE_VERSION)
+        assert await refused(mount.close) is Code.STALE_VERSION
     caplog.clear()
 
 
@@ -164,7 +165,7 @@ async def test_an_error_is_reported_to_every_open_handle(autojump_clock, cluster
         two = (await mount.open(inode, RW)).handle
         cluster.weather.call_failures[Reintegrate] = [TideError(Code.INVALID, "no such log")] * 2
         for handle in (one, two):
-            assert await refused(mount.fsync, handle, False) is Code.INVALID
+            assert await refused(mount.fsync, handle, False) is Code.DEVICE_ERROR
             await mount.fsync(handle, False)
     caplog.clear()
 
@@ -177,7 +178,9 @@ async def test_a_soft_mount_saves_what_it_cannot_send(
 ):
     saved = []
     timeout = TideError(Code.TIMED_OUT, "no answer", data=ErrorData(is_soft_timeout=True))
-    async with on(mode, write_back=True, salvage=saved.append) as mount:
+    salvage = NoSalvage()
+    salvage.add = saved.append
+    async with on(mode, write_back=True, salvage=salvage) as mount:
         if mode == "strict":
             await has_alone(mount)
         _, handle = await (make(mount, data=b"") if mode == "strict" else new_file(mount))

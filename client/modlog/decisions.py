@@ -1,0 +1,93 @@
+"""The questions and the answers of the rule for late changes (`rule.py`). Pure."""
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from ...fs.attributes import Attributes
+from ...fs.errors import TideError
+from ...fs.messages.meta import Change, Create, GetAttributes, GetXattr, Lookup
+from ..cache.dentries import Places
+from ..salvage import LostChange
+from .log import EntryKey
+
+Question = GetAttributes | GetXattr | Lookup
+
+
+class UnknownFactError(Exception):
+    """The rule needs the answer to a question. The caller provides it, and asks the rule again."""
+
+    def __init__(self, question: Question) -> None:
+        self.question = question
+
+
+class Facts:
+    """What the servers have said for one decision. None stands for whatever does not exist."""
+
+    def __init__(self, places: Callable[[], Places]) -> None:
+        self.places = places
+        """Returns the entries that this mount knows, with the effects of the whole log."""
+        self.answers: dict[Question, Any] = {}
+
+    def inode(self, inode: int) -> Attributes | None:
+        found: Attributes | None = self._answer(GetAttributes(inode))
+        return found
+
+    def entry(self, parent: int, name: bytes) -> Attributes | None:
+        found: Attributes | None = self._answer(Lookup(parent, name))
+        return found
+
+    def xattr(self, owner: Attributes, name: bytes) -> bytes | None:
+        return self._answer(GetXattr(owner.inode, name)) if owner.has_xattrs else None
+
+    def _answer(self, question: Question) -> Any:
+        if question not in self.answers:
+            raise UnknownFactError(question)
+        return self.answers[question]
+
+
+class Send(NamedTuple):
+    """Apply these requests, as one transaction, instead of the change.
+
+    ``inode``: the inode that the last request creates, or expects under the name that it removes.
+    ``name``: the name that it gives. ``notices``: what the user must be told afterwards.
+    """
+
+    requests: tuple[Change[Any], ...]
+    inode: int = 0
+    name: bytes = b""
+    notices: tuple[LostChange, ...] = ()
+
+
+class Write(NamedTuple):
+    """Write the data of the change to this file: at its current end, or at the same offsets."""
+
+    inode: int
+    appends: bool
+
+
+class Detach(NamedTuple):
+    """Move the buffered data of the file into its records, then ask again."""
+
+
+class MakeCopy(NamedTuple):
+    """Create the file that takes the place of the changed one under ``entry``, then ask again."""
+
+    request: Create
+    entry: EntryKey
+    notices: tuple[LostChange, ...]
+
+
+class Merge(NamedTuple):
+    """Use this directory of another client instead of the one that the change creates."""
+
+    directory: Attributes
+    notices: tuple[LostChange, ...]
+
+
+class Drop(NamedTuple):
+    """Do not apply the change. Without an ``error``, the servers already have its result."""
+
+    error: TideError | None = None
+
+
+Decision = Send | Write | Detach | MakeCopy | Merge | Drop

@@ -1,0 +1,46 @@
+"""Finds the changes that follow a change in the write-back log. Pure."""
+
+from bisect import bisect_right
+from collections.abc import Hashable, Iterable, Iterator
+from itertools import islice
+
+from .log import EntryKey, Record
+
+
+class Outlook:
+    """An index of a log that does not grow. Changes that are already lost are not reported."""
+
+    def __init__(self, records: Iterable[Record]) -> None:
+        self._positions: dict[Record, int] = {}
+        self._uses: dict[Hashable, list[Record]] = {}
+        for position, record in enumerate(records):
+            self._positions[record] = position
+            inodes = (before.inode for before in record.subjects)
+            for key in filter(None, (record.source, record.target, *inodes)):
+                self._uses.setdefault(key, []).append(record)
+
+    def after(self, record: Record, key: int | EntryKey) -> Iterator[Record]:
+        """The later changes of an inode or of a directory entry. A change that had left the log
+        when it was indexed precedes all."""
+        uses, position_of = self._uses.get(key, []), self._positions.__getitem__
+        first = bisect_right(uses, self._positions.get(record, -1), key=position_of)
+        return (later for later in islice(uses, first, None) if later.loss is None)
+
+    def next_use(self, record: Record, entry: EntryKey) -> Record | None:
+        """The next change that gives an entry to an inode, or takes it away."""
+        return next(self.after(record, entry), None)
+
+    def next_write(self, record: Record) -> Record | None:
+        """The next change of the contents of the same file."""
+        later = self.after(record, record.after[0].inode)
+        return next((change for change in later if change.changes_contents), None)
+
+    def entry_of(self, record: Record) -> EntryKey | None:
+        """The entry that the file of a change has, if a later change takes that entry away."""
+        inode = record.after[0].inode
+        for later in self.after(record, inode):
+            if later.after[0].inode != inode:  # a rename replaces the file
+                return later.target
+            if later.source is not None:
+                return later.source
+        return None

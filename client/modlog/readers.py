@@ -1,0 +1,125 @@
+"""The part of the rule for late changes that no data gets more readers than its author has allowed.
+Pure.
+
+Both sides are authors. This mount may have written under permissions that another client has since
+widened. Another client may have written under permissions that this mount's log widens.
+"""
+
+from msgspec.structs import replace
+
+from ...fs import acl
+from ...fs.attributes import Attributes, Kind
+from ...fs.messages.meta import SetAttributes
+from ..permissions import Permissions, may_still_write
+from .decisions import Facts
+
+OTHERS = 0o077
+"""The bits of a mode for the group and for all other users. With an ACL they limit its entries."""
+_PERMISSION_FIELDS = ("mode", "uid", "gid")
+
+
+def permissions_of(attributes: Attributes) -> Permissions:
+    """Without the ACL: a log does not record it, and never changes its entries."""
+    return Permissions.of(attributes, {})
+
+
+def has_more_readers(now: Attributes, before: Attributes) -> bool:
+    return permissions_of(now).exceeds(permissions_of(before))
+
+
+def sets_permissions(request: SetAttributes) -> bool:
+    return any(getattr(request, field) is not None for field in _PERMISSION_FIELDS)
+
+
+def merged_permissions(
+    request: SetAttributes, before: Attributes, now: Attributes, *, is_limited: bool
+) -> SetAttributes:
+    """A request that was made at ``before``, for an inode that is at ``now``.
+
+    A field that both sides have changed keeps the value of the other client, without the readers
+    that this mount has excluded. ``is_limited``: the inode must get no readers beyond its present
+    ones.
+    """
+    base, theirs = permissions_of(before), permissions_of(now)
+    wanted = {
+        field: value
+        for field in _PERMISSION_FIELDS
+        if (value := getattr(request, field)) is not None
+    }
+    ours = base._replace(**wanted)
+    merged = theirs._replace(
+        **{
+            field: value
+            for field, value in wanted.items()
+            if getattr(theirs, field) == getattr(base, field)
+        }
+    )
+    if is_limited and merged._replace(mode=merged.within(theirs)).exceeds(theirs):
+        merged = merged._replace(uid=theirs.uid, gid=theirs.gid)  # no mode excludes an owner
+    merged = merged._replace(mode=merged.within(ours))
+    if is_limited:
+        merged = merged._replace(mode=merged.within(theirs))
+    return replace(
+        request,
+        mode=None if request.mode is None and merged.mode == theirs.mode else merged.mode,
+        uid=None if request.uid is None else merged.uid,
+        gid=None if request.gid is None else merged.gid,
+    )
+
+
+def may_merge(ours: list[Attributes], theirs: Attributes, parent: Attributes, facts: Facts) -> bool:
+    """Whether the directory of another client may receive the entries of a new one. ``ours``: all
+    versions of the new directory in the log."""
+    if theirs.kind is not Kind.DIRECTORY or theirs.caching:
+        return False
+    if not may_still_write(ours[0], theirs):
+        return False
+    if not (theirs.has_xattrs or ours[0].has_xattrs):
+        return not any(has_more_readers(theirs, version) for version in ours)
+    # ACLs are not compared entry by entry: both directories must have inherited the same.
+    default = facts.xattr(parent, acl.DEFAULT)
+    inherited = None if default is None else acl.decode(default)
+    _, access, _ = acl.initial_permissions(ours[0].mode, 0, inherited, is_directory=True)
+    return (
+        facts.xattr(theirs, acl.DEFAULT) == default
+        and facts.xattr(theirs, acl.ACCESS) == (acl.encode(access) if access else None)
+        and all((own.mode, own.gid) == (theirs.mode, theirs.gid) for own in ours)
+    )
+
+
+def loses_protection(file: Attributes, directory: int, new_directory: int, facts: Facts) -> bool:
+    """Whether a file would get more readers through a name in another directory. ``directory``:
+    0 if it is unknown."""
+    if not directory:
+        return True
+    old_path, new_path = _path_of(directory, facts), _path_of(new_directory, facts)
+    remaining = [file, *new_path.values()]
+    return any(
+        all(_admits_more(protection, above) for protection in remaining)
+        for inode, above in old_path.items()
+        if inode not in new_path and not (permissions_of(above).is_public and not above.has_xattrs)
+    )
+
+
+def _admits_more(protection: Attributes, directory: Attributes) -> bool:
+    """Whether a file or a directory admits users whom ``directory`` excludes. ACLs are
+    not compared."""
+    return protection.has_xattrs or directory.has_xattrs or has_more_readers(protection, directory)
+
+
+def _path_of(directory: int, facts: Facts) -> dict[int, Attributes]:
+    """A directory and those above it."""
+    path: dict[int, Attributes] = {}
+    found = facts.inode(directory)
+    while found is not None and found.inode not in path:  # the root is its own parent
+        path[found.inode] = found
+        found = facts.entry(found.inode, b"..")
+    return path
+
+
+def mode_of_copy(original: Attributes, directory: Attributes) -> int:
+    """The mode of a conflict copy. The copy does not get the ACL of its original, and may inherit
+    an ACL or a group from its directory."""
+    gets_group = directory.mode & acl.SET_GROUP_ID and directory.gid != original.gid
+    is_other = original.has_xattrs or directory.has_xattrs or gets_group
+    return acl.without_privileges(original.mode) & ~(OTHERS if is_other else 0)

@@ -1,0 +1,463 @@
+"""The rule for buffered changes after a lost lease, a lost lock or lack of space. Pure.
+
+`docs/design/outages.md` states the rule. The changes are decided in the order of the log. A change
+that nothing has touched `is_plain`, and is sent as it was made, in a batch. For any other change,
+`decide` returns what to do instead.
+
+A decision depends only on the inodes and the entries that the change names. That is why a conflict
+costs an unrelated program nothing. The caller makes each loss durable before it applies the next
+change, so no change has to be withheld for the sake of an unrelated one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from itertools import count
+from typing import Any
+
+from msgspec.structs import replace
+
+from ...fs.attributes import Attributes, Kind
+from ...fs.errors import Code, TideError
+from ...fs.messages.meta import (
+    Change,
+    Create,
+    Link,
+    MakeDirectory,
+    Publish,
+    Rename,
+    RenameFlags,
+    SetAttributes,
+)
+from ..cache.dentries import path_in
+from ..conflict_names import conflict_date, conflict_name
+from ..salvage import LostChange, Outcome, quoted
+from .decisions import Decision, Detach, Drop, Facts, MakeCopy, Merge, Send, Write
+from .log import EntryKey, Record, WriteBackLog
+from .outlook import Outlook
+from .readers import (
+    OTHERS,
+    has_more_readers,
+    loses_protection,
+    may_merge,
+    merged_permissions,
+    mode_of_copy,
+    permissions_of,
+    sets_permissions,
+)
+from .versions import Versions
+
+RACES = frozenset({Code.EXISTS, Code.NO_ENTRY, Code.STALE_HANDLE, Code.STALE_VERSION})
+"""The refusals that another look at the servers can explain."""
+REFUSALS_MAX = 8
+"""A change is lost after this many, so that a busy client cannot delay the log for ever."""
+
+CHANGED = "another client has changed it meanwhile"
+REMOVED = "another client has removed it meanwhile"
+OPENED = "another client has given it more readers meanwhile"
+
+
+class Rule:
+    """The decisions of one replay."""
+
+    def __init__(self, log: WriteBackLog, host: str) -> None:
+        """``host``: the name of this machine, for conflict copies."""
+        self.versions = Versions(log, log.is_new)
+        self.disputed: set[EntryKey] = set()
+        """The entries that are not as this mount has made them."""
+        self.damaged: dict[int, TideError] = {}
+        """The inodes that a lost change has left unfit for their later changes."""
+        self.copies: dict[int, int] = {}
+        """The conflict copies that stand for files of the log."""
+        self.merged: dict[int, int] = {}
+        """The directories of other clients that have replaced new ones."""
+        self._log = log
+        self._host = host
+        self._outlook = Outlook(log)
+        self._conflict_names: dict[EntryKey, bytes] = {}
+        """The disputed entries whose inode has another name on the servers."""
+        self._uncreated: set[int] = set()
+        self._limited: set[int] = set()
+        """The inodes that must not get more readers."""
+        self._refusals: Counter[Record] = Counter()
+
+    def renumbered(self) -> None:
+        """Call after the log has given inodes other numbers."""
+        self._outlook = Outlook(self._log)
+
+    def inodes_of(self, record: Record) -> list[int]:
+        """The inodes on whose versions the decision about a change depends."""
+        named = (*record.subjects, *record.directories)
+        return [self._number(before) for before in named]
+
+    # --- decisions that need no further facts
+
+    def loss(self, record: Record) -> TideError | None:
+        """Why a change cannot be applied, whatever the servers have."""
+        if record.loss is not None:
+            return record.loss
+        for inode in self.inodes_of(record) if self.versions.moved else ():
+            if inode in self.versions.moved:
+                return self.versions.moved[inode]
+        cause = self._lacks(record) or self._replacement_lacks(record)
+        if cause is None:
+            return None
+        state = "waits for space" if cause.code is Code.NO_SPACE else "is lost"
+        return TideError(cause.code, f"it depends on another change, which {state}")
+
+    def _lacks(self, record: Record) -> TideError | None:
+        """The error of an earlier change of the same inode, or of the creation of a directory."""
+        inode = record.after[0].inode
+        for needed in (inode, *(directory.inode for directory in record.directories)):
+            if needed in self._uncreated:
+                return self.damaged[needed]
+        if record.restricts:  # other data may rely on it
+            return None
+        is_named = isinstance(record.request, Rename | Link)
+        return self.damaged.get(inode) or (self._log.parked.get(inode) if is_named else None)
+
+    def _replacement_lacks(self, record: Record) -> TideError | None:
+        """The same for a file that is to take the name which this change frees. Otherwise
+        ``mv a a.bak; mv a.new a`` would leave no ``a``."""
+        if record.source is None or not (self.damaged or self._log.parked):
+            return None
+        following = self._outlook.next_use(record, record.source)
+        if following is None or not isinstance(following.request, Rename | Link):
+            return None
+        inode = following.after[0].inode
+        return self.damaged.get(inode) or self._log.parked.get(inode)
+
+    def is_plain(self, record: Record) -> bool:
+        """Whether a change may be sent as it was made, provided that the earlier ones are."""
+        if record in self._refusals or self.loss(record) or record.detached is not None:
+            return False
+        if not self.disputed.isdisjoint((record.source, record.target)):
+            return False
+        if any(self._is_removed(one) or self._is_opened(one) for one in record.directories):
+            return False
+        if any(one.inode in self.copies or self._is_removed(one) for one in record.subjects):
+            return False
+        return record.before is None or not self._conflicts(record, record.before)
+
+    def _conflicts(self, record: Record, before: Attributes) -> bool:
+        """Whether a change of an existing inode concerns the work of another client."""
+        inode, versions = before.inode, self.versions
+        if record.changes_contents:
+            return inode in versions.rewritten or self._is_opened(before)
+        if isinstance(record.request, SetAttributes):
+            return any(
+                inode in one for one in (versions.revised, versions.rewritten, self._limited)
+            )
+        is_unseen = bool(record.deletes_in) and self._is_changed(record.subjects[-1])
+        return is_unseen or self._moves_their_data(record)
+
+    def _number(self, before: Attributes) -> int:
+        return self.copies.get(before.inode, before.inode)
+
+    def _now(self, before: Attributes) -> Attributes | None:
+        return self.versions.latest(self._number(before), before)
+
+    def _is_removed(self, before: Attributes) -> bool:
+        now = self._now(before)
+        is_revised = self._number(before) in self.versions.revised
+        return now is None or (is_revised and before.links > 0 and not now.links)
+
+    def _is_opened(self, before: Attributes) -> bool:
+        now = self._now(before)
+        is_revised = self._number(before) in self.versions.revised
+        return is_revised and now is not None and has_more_readers(now, before)
+
+    def _is_changed(self, before: Attributes) -> bool:
+        """Whether a removal would destroy something that its caller did not see. The servers
+        themselves refuse to remove a directory with entries."""
+        inode = self._number(before)
+        is_rewritten = before.kind is not Kind.DIRECTORY and inode in self.versions.rewritten
+        return is_rewritten or inode in self.versions.revised
+
+    def _moves_their_data(self, record: Record) -> bool:
+        """Whether a change would show the data of another client in another directory."""
+        if record.before is None or not record.crosses_directories:
+            return False
+        return self._number(record.before) in self.versions.rewritten
+
+    def _exposes(self, record: Record, facts: Facts) -> bool:
+        now = self._now(record.after[0])
+        if now is None or not self._moves_their_data(record):
+            return False
+        return loses_protection(now, record.old_directory, record.directories[-1].inode, facts)
+
+    # --- decisions about the first change of the log
+
+    def decide(self, record: Record, facts: Facts) -> Decision | None:
+        """None: send the change as it was made. The inodes of ``inodes_of`` must be observed. May
+        raise ``UnknownFactError``."""
+        if error := self.loss(record):
+            return Drop(error)
+        if record.changes_contents:
+            return self._change_contents(record, facts)
+        request = record.request
+        assert request is not None
+        if isinstance(request, SetAttributes):
+            return self._set_attributes(record, request)
+        if record.source is not None:
+            return self._take_name(record, request, record.source, facts)
+        if record.before is not None:  # a link
+            if self._is_removed(record.before):
+                return _conflict(REMOVED)
+            request = replace(request, inode=self._number(record.before))
+        return self._give_name(record, request, facts)
+
+    def _on_servers(self, entry: EntryKey) -> EntryKey:
+        return entry[0], self._conflict_names.get(entry, entry[1])
+
+    def _take_name(
+        self, record: Record, request: Change[Any], source: EntryKey, facts: Facts
+    ) -> Decision:
+        """A removal or a rename."""
+        before = record.subjects[0]
+        parent, name = self._on_servers(source)
+        found, request = facts.entry(parent, name), replace(request, name=name)
+        is_rename = isinstance(request, Rename)
+        if found is None and self._is_removed(before) and not is_rename:
+            return Drop()
+        if found is None or found.inode != self._number(before):
+            return _conflict("another client has removed, replaced or renamed it meanwhile")
+        if is_rename:
+            return self._give_name(record, request, facts)
+        return _conflict(CHANGED) if self._is_changed(before) else Send((request,), found.inode)
+
+    def _give_name(self, record: Record, request: Change[Any], facts: Facts) -> Decision:
+        """A creation, a link or a rename."""
+        target, directory = record.target, record.directories[-1]
+        assert target is not None
+        if self._is_removed(directory):
+            return _conflict("another client has removed its directory meanwhile")
+        if self._exposes(record, facts):
+            return _conflict(f"{CHANGED}, and the new directory has more readers")
+        name = self._on_servers(target)[1] if record.deletes_in else target[1]
+        found, replaces = facts.entry(target[0], name), False
+        if found is not None and record.deletes_in:
+            displaced = record.subjects[-1]
+            replaces = found.inode == self._number(displaced) and not self._is_changed(displaced)
+        if found is not None and not replaces:
+            if isinstance(request, MakeDirectory) and self._may_merge(record, found, facts):
+                cause = "another client has created this directory too; it has the entries of both"
+                return Merge(found, (_notice(found.inode, Outcome.MERGED, cause, target),))
+            name = self._free_name(record, target, facts)
+        if isinstance(request, Rename):
+            flags = RenameFlags.NONE if replaces else RenameFlags.NOREPLACE
+            request = replace(request, new_name=name, flags=flags)
+        else:
+            request = replace(request, name=name)
+        inode = self._number(record.after[0])
+        send = Send((request,), inode, name, self._copy_notices(record, inode, target, name))
+        return self._concealed(record, send) if self._is_opened(directory) else send
+
+    def _may_merge(self, record: Record, theirs: Attributes, facts: Facts) -> bool:
+        """A directory that the log later removes or renames is never merged, because it may be a
+        lock or a temporary directory of both machines."""
+        made, target = record.after[0], record.target
+        assert target is not None
+        if self._outlook.next_use(record, target) or self._log.relies_on(theirs.inode):
+            return False
+        ours = [made, *(later.after[0] for later in self._outlook.after(record, made.inode))]
+        return may_merge(ours, theirs, self._now(record.after[1]) or record.after[1], facts)
+
+    def _free_name(self, record: Record, entry: EntryKey, facts: Facts) -> bytes:
+        parent, name = entry
+        is_ref = any(part.endswith(b".git") for part in path_in(facts.places(), parent, 0)[1])
+        date = conflict_date(record.time_ns, is_ref=is_ref)
+        names = (conflict_name(name, self._host, date, at, is_ref=is_ref) for at in count(1))
+        return next(free for free in names if facts.entry(parent, free) is None)
+
+    def _copy_notices(
+        self, record: Record, inode: int, entry: EntryKey, name: bytes
+    ) -> tuple[LostChange, ...]:
+        """None is needed for a name that the log frees again, such as that of a temporary file."""
+        if name == entry[1] or self._outlook.next_use(record, entry):
+            return ()
+        cause = f"{quoted(entry[1])} has the version of another client; this is the local version"
+        return (_notice(inode, Outcome.COPIED, cause, (entry[0], name)),)
+
+    def _concealed(self, record: Record, send: Send) -> Send:
+        """Make an inode private that enters a directory with more readers than its author saw."""
+        now, (request,) = self._now(record.after[0]), send.requests
+        enters = record.before is None or record.crosses_directories
+        if now is None or now.kind is Kind.SYMLINK or not enters:
+            return send
+        self._limited.add(send.inode)
+        if not now.mode & OTHERS:
+            return send
+        requests: tuple[Change[Any], ...]
+        if isinstance(request, Create | MakeDirectory):
+            requests = (replace(request, mode=request.mode & ~OTHERS),)
+        else:
+            requests = (SetAttributes(send.inode, mode=now.mode & ~OTHERS), request)
+        cause = "another client has given its directory more readers, so only its owner has access"
+        entry = record.directories[-1].inode, send.name
+        notice = _notice(send.inode, Outcome.RESTRICTED, cause, entry)
+        return send._replace(requests=requests, notices=(*send.notices, notice))
+
+    def _set_attributes(self, record: Record, request: SetAttributes) -> Decision:
+        before, versions = record.subjects[0], self.versions
+        inode, now = self._number(before), self._now(before)
+        if now is None:
+            return Drop()
+        is_revised, is_rewritten = inode in versions.revised, inode in versions.rewritten
+        request = replace(request, inode=inode)
+        if is_rewritten or (is_revised and now.mtime_ns != before.mtime_ns):
+            request = replace(request, mtime_ns=None, mtime_now=False)  # it dates the other change
+        if not sets_permissions(request):
+            return Send((request,))
+        if is_revised and (now.has_xattrs or permissions_of(now) != permissions_of(before)):
+            self._limited.add(inode)
+        is_limited = is_rewritten or inode in self._limited
+        merged = merged_permissions(request, before, now, is_limited=is_limited)
+        if merged == request:
+            return Send((request,))
+        cause = f"{CHANGED}, so it has no readers that either side has excluded"
+        notice = _notice(inode, Outcome.RESTRICTED, cause, None)
+        return Send((merged,), notices=(notice._replace(arguments=record.arguments),))
+
+    def _change_contents(self, record: Record, facts: Facts) -> Decision | None:
+        before, request = record.subjects[0], record.request
+        inode = self._number(before)
+        obstacle = self._obstacle_to_writes(before)
+        if not obstacle and inode == before.inode and record.detached is None:
+            return None
+        if request is None and record.detached is None:
+            return Detach()
+        if not obstacle and isinstance(request, Publish | SetAttributes):
+            return Send((replace(request, inode=inode),))
+        if (request is None or record.is_append) and not record.pieces:
+            return Drop()  # an earlier change of the file has taken the data
+        if not obstacle or (record.is_append and obstacle is CHANGED):
+            return Write(inode, appends=bool(obstacle))
+        return self._keep_both(record, facts) or _conflict(obstacle)
+
+    def _obstacle_to_writes(self, before: Attributes) -> str:
+        if self._is_removed(before):
+            return REMOVED
+        if self._is_opened(before):
+            return OPENED
+        return CHANGED if self._number(before) in self.versions.rewritten else ""
+
+    def _keep_both(self, record: Record, facts: Facts) -> MakeCopy | None:
+        """A conflict copy, if the log has the whole local version and the file's name is known."""
+        ours = record.after[0]
+        if not (record.replaces_contents and ours.links) or self._only_empties(record):
+            return None
+        entry = self._entry_of(record, facts)
+        directory = None if entry is None else facts.inode(entry[0])
+        if entry is None or directory is None or not directory.links:
+            return None
+        is_free = facts.entry(*entry) is None
+        name = entry[1] if is_free else self._free_name(record, entry, facts)
+        mode = mode_of_copy(ours, directory)
+        request = Create(entry[0], name, Kind.FILE, mode, ours.uid, ours.gid, 0, True, False)
+        if is_free:
+            cause = "another client has removed or renamed it; this is the local version"
+            return MakeCopy(request, entry, (_notice(ours.inode, Outcome.COPIED, cause, entry),))
+        return MakeCopy(request, entry, self._copy_notices(record, ours.inode, entry, name))
+
+    def _only_empties(self, record: Record) -> bool:
+        """Whether a change empties a file that is at most appended to afterwards, as logrotate(8)
+        does with ``copytruncate``. The appends belong in the shared file, not in a copy."""
+        if record.after[0].size:
+            return False
+        following = self._outlook.next_write(record)
+        return following is None or following.is_append
+
+    def _entry_of(self, record: Record, facts: Facts) -> EntryKey | None:
+        before = record.subjects[0]
+        entry = self._outlook.entry_of(record) or facts.places().get(before.inode)
+        if entry is None:
+            return None
+        entry = self.merged.get(entry[0], entry[0]), entry[1]
+        if self._number(before) in self.versions.revised:
+            return entry
+        found = facts.entry(*self._on_servers(entry))  # the cache may have an outdated name
+        return entry if found is not None and found.inode == self._number(before) else None
+
+    # --- what has become of the first changes
+
+    def refused(self, record: Record, error: TideError) -> None:
+        """Record that the servers have refused a change, and thus its whole transaction."""
+        self._refusals[record] += 1
+        self.versions.outdate()
+        if error.code not in RACES or self._refusals[record] >= REFUSALS_MAX:
+            record.loss = error
+
+    def applied(
+        self,
+        records: Sequence[Record],
+        versions: Mapping[int, tuple[int, int]],
+        decision: Send | Write | None,
+    ) -> None:
+        """``versions``: see ``Versions.applied``."""
+        self.versions.applied(records, versions)
+        if decision is not None:
+            self.versions.outdate()
+        if isinstance(decision, Send):
+            self._settle(records[0].source)
+            if (target := records[0].target) is not None:
+                self._name(target, decision.name)
+
+    def copied(self, record: Record, decision: MakeCopy, copy: Attributes) -> None:
+        inode = record.after[0].inode
+        self.copies[inode] = copy.inode
+        self.versions.adopt(copy, is_foreign=False)
+        self._name(decision.entry, decision.request.name)
+        if copy.mode != record.after[0].mode:
+            self._limited.add(copy.inode)
+
+    def merge(self, record: Record, theirs: Attributes) -> None:
+        """Call after the record has left the log."""
+        assert record.target is not None
+        self.merged[record.created_inode] = theirs.inode
+        self.disputed.add(record.target)
+        self._limited.add(theirs.inode)
+        self.versions.adopt(theirs, is_foreign=True)
+        self._log.renumber({record.created_inode: theirs.inode})
+        self.renumbered()
+
+    def dropped(self, record: Record, error: TideError | None) -> None:
+        if error is None:
+            self._settle(record.source)
+            return
+        self.disputed.update(filter(None, (record.source, record.target)))
+        inode = record.after[0].inode
+        if record.before is None:
+            self._uncreated.add(inode)
+        if record.changes_contents:
+            is_unfit = error.code is not Code.STALE_VERSION or not self._only_empties(record)
+        else:  # later data could be read in the old directory
+            is_unfit = record.before is None or (
+                isinstance(record.request, Rename) and record.crosses_directories
+            )
+        if is_unfit:
+            self.damaged.setdefault(inode, error)
+        for after in (record.after[0], *record.after[3:]):
+            if not after.links:  # later data was meant for a file without a name
+                self.damaged.setdefault(after.inode, error)
+
+    def _name(self, entry: EntryKey, name: bytes) -> None:
+        self._settle(entry)
+        if name != entry[1]:
+            self._conflict_names[entry] = name
+            self.disputed.add(entry)
+
+    def _settle(self, entry: EntryKey | None) -> None:
+        if entry is not None:
+            self._conflict_names.pop(entry, None)
+            self.disputed.discard(entry)
+
+
+def _conflict(detail: str) -> Drop:
+    return Drop(TideError(Code.STALE_VERSION, detail))
+
+
+def _notice(inode: int, outcome: Outcome, cause: str, entry: EntryKey | None) -> LostChange:
+    error = TideError(Code.STALE_VERSION, cause)
+    return LostChange(inode, outcome.label, error, entry=entry, outcome=outcome)

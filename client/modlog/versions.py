@@ -1,0 +1,103 @@
+"""What other clients have done to the inodes of a write-back log since its leases ended. Pure.
+
+For each inode, this module knows the version that the servers have if no other client has changed
+it. Any other version is thus the work of another client. ``guards`` make a transaction fail if a
+version has changed since it was observed.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from ...fs.attributes import Attributes, was_rewritten
+from ...fs.errors import TideError
+from ...fs.messages.modlog import Guard
+from .log import Record
+
+
+class Versions:
+    """The versions of one replay. An inode never leaves ``revised`` or ``rewritten``."""
+
+    def __init__(self, records: Iterable[Record], is_new: Callable[[int], bool]) -> None:
+        """``is_new``: whether the log creates an inode."""
+        self.revised: set[int] = set()
+        """The inodes whose attributes, extended attributes or names others have changed."""
+        self.rewritten: set[int] = set()
+        """The files whose contents, and the directories whose entries, others have changed."""
+        self.moved: dict[int, TideError] = {}
+        """The inodes whose volume has moved to another cluster."""
+        self._latest: dict[int, Attributes | None] = {}
+        """None: the inode no longer exists."""
+        self._observed: set[int] = set()
+        """The inodes whose latest version is assumed to be the current one."""
+        for record in records:
+            for before in (*record.subjects, *record.directories):
+                if not is_new(before.inode):
+                    self._latest.setdefault(before.inode, before)
+
+    def unobserved(self, inodes: Iterable[int]) -> list[int]:
+        """Those of these inodes that need a call of ``observe``."""
+        wanted = (inode for inode in inodes if inode not in self._observed)
+        return [inode for inode in dict.fromkeys(wanted) if self._latest.get(inode) is not None]
+
+    def observe(self, inode: int, now: Attributes | None) -> None:
+        """Record the current attributes of an inode. None: it does not exist."""
+        expected = self._latest.get(inode)
+        if expected is None:
+            return
+        if now is None or _revision(now) != _revision(expected):
+            self.revised.add(inode)
+        if now is None or was_rewritten(expected, now):
+            self.rewritten.add(inode)
+        self._latest[inode] = now
+        self._observed.add(inode)
+
+    def observe_move(self, inode: int, error: TideError) -> None:
+        self.observe(inode, None)
+        self.moved[inode] = error
+
+    def adopt(self, now: Attributes, *, is_foreign: bool) -> None:
+        """Track an inode that takes the place of one in the log."""
+        self._latest[now.inode] = now
+        if is_foreign:
+            self.revised.add(now.inode)
+            self.rewritten.add(now.inode)
+
+    def outdate(self) -> None:
+        """Record that the observed versions may not be current."""
+        self._observed.clear()
+
+    def latest(self, inode: int, predicted: Attributes) -> Attributes | None:
+        """The attributes on the servers; the ``predicted`` ones until the inode is created."""
+        return self._latest.get(inode, predicted)
+
+    def guards(self, inodes: Iterable[int]) -> list[Guard]:
+        """The conditions under which nothing new has happened to these inodes. The servers have
+        none for a file without a name.
+
+        Contents that others have already changed are not guarded: a busy appender could otherwise
+        make every attempt fail.
+        """
+        known = (self._latest[inode] for inode in sorted(self._observed.intersection(inodes)))
+        return [
+            Guard(now.inode, _revision(now), self._guarded_version(now), [])
+            for now in known
+            if now is not None and now.links
+        ]
+
+    def _guarded_version(self, now: Attributes) -> int:
+        return 0 if now.inode in self.rewritten else now.data_version
+
+    def applied(self, records: Sequence[Record], versions: Mapping[int, tuple[int, int]]) -> None:
+        """Record a batch. ``versions``: the resulting ``change`` and ``data_version`` by inode."""
+        predicted = {after.inode: after for record in records for after in record.after}
+        for inode, (change, data_version) in versions.items():
+            known = predicted.get(inode)
+            if known is None or inode in self.revised:  # the prediction lacks the others' changes
+                known = self._latest.get(inode)
+            if known is not None:
+                self._latest[inode] = replace(known, change=change, data_version=data_version)
+
+
+def _revision(attributes: Attributes) -> int:
+    return attributes.change - attributes.data_version
