@@ -37,6 +37,10 @@ class NotListeningError(TideError):
     """No process listens at a Unix socket or a loopback address, so no network is at fault."""
 
 
+class HungUpError(TideError):
+    """The other machine has closed or reset the connection, so it was reachable."""
+
+
 class Stream(Protocol):
     """One connection."""
 
@@ -47,7 +51,7 @@ class Stream(Protocol):
         """Read into ``buffer``; returns the number of bytes. 0: end of the stream. None: nothing
         has arrived.
 
-        TideError(DISCONNECTED) when the connection is broken.
+        TideError(DISCONNECTED) when the connection is broken; ``HungUpError`` if by the other side.
         """
         ...
 

@@ -22,7 +22,7 @@ from ..log import WarningLimiter
 from . import reactor
 from .happy_eyeballs import NEXT_ADDRESS_MS, AllFailedError, first_success
 from .measuring import one_round_trip
-from .network import NotListeningError, Principal, UnresolvedError
+from .network import HungUpError, NotListeningError, Principal, UnresolvedError
 from .resolver import Found, resolve
 
 BUFFERS_MAX = 1024
@@ -143,7 +143,9 @@ class RealStream:
     def _broken(self, error: OSError) -> TideError:
         if error.errno == errno.EBADF:
             return self._closed()
-        return TideError(Code.DISCONNECTED, error.strerror or str(error))
+        # A peer that does not answer gives ETIMEDOUT, or the error of an ICMP message (tcp(7)).
+        kind = HungUpError if error.errno in (errno.ECONNRESET, errno.EPIPE) else TideError
+        return kind(Code.DISCONNECTED, error.strerror or str(error))
 
     def _closed(self) -> TideError:
         return TideError(Code.DISCONNECTED, "closed by this side")

@@ -28,7 +28,7 @@ from ..messages.hello import Hello, Welcome
 from ..ports import Ports
 from ..ports.clock import Clock
 from ..ports.measuring import observing, one_round_trip
-from ..ports.network import UNAUTHENTICATED, Listener, Principal, Stream
+from ..ports.network import UNAUTHENTICATED, HungUpError, Listener, Principal, Stream
 from ..ports.resolver import connect_timeout
 from ..ports.rounds import at_end_of_round, run_round
 from ..round_trip import HANDSHAKE_ROUND_TRIPS, RoundTrip
@@ -77,6 +77,8 @@ class Peer:
     ) -> None:
         """``once`` deduplicates warnings across several connections."""
         self.closed = False
+        self.has_hung_up = False
+        """Whether the other machine has closed or reset the connection."""
         self.number = next(_numbers)
         """Orders the connections of this process by their age."""
         self.round_trip = RoundTrip()
@@ -310,6 +312,7 @@ class Peer:
         try:
             connection.sent(self._stream.send_nowait(connection.out))
         except TideError as error:
+            self.has_hung_up |= isinstance(error, HungUpError)
             # What the other side sent before it closed the connection must still be read.
             self._broken = error.detail
             self._send_wakeup.trigger()
@@ -367,7 +370,7 @@ class Peer:
                 try:
                     await self._stream.wait_readable(self._read)
                 except TideError as error:
-                    self.close(error.detail)
+                    self._disconnected(error)
 
     def _read(self) -> bool:
         """One pass: process what has arrived, then send what resulted. Returns whether the
@@ -379,7 +382,7 @@ class Peer:
                 left -= 1
         except TideError as error:
             if error.code is Code.DISCONNECTED:
-                self.close(error.detail)
+                self._disconnected(error)
             else:
                 self._abort(error)
         except Exception:
@@ -399,6 +402,7 @@ class Peer:
             self._reader.received_nothing()
             return False
         if count == 0:
+            self.has_hung_up = True
             self._reader.finish()
             self.close("the other side closed the connection")
             return False
@@ -464,6 +468,10 @@ class Peer:
                 tasks.cancel_scope.cancel()
         finally:
             self.close("this side is shutting down")
+
+    def _disconnected(self, error: TideError) -> None:
+        self.has_hung_up |= isinstance(error, HungUpError)
+        self.close(error.detail)
 
     def _abort(self, error: TideError) -> None:
         """Close the connection after invalid data. Log the reason, and send it to the peer."""

@@ -15,7 +15,7 @@ import trio
 from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import KIB
-from ..ports.network import UNAUTHENTICATED, Principal, Stream
+from ..ports.network import UNAUTHENTICATED, HungUpError, Principal, Stream
 from .certificates import principal_in
 
 ENCRYPTED_AT_ONCE_BYTES = 256 * KIB
@@ -121,7 +121,7 @@ class TlsStream:
 
     def send_nowait(self, buffers: Sequence[Buffer]) -> int:
         if self._has_ended:  # whether OpenSSL refuses the write depends on the build of Python
-            raise TideError(Code.DISCONNECTED, f"{self.remote} has closed the connection")
+            raise HungUpError(Code.DISCONNECTED, f"{self.remote} has closed the connection")
         if not self._flush():
             return 0
         accepted, self._encrypted_unsent = self._encrypted_unsent, 0

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, NamedTuple, NoReturn
 import trio
 from tidefs.fs.codec import Buffer, checksum
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.ports.network import Listener, Principal, Stream
+from tidefs.fs.ports.network import HungUpError, Listener, Principal, Stream
 
 from .postman import Postman
 from .trace import Trace
@@ -296,6 +296,7 @@ class SimulatedStream:
         self._inbox: deque[memoryview] = deque()
         self._ended = False
         self._broken: str | None = None
+        self._is_reset = False
         self._in_flight_bytes = 0
         self._last_arrival_s = 0.0
         self._recalls: set[str] = set()
@@ -373,8 +374,8 @@ class SimulatedStream:
     def reset(self, reason: str) -> None:
         """Break both sides at once."""
         self._network.trace.note("net", f"{self.host}={self.peer.host} reset {self.name}")
-        self._break(reason)
-        self.peer._break(reason)
+        self._break(reason, is_reset=True)
+        self.peer._break(reason, is_reset=True)
 
     def die(self, *, silent: bool) -> None:
         """Handle the death of the process on this side."""
@@ -396,15 +397,16 @@ class SimulatedStream:
         self._in_flight_bytes -= length
         self._lot.unpark_all()
 
-    def _break(self, reason: str) -> None:
+    def _break(self, reason: str, *, is_reset: bool = False) -> None:
         if self._broken is None:
-            self._broken = reason
+            self._broken, self._is_reset = reason, is_reset
             self._inbox.clear()
             self._port.forget(self)
             self._lot.unpark_all()
 
     def _raise_broken(self) -> NoReturn:
-        raise TideError(Code.DISCONNECTED, f"{self._remote}: {self._broken}")
+        kind = HungUpError if self._is_reset else TideError
+        raise kind(Code.DISCONNECTED, f"{self._remote}: {self._broken}")
 
     # --- packets -------------------------------------------------------------------------------
 
@@ -449,7 +451,7 @@ class SimulatedStream:
         self._send_at(self._next_arrival_s(0), f"{what} {self.name}", act)
 
     def _post_reset(self, reason: str) -> None:
-        self._post_control("reset", partial(self.peer._break, reason))
+        self._post_control("reset", partial(self.peer._break, reason, is_reset=True))
 
     def _send_at(
         self,
