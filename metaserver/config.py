@@ -8,6 +8,7 @@ from ..fs.limits import (
     CHUNKSERVER_DEAD_MS,
     GARBAGE_GRACE_MS,
     HEARTBEAT_MS,
+    LOCK_PROTECTION_MS,
     LOG_RECORD_MAX_BYTES,
     LOG_SEGMENT_BYTES,
     MEMBERS_MAX,
@@ -105,6 +106,10 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     session_lease: Duration = Duration(SESSION_LEASE_MS)
     """How long the session of a client stays valid without renewal. The locks and leases of an
     unreachable client block other clients for about this long. Must not be 0."""
+    lock_protection: Duration = Duration(LOCK_PROTECTION_MS)
+    """How long the exclusive locks of an unreachable client still exclude readers after its session
+    lease has ended. A new leader begins the time again. With 0, any conflicting request revokes
+    these locks."""
     heartbeat: Duration = Duration(HEARTBEAT_MS)
     """The interval at which chunkservers send heartbeats to the leader. The chunkservers obtain
     this value from the leader. Must not be 0."""

@@ -232,7 +232,7 @@ class ClientSession:
     ``ending``: it is evicted, and ends within ``lease_left_ms``. ``state``: connected,
     disconnected, silent or ending. ``silent``: its session lease has ended, and it is retained for
     up to ``lease_left_ms``. ``held_bytes``: the data of its deleted files that only silent sessions
-    have open.
+    have open. ``protected_ms``: how much longer its exclusive locks exclude readers.
     """
 
     session: int
@@ -251,6 +251,7 @@ class ClientSession:
     state: str
     silent: bool = False
     held_bytes: int = 0
+    protected_ms: int = 0
 
 
 @dataclass(frozen=True)
@@ -262,7 +263,7 @@ class Lock:
     waiting. ``pid`` is the process on ``host`` that requested the lock. ``token`` is the fencing
     token for writes (docs/reference/locks.md). It is 0 while the request waits; ``position`` is
     then the position in the file's wait queue, counted from 1. ``silent``: its session is silent,
-    so a conflicting request revokes the lock.
+    so a conflicting request revokes the lock. ``protected``: so far, a reader does not.
     """
 
     paths: tuple[str, ...]
@@ -279,6 +280,7 @@ class Lock:
     owner: int
     token: int
     silent: bool = False
+    protected: bool = False
 
 
 @dataclass(frozen=True)

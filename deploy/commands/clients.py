@@ -77,7 +77,13 @@ def _waiting(left_s: int) -> None:
 
 
 def _table(sessions: Sequence[ClientSession]) -> str:
-    return "\n".join(table([HEADING.split(), *map(_row, sessions)]))
+    notes = [
+        f"session {one.session}: its exclusive locks exclude readers for another"
+        f" {-(-one.protected_ms // 1000)} s, unless it returns or is evicted"
+        for one in sessions
+        if one.protected_ms and one.locks
+    ]
+    return "\n".join([*table([HEADING.split(), *map(_row, sessions)]), *notes])
 
 
 def _row(one: ClientSession) -> list[str]:

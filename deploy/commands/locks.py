@@ -65,11 +65,18 @@ def _lines(reports: list[Lock]) -> list[str]:
     if not reports:
         return ["no locks"]
     heading = ["FILE", "LOCK", "MODE", "BYTES", "STATE", "TOKEN", "HOST", "PID", "SESSION"]
-    return table([heading, *(_row(one) for one in reports)])
+    lines = table([heading, *(_row(one) for one in reports)])
+    if any(one.protected for one in reports):
+        lines.append(
+            "protected: readers wait for the unreachable holder; `tidefs clients list` shows how"
+            " long, and `tidefs clients evict` ends the wait"
+        )
+    return lines
 
 
 def _row(one: Lock) -> list[str]:
     state = "held, silent" if one.silent else one.state
+    state += ", protected" if one.protected else ""
     return [
         " = ".join(one.paths) or f"inode {one.inode}",
         one.kind,

@@ -16,6 +16,7 @@ class ClientSession(Message):
 
     ``silent``: its lease has ended, and it ends within ``lease_left_ms`` unless its client returns.
     ``held_bytes``: the data of the deleted files that only silent sessions have open.
+    ``protected_ms``: how much longer its exclusive locks exclude readers.
     """
 
     session: int
@@ -33,6 +34,7 @@ class ClientSession(Message):
     lease_left_ms: int
     silent: Since2[bool] = False
     held_bytes: Since2[int] = 0
+    protected_ms: Since2[int] = 0
 
 
 class ClientSessions(Message):

@@ -164,6 +164,7 @@ class ClientAdministration:
             lease_left_ms=0 if is_ending else max(0, SILENT_SESSION_MS - silent_ms),
             silent=True,
             held_bytes=sessions.silence.held.sums().bytes_by_session.get(session, 0),
+            protected_ms=sessions.silence.protected_ms(session),
         )
 
 

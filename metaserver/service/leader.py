@@ -80,7 +80,9 @@ class Leader:
         self.clock = clock
         self.began_ns = clock.now_ns()
         self.connections = SessionConnections()
-        self.sessions = SessionManager(state, driver, clock, config.session_lease)
+        self.sessions = SessionManager(
+            state, driver, clock, self.connections, config.session_lease, config.lock_protection
+        )
         leases, grace_period = self.sessions.leases, self.sessions.grace_period
         arbiter = Arbiter(
             leases,

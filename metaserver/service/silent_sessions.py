@@ -55,7 +55,7 @@ class SilentRequests:
 
     def test_lock(self, request: TestLock, again: Callable[[], Answered]) -> Answered:
         """Answer ``TestLock``. Its caller may conclude that the holder is dead, so a silent holder
-        first loses its lock. ``again`` repeats the request."""
+        first loses its lock, unless that is protected. ``again`` repeats the request."""
         tables = self._state.tables
         if tables.sessions.silent and (holders := silent_holders(tables, request)):
             self._check_alive(request.session)  # a delayed test of a silent session revokes nothing

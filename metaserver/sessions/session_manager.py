@@ -35,7 +35,16 @@ log = logging.getLogger(__name__)
 class SessionManager:
     """One leader's session tables, and the task that ends expired sessions."""
 
-    def __init__(self, state: State, driver: Driver, clock: PauseAwareClock, lease_ms: int) -> None:
+    def __init__(
+        self,
+        state: State,
+        driver: Driver,
+        clock: PauseAwareClock,
+        connections: "SessionConnections",
+        lease_ms: int,
+        protection_ms: int,
+    ) -> None:
+        self._connections = connections
         self._state = state
         self._driver = driver
         self._clock = clock
@@ -47,7 +56,9 @@ class SessionManager:
         self.open_files = OpenFiles(self.grace_period)
         self.session_leases = self._new_session_leases(lease_ms)
         self.orphans = OrphanReaper(state, driver, self.open_files, self.leases, clock.now_ns)
-        self.silence = Silence(state, driver, self.open_files, self.orphans, clock.now_ns)
+        self.silence = Silence(
+            state, driver, self.open_files, self.orphans, clock.now_ns, protection_ms
+        )
         self.internal_errors: dict[int, InternalErrors | None] = {}
         """By session, what its last KeepAlive has reported."""
         self._leases_changed = trio.Event()
@@ -127,8 +138,11 @@ class SessionManager:
             for session in self.session_leases.expired():
                 try:
                     await before_expiry(session)
-                    has_resumed = not self.grace_period.is_missing(session)
-                    entry = self.silence.entry_for(session, has_resumed=has_resumed)
+                    entry = self.silence.entry_for(
+                        session,
+                        has_resumed=not self.grace_period.is_missing(session),
+                        has_hung_up=self._connections.has_hung_up(session),
+                    )
                     await self._driver.perform(entry)
                 except TideError as error:
                     if error.code is Code.NOT_LEADER:
@@ -197,8 +211,8 @@ class SessionConnections:
     def __init__(self) -> None:
         self._session_of: dict[Peer, int] = {}
         self._peer_of: dict[int, Peer] = {}
-        self._latest: dict[int, int] = {}
-        """By session, the number of its latest connection, even if that is closed."""
+        self._latest: dict[int, Peer] = {}
+        """By session, its latest connection, even if that is closed."""
 
     def session_on(self, peer: Peer) -> int:
         """The session that was last opened or resumed on this connection, or 0."""
@@ -208,6 +222,11 @@ class SessionConnections:
         """The connection of a session, or None while it is disconnected."""
         return self._peer_of.get(session)
 
+    def has_hung_up(self, session: int) -> bool:
+        """Whether the client's machine has closed or reset the latest connection of a session, as
+        it does for a killed process."""
+        return session in self._latest and self._latest[session].has_hung_up
+
     def peers(self) -> list[Peer]:
         """The connections of all connected sessions."""
         return list(dict.fromkeys(self._peer_of.values()))
@@ -215,7 +234,7 @@ class SessionConnections:
     def check_not_superseded(self, session: int, peer: Peer) -> None:
         """Close a connection that is older than the session's latest, and raise DISCONNECTED. A
         delayed request on it must not end the leases that the client has received since."""
-        if peer.number < self._latest.get(session, 0):
+        if peer.number < self._latest.get(session, peer).number:
             peer.close(_MOVED)
             raise TideError(Code.DISCONNECTED, _MOVED)
 
@@ -228,7 +247,7 @@ class SessionConnections:
         before = self._peer_of.get(session)
         if before is not None and before is not peer:
             before.close(_MOVED)
-        self._latest[session] = peer.number
+        self._latest[session] = peer
         if peer.closed:
             self._peer_of.pop(session, None)
         else:
@@ -243,7 +262,7 @@ class SessionConnections:
             del self._peer_of[session]
 
     def end(self, session: int) -> None:
-        """Forget the order of the connections of an ended session."""
+        """Forget the latest connection of an ended session."""
         self._latest.pop(session, None)
 
     def notify(self, session: int, notice: Notice) -> None:

@@ -1,4 +1,4 @@
-"""Decides which sessions become silent, and when a silent session ends.
+"""Decides which sessions become silent, how long their locks are protected, and when they end.
 
 See `docs/design/outages.md`. The open files of a silent session stay in ``OpenFiles``.
 """
@@ -14,11 +14,11 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.limits import SILENT_OPEN_FILES_MAX, SILENT_SESSION_MS, SILENT_SESSIONS_MAX
 from ..replication.driver import Driver
-from ..state.entries import EndSession, SilenceSession
+from ..state.entries import EndProtection, EndSession, SilenceSession
 from ..state.machine import State
 from ..state.tables.inode import Inode
 from ..state.tables.quotas import QuotaError
-from ..state.versions import SILENT_SESSIONS
+from ..state.versions import LOCK_PROTECTION, SILENT_SESSIONS
 from .held_files import HeldFile, HeldFiles, HeldSums
 from .open_files import OpenFiles
 from .orphan_reaper import OrphanReaper
@@ -43,6 +43,7 @@ class Silence:
         open_files: OpenFiles,
         orphans: OrphanReaper,
         now_ns: Callable[[], int],
+        protection_ms: int,
     ) -> None:
         self._state = state
         self._driver = driver
@@ -50,6 +51,9 @@ class Silence:
         self._now_ns = now_ns
         self._since_ns: dict[int, int] = {}
         """When each session fell silent, the earliest first."""
+        self._protection_ms = protection_ms
+        self._protected_until_ns: dict[int, int] = {}
+        """Each leader grants the whole time: no client can return while there is no leader."""
         self.held = HeldFiles(state, open_files, self._since_ns, orphans.is_upload, now_ns)
         self._orphans = orphans
         self._first_new_inode = state.totals.next_inode
@@ -79,8 +83,11 @@ class Silence:
         """Whether a live session will become silent when its lease ends."""
         return self._state.totals.version >= SILENT_SESSIONS and session not in self._excluded
 
-    def entry_for(self, session: int, *, has_resumed: bool) -> SilenceSession | EndSession:
-        """The entry for the end of a session lease. ``has_resumed``: its open files are known."""
+    def entry_for(
+        self, session: int, *, has_resumed: bool, has_hung_up: bool
+    ) -> SilenceSession | EndSession:
+        """The entry for the end of a session lease. ``has_resumed``: its open files are known.
+        ``has_hung_up``: its machine has closed or reset its latest connection."""
         if not self.applies_to(session):
             return EndSession(session, expired=True)
         # A locked file is open, even if its client has opened it under a lease.
@@ -89,13 +96,17 @@ class Silence:
         if not has_resumed:
             orphans = islice(self._state.tables.inodes.orphans(), self._assumed_max)
             inodes += [one for one in orphans if one < self._first_new_inode and one not in opened]
-        return SilenceSession(session, inodes[:SILENT_OPEN_FILES_MAX])
+        can_protect = self._state.totals.version >= LOCK_PROTECTION and self._protection_ms > 0
+        protects = can_protect and not has_hung_up
+        return SilenceSession(session, inodes[:SILENT_OPEN_FILES_MAX], protects)
 
     # --- effects
 
     def began(self, session: int, age_ns: int = 0) -> None:
         """Record that a session is silent in the state."""
         self._since_ns[session] = self._now_ns() - age_ns
+        if self._state.tables.sessions.silent.is_protected(session):
+            self._protected_until_ns[session] = self._now_ns() + self._protection_ms * _MS
         for inode in self._state.tables.sessions.silent.open_inodes(session):
             self._open_files.open(session, inode)
         if session in self._excluded:
@@ -119,6 +130,7 @@ class Silence:
         if self._since_ns.pop(session, None) is not None:
             self.held.examine(self._open_files.of(session))
         self._ending.pop(session, None)
+        self._protected_until_ns.pop(session, None)
         self._excluded.discard(session)
 
     # --- silent sessions
@@ -126,6 +138,11 @@ class Silence:
     def age_ms(self, session: int) -> int:
         """How long a session has been silent."""
         return (self._now_ns() - self._since_ns[session]) // _MS
+
+    def protected_ms(self, session: int) -> int:
+        """How much longer the exclusive locks of a session exclude readers."""
+        until_ns = self._protected_until_ns.get(session)
+        return 0 if until_ns is None else max(0, until_ns - self._now_ns()) // _MS
 
     def is_ending(self, session: int) -> bool:
         return session in self._ending
@@ -191,7 +208,7 @@ class Silence:
             self._work.set()
 
     async def run(self) -> None:
-        """End the sessions that are due, until cancelled."""
+        """End the sessions and the protections that are due, until cancelled."""
         while True:
             with trio.move_on_after(POLL_S) if self._since_ns else trio.CancelScope():
                 await self._work.wait()
@@ -200,10 +217,17 @@ class Silence:
             try:
                 for session in list(self._ending):
                     await self._driver.perform(EndSession(session, expired=True))
+                await self._end_protections()
             except TideError as error:
                 if error.code is Code.NOT_LEADER:
                     raise
-                log.warning("a silent session cannot be ended yet: %s", error)
+                log.warning("a silent session or its protection cannot be ended yet: %s", error)
+
+    async def _end_protections(self) -> None:
+        now_ns = self._now_ns()
+        for session in [one for one, until in self._protected_until_ns.items() if until <= now_ns]:
+            await self._driver.perform(EndProtection(session))
+            self._protected_until_ns.pop(session, None)
 
     def _find_due(self) -> None:
         excess = len(self._since_ns) - SILENT_SESSIONS_MAX

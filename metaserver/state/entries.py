@@ -96,10 +96,12 @@ class EndSession(Request[Done]):
 
 @method(0x03A0)
 class SilenceSession(Request[Done]):
-    """Make a live session silent. It may have these files open."""
+    """Make a live session silent. It may have these files open. ``protects``: its exclusive locks
+    exclude readers until ``EndProtection``."""
 
     session: int
     open_inodes: list[int]
+    protects: Since2[bool] = False
 
 
 @method(0x03A1)
@@ -116,6 +118,14 @@ class RevokeLocks(Request[Done]):
 
     inode: int
     sessions: list[int]
+
+
+@method(0x03A3)
+class EndProtection(Request[Done]):
+    """Revoke the locks of a silent session that readers wait for, and let later readers revoke the
+    others. No effect on a session that is not protected."""
+
+    session: int
 
 
 @method(0x0304)

@@ -175,6 +175,7 @@ ENDS_WITH_LEASE = b"\xd6"
 GENERATION = b"\xd7"
 VOLUME_STATE = b"\xd8"
 MOVE = b"\xd9"
+PROTECTED = b"\xda"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

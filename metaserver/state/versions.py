@@ -89,3 +89,6 @@ GENERATIONS = 5
 """The state records the generation of each chunkserver (``tables/servers.py``)."""
 REFERRALS = 5
 """A volume can be a referral, and can move to another cluster (``tables/referrals.py``)."""
+
+LOCK_PROTECTION = 6
+"""The exclusive locks of a silent session can exclude readers (``locks/session_end.py``)."""

@@ -26,6 +26,7 @@ from ..state.entries import (
     DropWriter,
     EmptyBin,
     EndPins,
+    EndProtection,
     EndSession,
     GrantChunk,
     InheritSession,
@@ -51,7 +52,7 @@ _ESSENTIAL = (
     *(RemoveVolume, Reap, ReleaseBudgets, EmptyBin, EndPins, PurgeHour, TrimFeed),
     # A leader begins its term, and clients come and go.
     *(NameTerm, Noop, ReserveHandles, AdmitServer, StartSession, EndSession),
-    *(SilenceSession, InheritSession, RevokeLocks),
+    *(SilenceSession, InheritSession, RevokeLocks, EndProtection),
     # Readers wait until the chunks of failed writers and of truncations are settled.
     *(AddWriter, DropWriter, DoubtChunks, CutTail, GrantChunk, CopyOnWrite),
 )

@@ -1,7 +1,7 @@
 """The parts of scenes in which the mount c0 is cut off."""
 
 import os
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 import trio
@@ -10,6 +10,8 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import KIB, LOCK_END, SESSION_LEASE_MS
 
+LAPSE_S = SESSION_LEASE_MS / 1000 + 2
+"""After this time without contact, a session lease has ended."""
 OUTAGE_S = 2 * SESSION_LEASE_MS / 1000
 WHOLE = LockRange(exclusive=True, start=0, end=LOCK_END, pid=1)
 A, B, LOCK = (b"a",), (b"b",), (b"lock",)
@@ -17,19 +19,26 @@ SIZES = [10, 40 * KIB]
 APPEND = os.O_WRONLY | os.O_APPEND
 
 
-@asynccontextmanager
-async def outage(stage, *, only_replies=False):
-    """Cut c0 off, during the body and until its session has expired."""
+@contextmanager
+def cut_off(stage, host="c0", *, only_replies=False):
+    """Hold the packets between a mount and the servers."""
     network = stage.cluster.network
-    links = [(one.host, "c0") for one in stage.cluster.servers()]
+    links = [(one.host, host) for one in stage.cluster.servers()]
     links += [] if only_replies else [link[::-1] for link in links]
-    until_s = trio.current_time() + OUTAGE_S
     for link in links:
         network.block(*link, hold=True)
     yield
-    await trio.sleep_until(until_s)
     for link in links:
         network.open(*link)
+
+
+@asynccontextmanager
+async def outage(stage, *, only_replies=False):
+    """Cut c0 off, during the body and until its session has expired."""
+    until_s = trio.current_time() + OUTAGE_S
+    with cut_off(stage, only_replies=only_replies):
+        yield
+        await trio.sleep_until(until_s)
 
 
 async def contents(user, path):

@@ -62,4 +62,5 @@ def _report(lock: Lock, paths: list[str], position: int) -> results.Lock:
         owner=lock.owner,
         token=lock.token,
         silent=lock.is_silent,
+        protected=lock.is_protected,
     )

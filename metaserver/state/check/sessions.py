@@ -30,6 +30,8 @@ def check_sessions(tables: Tables) -> Iterator[Finding]:
         yield found(f"session {session}", "it is both live and silent")
     if silent != {keys.last_number(key) for key, _ in tables.kv.scan(keys.SILENT_FILES)}:
         yield found("silent sessions", "the lists of open files do not match them")
+    for session in sorted({*tables.sessions.silent.protected()} - silent):
+        yield found(f"session {session}", "it is protected, but not silent")
     yield from _write_back_logs(tables)
 
 
@@ -60,11 +62,13 @@ def lock_findings(tables: Tables) -> Iterator[str]:
         resources.setdefault(resource_of(lock), []).append(lock)
     for locks in resources.values():
         yield from _check_conflicts(locks)
-    arbiter = Arbiter(tables.locks)
+    arbiter, silent = Arbiter(tables.locks), tables.sessions.silent
     for lock in waiting:
         if arbiter.may_be_granted(lock):
             yield f"{_describe(lock)}: nothing blocks it, but it still waits"
-        if any(one.session in tables.sessions.silent for one in (lock, *arbiter.blockers(lock))):
+        holders = {one.session for one in arbiter.blockers(lock)}
+        yielding = [one for one in holders if lock.exclusive or not silent.is_protected(one)]
+        if any(one in silent for one in (lock.session, *yielding)):
             yield f"{_describe(lock)}: it waits in or for a silent session"
     for inode in tables.locks.all_lost():
         if tables.inodes.get(inode) is None:

@@ -29,7 +29,7 @@ def session_locks(tables: Tables, session: int) -> SessionLocks:
 def silent_holders(tables: Tables, request: TestLock) -> list[int]:
     """The silent sessions whose locks must be revoked before a test is answered."""
     wanted = _tested(tables, request)
-    return silent_blockers(tables.locks, tables.sessions.silent, wanted, waits=False)
+    return silent_blockers(tables.locks, tables.sessions.silent, wanted, waits=False, is_test=True)
 
 
 def _tested(tables: Tables, request: TestLock) -> LockRecord:
@@ -109,4 +109,5 @@ def _described(tables: Tables, lock: LockRecord, hosts: dict[int, str]) -> Lock:
         token=lock.token,
         ticket=0 if lock.token else lock.ticket,
         is_silent=lock.session in tables.sessions.silent,
+        is_protected=lock.exclusive and tables.sessions.silent.is_protected(lock.session),
     )

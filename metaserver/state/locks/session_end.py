@@ -1,12 +1,15 @@
 """What becomes of the locks of a session that ends, falls silent or is reclaimed.
 
-A silent session waits for no lock, and no waiting lock is blocked by one of its locks.
+A silent session waits for no lock. Its locks yield to every conflicting request, with one
+exception: while the session is *protected*, its exclusive locks count as held for shared requests
+and for tests. So only a shared lock can wait for a silent session, and only for a protected one.
 """
 
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 
 from ....fs.messages.locks import LockKind
 from ..effects import Effect, LocksRevoked
+from ..tables.silent_sessions import SilentSessions
 from .ranges import LockRecord
 from .table import Locks
 from .wait_queue import Arbiter, Resource, resource_of
@@ -24,14 +27,16 @@ def end_locks(locks: Locks, session: int, *, expired: bool, token: int) -> list[
     return arbiter.effects()
 
 
-def silence_locks(locks: Locks, session: int, token: int) -> list[Effect]:
-    """Remove the waits and append locks of a session, and the locks that others wait for."""
+def silence_locks(locks: Locks, session: int, token: int, *, is_protected: bool) -> list[Effect]:
+    """Remove the waits and append locks of a session, and the locks that must yield to waiting
+    ones."""
     arbiter = Arbiter(locks)
     freed = _drop_waits(locks, arbiter, session)
     revoked: list[Effect] = []
     for inode in locks.inodes_of(session):
         waiting = [one for kind in _OF_APPLICATIONS for one in locks.waiting(inode, kind)]
-        if any(held.session == session for one in waiting for held in arbiter.blockers(one)):
+        revoking = [one for one in waiting if one.exclusive or not is_protected]
+        if any(held.session == session for one in revoking for held in arbiter.blockers(one)):
             freed |= _release(locks, arbiter, session, inode, _OF_APPLICATIONS, expired=True)
             revoked.append(LocksRevoked(session, inode))
         freed |= _release(locks, arbiter, session, inode, (LockKind.APPEND,), expired=True)
@@ -39,25 +44,56 @@ def silence_locks(locks: Locks, session: int, token: int) -> list[Effect]:
     return revoked + arbiter.effects()
 
 
+def holds_exclusive(locks: Locks, session: int) -> bool:
+    """Whether a session has a lock that can be protected."""
+    return any(
+        lock.session == session and lock.exclusive
+        for inode in locks.inodes_of(session)
+        for kind in _OF_APPLICATIONS
+        for lock in locks.held(inode, kind)
+    )
+
+
 def silent_blockers(
-    locks: Locks, silent: Container[int], wanted: LockRecord, *, waits: bool
+    locks: Locks, silent: SilentSessions, wanted: LockRecord, *, waits: bool, is_test: bool = False
 ) -> list[int]:
     """The silent sessions that must lose their locks on the file of a request. None must for a
-    request that fails because of a live session."""
-    blockers = {one.session for one in Arbiter(locks).blockers(wanted)} if silent else set()
-    found = sorted(one for one in blockers if one in silent)
-    if found and waits and wanted.kind is LockKind.RANGE and Arbiter(locks).would_deadlock(wanted):
+    request that fails anyway.
+
+    Shared locks are never protected, not even from a test. With F_GETLK, SQLite asks whether
+    another process maintains the mapped index of a write-ahead log (``unixLockSharedMemory`` in
+    os_unix.c). After a yes, it would trust an index that lacks the silent holder's commits.
+    """
+    if not silent:
         return []
-    return found if waits or len(found) == len(blockers) else []
+    spares = is_test or not wanted.exclusive
+    yielding, staying = set[int](), set[int]()
+    for one in Arbiter(locks).blockers(wanted):
+        is_spared = spares and one.exclusive and silent.is_protected(one.session)
+        (yielding if one.session in silent and not is_spared else staying).add(one.session)
+    if not waits:
+        return [] if staying else sorted(yielding)
+    if yielding and wanted.kind is LockKind.RANGE and Arbiter(locks).would_deadlock(wanted):
+        return []
+    return sorted(yielding)
 
 
 def revoke_locks(locks: Locks, sessions: Iterable[int], inode: int) -> list[Effect]:
-    """Remove the locks of silent sessions on a file. No lock has waited for them."""
+    """Remove the locks of silent sessions on a file. ``grant_after_revocation`` must follow."""
     revoked: list[Effect] = []
     for session in sessions:
         if _release(locks, Arbiter(locks), session, inode, _OF_APPLICATIONS, expired=True):
             revoked.append(LocksRevoked(session, inode))
     return revoked
+
+
+def grant_after_revocation(locks: Locks, inodes: Iterable[int], token: int) -> list[Effect]:
+    """Grant the locks that have waited for a protected session on these files."""
+    arbiter = Arbiter(locks)
+    arbiter.grant_waiting(
+        (Resource(one, kind) for one in inodes for kind in _OF_APPLICATIONS), token
+    )
+    return arbiter.effects()
 
 
 def move_locks(locks: Locks, silent: int, session: int) -> None:

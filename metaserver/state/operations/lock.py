@@ -15,7 +15,7 @@ from ....fs.replicated_limits import (
 )
 from ..effects import Context
 from ..locks.ranges import LockRecord, carve, cover, replace
-from ..locks.session_end import revoke_locks, silent_blockers
+from ..locks.session_end import grant_after_revocation, revoke_locks, silent_blockers
 from ..locks.wait_queue import NEWEST, Arbiter, resource_of
 from ..tables.catalog import Tables
 from ..tables.inode import Inode
@@ -61,13 +61,21 @@ def _within_file_limit(tables: Tables, lock: LockRecord, decide: Callable[[], Pe
 def _after_revoking(
     tables: Tables, silent: list[int], lock: LockRecord, decide: Callable[[], Perform]
 ) -> Perform:
+    """The request is decided before the waiting readers are granted. Otherwise one that does not
+    wait could revoke a lock, and still fail."""
+
     def revoke_first(context: Context) -> Message | TideError:
         context.effects.extend(revoke_locks(tables.locks, silent, lock.inode))
         try:
             perform = decide()
         except TideError as error:
-            return error
-        return perform(context)
+            reply: Message | TideError = error
+        else:
+            reply = perform(context)
+        context.effects.extend(
+            grant_after_revocation(tables.locks, [lock.inode], context.log_index)
+        )
+        return reply
 
     return revoke_first
 

@@ -7,13 +7,27 @@ from ....fs.messages.base import Message
 from ....fs.messages.meta import SessionOpened
 from ....fs.replicated_limits import SESSION_SLOTS
 from ..effects import Context, SessionEnded, SessionSilenced, SessionStarted, SilenceEnded
-from ..entries import EndSession, InheritSession, RevokeLocks, SilenceSession, StartSession
-from ..locks.session_end import end_locks, move_locks, revoke_locks, silence_locks
+from ..entries import (
+    EndProtection,
+    EndSession,
+    InheritSession,
+    RevokeLocks,
+    SilenceSession,
+    StartSession,
+)
+from ..locks.session_end import (
+    end_locks,
+    grant_after_revocation,
+    holds_exclusive,
+    move_locks,
+    revoke_locks,
+    silence_locks,
+)
 from ..records import SessionRecord
 from ..tables.catalog import Tables
 from ..tables.sessions import MACHINE_BYTES, NONCE_BYTES, check_nonce
 from ..tables.silent_sessions import SilentSession
-from ..versions import SILENT_SESSIONS
+from ..versions import LOCK_PROTECTION, SILENT_SESSIONS
 from .registry import Perform, operation, unconditional
 
 HOST_MAX_BYTES = 255
@@ -72,9 +86,22 @@ def silence_session(tables: Tables, request: SilenceSession, context: Context) -
     if tables.totals.version >= SILENT_SESSIONS and (record := sessions.get(session)) is not None:
         silent = SilentSession(record, context.cluster_ns)
         sessions.silent.add(silent, request.open_inodes)
-        granted = silence_locks(tables.locks, session, context.log_index)
+        protects = request.protects and tables.totals.version >= LOCK_PROTECTION
+        granted = silence_locks(tables.locks, session, context.log_index, is_protected=protects)
+        if protects and holds_exclusive(tables.locks, session):
+            sessions.silent.protect(session)
         _drop(tables, record, context, expired=True)
         context.effects.extend((SessionSilenced(session), *granted))
+
+
+@unconditional(EndProtection)
+def end_protection(tables: Tables, request: EndProtection, context: Context) -> None:
+    """Treat a protected session as if it fell silent now, without protection."""
+    session, silent = request.session, tables.sessions.silent
+    if silent.is_protected(session):
+        silent.end_protection(session)
+        effects = silence_locks(tables.locks, session, context.log_index, is_protected=False)
+        context.effects.extend(effects)
 
 
 def _drop(tables: Tables, record: SessionRecord, context: Context, *, expired: bool) -> None:
@@ -92,8 +119,10 @@ def inherit_session(tables: Tables, request: InheritSession, context: Context) -
     if request.silent not in sessions.silent or sessions.get(heir) is None:
         return
     if tables.locks.count(heir):
-        for inode in tables.locks.inodes_of(request.silent):
+        inodes = tables.locks.inodes_of(request.silent)
+        for inode in inodes:
             context.effects.extend(revoke_locks(tables.locks, [request.silent], inode))
+        context.effects.extend(grant_after_revocation(tables.locks, inodes, context.log_index))
     else:
         move_locks(tables.locks, request.silent, heir)
     sessions.drop_silent(request.silent)
@@ -106,3 +135,5 @@ def revoke(tables: Tables, request: RevokeLocks, context: Context) -> None:
     silent = [one for one in request.sessions if one in tables.sessions.silent]
     if tables.inodes.get(request.inode) is not None:
         context.effects.extend(revoke_locks(tables.locks, silent, request.inode))
+        granted = grant_after_revocation(tables.locks, [request.inode], context.log_index)
+        context.effects.extend(granted)

@@ -57,7 +57,23 @@ class SilentSessions:
         self._kv.put(keys.numbered(keys.SILENT, record.session), packed)
         self._kv.put(keys.numbered(keys.SILENT_FILES, record.session), pack(open_inodes))
 
+    def is_protected(self, session: int) -> bool:
+        """Whether the exclusive locks of a silent session exclude readers."""
+        is_valid = 0 < session <= keys.NUMBER_MAX
+        return is_valid and self._kv.get(keys.numbered(keys.PROTECTED, session)) is not None
+
+    def protected(self) -> list[int]:
+        return [keys.last_number(key) for key, _ in self._kv.scan(keys.PROTECTED)]
+
+    def protect(self, session: int) -> None:
+        self._kv.put(keys.numbered(keys.PROTECTED, session), b"")
+
+    def end_protection(self, session: int) -> None:
+        if self.is_protected(session):
+            self._kv.delete(keys.numbered(keys.PROTECTED, session))
+
     def drop(self, session: int) -> None:
+        self.end_protection(session)
         self._kv.delete(keys.numbered(keys.SILENT, session))
         self._kv.delete(keys.numbered(keys.SILENT_FILES, session))
 

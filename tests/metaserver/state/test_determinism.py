@@ -22,6 +22,7 @@ from tidefs.fs.messages.meta import (
 )
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import (
+    EndProtection,
     EndSession,
     GrantChunk,
     InheritSession,
@@ -32,7 +33,7 @@ from tidefs.metaserver.state.entries import (
 )
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.state.versions import SILENT_SESSIONS
+from tidefs.metaserver.state.versions import LOCK_PROTECTION, SILENT_SESSIONS
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 
 from ..lockers import Process
@@ -92,6 +93,15 @@ def busy_log(cluster):
     assert Process(cluster, session, 9).flock(9, True) == "held"
     cluster.do(InheritSession(cluster.session(b"p" * 16), two.session))
     cluster.do(SilenceSession(session, [9]))
+    if cluster.state.totals.version < LOCK_PROTECTION:
+        return cluster.log
+    writer, reader = (Process(cluster, cluster.session(nonce * 16), 9) for nonce in (b"q", b"r"))
+    writer.flock(8, True)
+    cluster.do(SilenceSession(writer.session, [8], protects=True))
+    reader.flock(8, False, wait=True)
+    cluster.do(EndProtection(writer.session))
+    reader.lock(8, True)
+    cluster.do(SilenceSession(reader.session, [8], protects=True))
     return cluster.log
 
 

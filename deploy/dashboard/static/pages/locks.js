@@ -19,9 +19,12 @@ function rangeOf({ start, end }) {
   return `${number(start)}–${number(BigInt(end) - 1n)}`;
 }
 
-function stateOf({ position, silent }) {
+const silentState = (one) => (one.protected ? "held, silent, protected" : "held, silent");
+
+function stateOf(one) {
+  const { position, silent } = one;
   if (position) return badge("warn", `waiting, position ${position}`);
-  return silent ? badge("warn", "held, silent") : badge("good", "held");
+  return silent ? badge("warn", silentState(one)) : badge("good", "held");
 }
 
 const sessionOf = (one) => h("a", { href: link("clients", { filter: one.session }) }, one.session);
@@ -29,7 +32,7 @@ const sessionOf = (one) => h("a", { href: link("clients", { filter: one.session 
 export function show(root, parameters, signal) {
   const columns = [
     { title: "File", cell: fileOf, value: (one) => one.paths.join(" ") },
-    { title: "State", cell: stateOf, value: (one) => (one.silent ? "held, silent" : one.state) },
+    { title: "State", cell: stateOf, value: (one) => (one.silent ? silentState(one) : one.state) },
     { title: "Lock", cell: (one) => `${one.kind}, ${one.mode}`, value: (one) => `${one.kind} ${one.mode}` },
     { title: "Bytes", cell: rangeOf },
     { title: "Process", cell: processOf, value: (one) => `${one.host} ${one.pid}` },
