@@ -81,7 +81,7 @@ def test_no_interleaving_violates_an_invariant(bounds):
 
 
 def returning(result):
-    return lambda _: lambda *_: result
+    return lambda _: lambda *_, **__: result
 
 
 def _recalls_from_all(for_change):
@@ -101,7 +101,7 @@ def _answers_in_turn(recall):
     return early
 
 
-def _ends_locks(locks, session, token):
+def _ends_locks(locks, session, token, **_):
     return sessions.end_locks(locks, session, expired=True, token=token)
 
 

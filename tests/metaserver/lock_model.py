@@ -56,6 +56,7 @@ class LockModel:
         self.queue = []
         self.lost = set()
         self.silent = set()
+        self.protected = set()
         self.index = 0
         self.granted = []
 
@@ -104,6 +105,11 @@ class LockModel:
         edges = self.edges(wish.ticket)
         return all(wish.who in reached(edges, one.who) for one in self.waiting_before(wish))
 
+    def yielding(self, wish):
+        """Return the sessions whose locks must make way for a request."""
+        silent = self.silent if wish.exclusive else self.silent - self.protected
+        return {who[1] for who in self.holders_against(wish)} & silent
+
     def is_deadlock(self, wish):
         edges = self.edges(0)
         return any(
@@ -122,8 +128,8 @@ class LockModel:
             return "held", max(c.token for c in now), any(c.after_loss for c in now)
         against = {who[1] for who in self.holders_against(wish)}
         is_deadlock = kind is LockKind.RANGE and self.is_deadlock(wish)
-        if not is_deadlock if wait else against <= self.silent:
-            self.revoke(against, wish.place[0])
+        if not is_deadlock if wait else against == self.yielding(wish):
+            self.revoke(self.yielding(wish), wish.place[0])
         if kind is LockKind.WHOLE and own:
             del self.held[wish.place, wish.owner]
             self.settle()
@@ -170,12 +176,14 @@ class LockModel:
                     self.lost.add(place[0])
         self.settle()
 
-    def silence(self, session):
+    def silence(self, session, *, is_protected=False):
+        """Make a session silent, or end its protection."""
         self.silent.add(session)
+        (self.protected.add if is_protected else self.protected.discard)(session)
         self.queue = [wish for wish in self.queue if wish.owner[0] != session]
         for wish in self.queue:
             if wish.place[1] is not LockKind.APPEND:
-                self.revoke({who[1] for who in self.holders_against(wish)}, wish.place[0])
+                self.revoke(self.yielding(wish), wish.place[0])
         self.lose(lambda place, owner: (place[1], owner[0]) == (LockKind.APPEND, session))
         self.settle()
 

@@ -22,6 +22,7 @@ from tidefs.metaserver.replication.driver import Driver
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import Applied, SessionStarted
 from tidefs.metaserver.state.entries import (
+    EndProtection,
     EndSession,
     Entry,
     InheritSession,
@@ -41,7 +42,7 @@ from .expiries import Expiries, Loss, Subject
 from .group_watch import GroupWatch
 from .lock_ledger import Owner, Range
 
-ABOUT_SESSIONS = (EndSession, SilenceSession, InheritSession, RevokeLocks)
+ABOUT_SESSIONS = (EndSession, SilenceSession, InheritSession, RevokeLocks, EndProtection)
 ABOUT_LOCKS = frozenset(
     request.METHOD for request in (SetLock, Unlock, Withdraw, Reap, *ABOUT_SESSIONS)
 )

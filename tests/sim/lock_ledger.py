@@ -8,7 +8,8 @@ invariants must then hold:
 - a waiter is not overtaken by a later conflicting request, unless it waits for that request's
   owner;
 - no request waits without a cause, and there is no deadlock (among fcntl(2) locks);
-- only a silent session has its locks revoked, and no request waits for such a session.
+- only a silent session has its locks revoked, and no request waits for such a session, except
+  that a shared request waits for a protected session, and revokes none of its locks.
 """
 
 from collections.abc import Iterable, Iterator
@@ -58,6 +59,7 @@ class Ledger:
         self.waiting: dict[int, Range] = {}
         """The waiting requests by ticket: the index of the requesting entry."""
         self._silent: set[int] = set()
+        self._protected: set[int] = set()
         self._heirs: dict[int, int] = {}
         self._revoked: set[tuple[int, int]] = set()
 
@@ -106,12 +108,23 @@ class Ledger:
         self.held = [one for one in self.held if one.who.session != session]
         self._end_waits(session)
 
-    def silenced(self, session: int) -> None:
+    def silenced(self, session: int, *, is_protected: bool = False) -> None:
         """Record that a session is silent. It retains the locks of its applications."""
         self._silent.add(session)
+        if is_protected:
+            self._protected.add(session)
         ending = LockKind.APPEND, session
         self.held = [one for one in self.held if (one.who.kind, one.who.session) != ending]
         self._end_waits(session)
+
+    def unprotected(self, session: int) -> None:
+        """Record that the locks of a silent session yield to readers from now on."""
+        self._protected.discard(session)
+
+    def _yields(self, held: Range, wanted: Range) -> bool:
+        """Whether a lock in the way of ``wanted`` must be revoked."""
+        session = held.who.session
+        return session in self._silent and (wanted.exclusive or session not in self._protected)
 
     def revoked(self, session: int, inode: int, wanted: Iterable[Range] | None) -> Iterator[str]:
         """Record that a session has lost its locks on a file to one of the ``wanted`` locks. None:
@@ -119,8 +132,12 @@ class Ledger:
         lost = [one for one in self.held if (one.who.session, one.inode) == (session, inode)]
         if session not in self._silent:
             yield f"{lost} are revoked, though their session is not silent"
-        if wanted is not None and not any(one.conflicts(it) for it in wanted for one in lost):
+        elif wanted is not None and not any(one.conflicts(it) for it in wanted for one in lost):
             yield f"{lost} are revoked, though nobody needs them"
+        elif wanted is not None and not any(
+            one.conflicts(it) and self._yields(one, it) for it in wanted for one in lost
+        ):
+            yield f"{lost} are revoked for a reader, though their session is protected"
         self.held = [one for one in self.held if one not in lost]
         self._revoked.add((session, inode))
 
@@ -153,7 +170,7 @@ class Ledger:
         for ticket, one in self.waiting.items():
             if not self.in_the_way(one) and not any(self._ahead(ticket, one)):
                 yield f"{one} waits under {ticket}, and nothing is in its way"
-            if any(held.who.session in self._silent for held in self.in_the_way(one)):
+            if any(self._yields(held, one) for held in self.in_the_way(one)):
                 yield f"{one} waits under {ticket} for a silent session"
             if one.who.kind is LockKind.RANGE and self.closes_circle(one):
                 yield f"{one} waits under {ticket} for its own owner: a deadlock"

@@ -16,6 +16,7 @@ from tidefs.fs.messages.base import Request
 from tidefs.fs.messages.locks import LockAnswer, SetLock, Unlock, Withdraw
 from tidefs.metaserver.state.effects import Effect, LocksGranted, LocksRevoked, SilenceEnded
 from tidefs.metaserver.state.entries import (
+    EndProtection,
     EndSession,
     InheritSession,
     Reap,
@@ -144,7 +145,10 @@ class LockWatch:
         wanted: list[Range] | None = []
         match request:
             case SilenceSession():
-                self.ledger.silenced(request.session)
+                self.ledger.silenced(request.session, is_protected=request.protects)
+                wanted = [*self.ledger.waiting.values()]
+            case EndProtection():
+                self.ledger.unprotected(request.session)
                 wanted = [*self.ledger.waiting.values()]
             case SetLock():
                 wanted = [_range(session, request)]
@@ -173,7 +177,7 @@ class LockWatch:
                 return self._end(request.session, expired=request.expired)
             case SilenceSession():
                 return self._end(request.session, expired=True)
-            case InheritSession() | RevokeLocks():
+            case InheritSession() | RevokeLocks() | EndProtection():
                 pass
             case Reap():
                 for inode in request.inodes:

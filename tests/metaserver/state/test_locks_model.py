@@ -17,6 +17,7 @@ from tidefs.fs.messages.meta import Unlink
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import LocksGranted
 from tidefs.metaserver.state.entries import (
+    EndProtection,
     EndSession,
     InheritSession,
     Reap,
@@ -171,19 +172,19 @@ class LocksMachine(RuleBasedStateMachine):
         self.told()
         self.sessions[session] = self.new_session()
 
-    @rule(at=st.integers(0, 2))
-    def fall_silent(self, at):
+    @rule(at=st.integers(0, 2), protects=OFTEN)
+    def fall_silent(self, at, protects):
         session = self.sessions[at]
         if not self.cluster.state.tables.locks.count(session):
             return
         self.model.begin(self.cluster.index + 1)
-        self.cluster.do(SilenceSession(session, []))
-        self.model.silence(session)
+        self.cluster.do(SilenceSession(session, [], protects))
+        self.model.silence(session, is_protected=protects)
         self.told()
         self.sessions[at] = self.new_session()
 
     @precondition(lambda self: self.model.silent)
-    @rule(data=st.data(), fate=st.sampled_from(["reclaimed", "tested", "ended"]))
+    @rule(data=st.data(), fate=st.sampled_from(["reclaimed", "tested", "unprotected", "ended"]))
     def decide_silence(self, data, fate):
         silent = data.draw(st.sampled_from(sorted(self.model.silent)))
         heir = data.draw(st.sampled_from(self.sessions))
@@ -191,6 +192,10 @@ class LocksMachine(RuleBasedStateMachine):
         if fate == "tested":
             self.cluster.do(RevokeLocks(self.inodes[0], [silent, heir]))
             self.model.revoke({silent, heir}, self.inodes[0])
+            self.model.settle()
+        elif fate == "unprotected":
+            self.cluster.do(EndProtection(silent))
+            self.model.silence(silent)
         else:
             if fate == "reclaimed" and not self.cluster.state.tables.locks.count(heir):
                 self.model.inherit(heir, silent)
