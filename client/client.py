@@ -33,6 +33,7 @@ from .servers.known_history import KnownHistory
 from .servers.leader_link import SessionOwner
 from .servers.metaserver import MetaClient
 from .servers.open_gate import OpenGate
+from .servers.session import mount_digest
 from .takeover_record import OfflineRecord
 from .vfs.core import Core, Environment
 from .vfs.emulation import NoEmulation
@@ -65,6 +66,8 @@ class Identity(NamedTuple):
     """The member addresses that this machine has stored."""
     cluster: str = ANY_CLUSTER
     """The only cluster that the client accepts."""
+    mount_point: str = ""
+    """With ``host``, it identifies the client across remounts. Without it, ``pid`` does."""
 
 
 class WriteBackState(NamedTuple):
@@ -267,6 +270,7 @@ def new_meta(
         known_history,
         reclaims=not (options.mode.disconnects or write_leases),
         cluster=identity.cluster,
+        mount=mount_digest(identity.mount_point),
     )
     return MetaClient(
         ports, identity.addresses, owner, identity.readdress, counters, identity.memory

@@ -399,6 +399,13 @@ LEADER_UNRESPONSIVE_MAX_MS = 1_500
 another metaserver confirms that leader."""
 LEADER_REFRESH_MS = 4_000
 """The interval at which clients and chunkservers request the list of members from the leader."""
+SHARED_DIRECTORY_MS = 24 * 3_600_000
+"""How long a mount buffers no exclusive creation in a directory after another client has changed
+its entries."""
+CHANGED_DIRECTORIES_MAX = 65_536
+"""The number of directories for which the leader remembers which clients have changed them."""
+SHARED_DIRECTORIES_MAX = 16_384
+"""The number of directories for which a mount remembers that another client has changed them."""
 SILENT_SESSION_MS = 24 * 3_600_000
 """How long a session retains its locks, open files and replies after its lease has ended."""
 LOCK_PROTECTION_MS = 90_000

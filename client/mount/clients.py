@@ -68,7 +68,12 @@ class Clients:
         self.nursery = nursery
         self._closing = closing
         self.identity = Identity(
-            request.addresses, socket.gethostname(), os.getpid(), request.readdress, request.memory
+            request.addresses,
+            socket.gethostname(),
+            os.getpid(),
+            request.readdress,
+            request.memory,
+            mount_point=request.point,
         )
         if request.location is not None:
             self.identity = self.identity._replace(cluster=request.location.contact.cluster)

@@ -70,7 +70,13 @@ class MemberCluster:
 
         route = self.route
         return Identity(
-            route.addresses, own.host, own.pid, readdress, route.memory, self.contact.cluster
+            route.addresses,
+            own.host,
+            own.pid,
+            readdress,
+            route.memory,
+            self.contact.cluster,
+            own.mount_point,
         )
 
     async def resolve(self) -> None:

@@ -154,6 +154,8 @@ class SessionOwner(NamedTuple):
     """See ``OpenSession``."""
     cluster: str = ANY_CLUSTER
     """The only cluster that the client accepts."""
+    mount: int = 0
+    """See ``OpenSession``."""
 
 
 class Link:
@@ -421,7 +423,8 @@ class LinkKeeper:
                     await self._reclaim(peer, session)
                 await self._events.resuming()
                 held = self._opens.all(), self._events.leases_to_reclaim()
-                for piece in resumption(session, *held, reclaims=self._owner.reclaims):
+                owner = self._owner
+                for piece in resumption(session, *held, reclaims=owner.reclaims, mount=owner.mount):
                     await self._alive(session, peer.call(piece))
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
@@ -436,7 +439,13 @@ class LinkKeeper:
         self._nonce = self._nonce or self._ports.randomness.bytes(16)
         owner = self._owner
         request = OpenSession(
-            self._nonce, owner.host, owner.pid, owner.leases, owner.retains_replies, owner.reclaims
+            self._nonce,
+            owner.host,
+            owner.pid,
+            owner.leases,
+            owner.retains_replies,
+            owner.reclaims,
+            owner.mount,
         )
         sent_ns = self._now_ns()
         opened = await peer.call(request)

@@ -130,6 +130,7 @@ class Leases:
 
         def learn(reply: Claimed) -> None:
             self._metadata.absorb(reply.attributes, leased=reply.leased)
+            self._metadata.note_shared(inode, reply.shared_ms)
             if reply.has_appender:
                 self._metadata.has_other_writers(inode)
             if reply.leased and not write_back.is_late:

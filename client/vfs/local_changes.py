@@ -6,6 +6,7 @@ change, and so is a directory that this mount has just created.
 After a recall, the next change waits for a new write lease: sending it would cause the same recall.
 For the removal of a tree, `removal_leases.py` acquires the leases of many directories.
 A file that is locked repeatedly gets a write lease too, so that its locks can be cached.
+An exclusive creation in a shared directory is always sent, so it acquires no write lease.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from ...fs.messages.meta import (
 )
 from ...fs.ports.clock import Clock
 from ..cache.dentries import Absence
+from ..cache.shared_directories import excludes_in
 from ..modlog.predict import ExclusiveView
 from ..modlog.write_back import WriteBack
 from ..servers.future import then
@@ -95,9 +97,17 @@ class WriteLeases:
         if inode in self._changed:
             self._uncontended_until_ns = 0
 
+    def must_exclude(self, request: Change[Any]) -> bool:
+        """Whether a change may take a lock that other clients use too: see
+        `shared_directories.py`."""
+        shared = self._metadata.shared_directories
+        return bool(shared) and shared.is_shared(excludes_in(request), self._clock.monotonic_ns())
+
     def before_change(self, request: Change[Any]) -> Awaitable[object] | None:
         """Acquire the write leases, or the default ACL, that a change should wait for; None if
         there are none."""
+        if self.must_exclude(request):
+            return None
         directory = getattr(request, "parent", 0)
         if directory not in self._changed and self._attributes.owned(directory):
             self._note_change(directory)
@@ -223,6 +233,8 @@ class WriteLeases:
 
         def learn(reply: Nodes) -> bool:
             claimed = reply.attributes if reply.leased and not self._write_back.is_late else []
+            for directory, shared_ms in reply.shared:
+                self._metadata.note_shared(directory, shared_ms)
             for at, attributes in enumerate(claimed):
                 self._metadata.absorb(attributes, leased=reply.leased)
                 self._attributes.grant_write_lease(
@@ -321,9 +333,11 @@ class LocalChanges:
                 removed = self._metadata.names.get(request.parent, request.name)
             if isinstance(removed, int) and self._emulation.keeps_writes(removed):
                 return None
-        reply = self._write_back.do(request, payload)
-        if reply is None:
-            self._write_leases.was_sent(getattr(request, "parent", 0))
-            if isinstance(request, MakeDirectory):
-                self._write_leases.creates(request)
+        reply = None
+        if not self._write_leases.must_exclude(request):
+            reply = self._write_back.do(request, payload)
+            if reply is None:
+                self._write_leases.was_sent(getattr(request, "parent", 0))
+        if reply is None and isinstance(request, MakeDirectory):
+            self._write_leases.creates(request)
         return reply

@@ -21,6 +21,7 @@ from ...fs.limits import (
     ATIME_UPDATES_MAX,
     INLINE_MAX_BYTES,
     KERNEL_LEASE_MARGIN_MS,
+    SHARED_DIRECTORY_MS,
 )
 from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Contents
@@ -46,6 +47,7 @@ from ..cache.attributes import NS_PER_MS, AttributesCache, Cached
 from ..cache.dentries import Absence, DentryCache
 from ..cache.kernel_listings import KernelListings
 from ..cache.listings import Listings
+from ..cache.shared_directories import SharedDirectories
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writeback_errors import as_write_error
@@ -153,6 +155,7 @@ class Metadata:
         self.kernel_listings = KernelListings()
         self.removed_directories: OrderedDict[int, Attributes] = OrderedDict()
         """The directories that this mount has removed last. A process may still have them open."""
+        self.shared_directories = SharedDirectories()
         self.atime_updates = atime_updates
         self.changed_elsewhere_ns = 0
         """When a namespace change by another mount was last noticed."""
@@ -196,12 +199,7 @@ class Metadata:
             if is_in_trash(inode):  # in any mode: a restored name must not lead into the trash
                 self.attributes.invalidate(inode)
             if self.names.see(inode, attributes.data_version, own=own):
-                self.changed_elsewhere_ns = cached.seen_ns
-                # The kernel compares the mtime with that of its listing. If its attributes have
-                # expired, this may be the reply to its own request, which it would ignore if a
-                # notification came first.
-                if trusted_until_ns - cached.seen_ns >= NS_PER_MS:
-                    self._kernel.invalidate_attributes(inode)
+                self._names_changed_elsewhere(cached, own, trusted_until_ns)
             elif attributes.change > change + own:
                 # Another client may have moved it, which does not change its data version.
                 self.names.forget_parent(inode)
@@ -210,6 +208,17 @@ class Metadata:
             self._note_invalidation(attributes)
             self._files.see(attributes)
         return cached
+
+    def _names_changed_elsewhere(self, cached: Cached, own: int, trusted_until_ns: int) -> None:
+        inode = cached.attributes.inode
+        self.changed_elsewhere_ns = cached.seen_ns
+        if not (own or cached.changing):  # otherwise a reply may have overtaken another
+            self.note_shared(inode, SHARED_DIRECTORY_MS)
+        # The kernel compares the mtime with that of its listing. If its attributes have
+        # expired, this may be the reply to its own request, which it would ignore if a
+        # notification came first.
+        if trusted_until_ns - cached.seen_ns >= NS_PER_MS:
+            self._kernel.invalidate_attributes(inode)
 
     def _note_invalidation(self, now: Attributes) -> None:
         if self._file_cache is None:
@@ -237,6 +246,12 @@ class Metadata:
             leased.names_changed(attributes.inode)
         else:
             leased.changing((attributes.inode,))
+
+    def note_shared(self, directory: int, shared_ms: int) -> None:
+        """Record how long a directory counts as shared. A mount that can work offline ignores this:
+        it would wait for a link that it has lost, only to create the name locally after all."""
+        if not self._mode.disconnects:
+            self.shared_directories.note(directory, self._clock.monotonic_ns(), shared_ms)
 
     def has_other_writers(self, inode: int) -> None:
         """Record that another client is about to change a file."""

@@ -61,6 +61,8 @@ class Claimed(Node):
     scope: Scope | None = None
     has_appender: Since2[bool] = False
     """Whether another session holds the append lock, which this client should then respect."""
+    shared_ms: Since2[int] = 0
+    """How much longer the directory counts as shared, because another client has changed it."""
 
 
 @method(0x0171)
@@ -76,11 +78,13 @@ class Claim(Request[Claimed]):
 
 
 class Nodes(Message):
-    """Many inodes. ``scopes``: one for each, in the reply to a ``scoped`` ClaimFree."""
+    """Many inodes. ``scopes``: one for each, in the reply to a ``scoped`` ClaimFree.
+    ``shared``: the shared directories in that reply, each with its ``Claimed.shared_ms``."""
 
     attributes: list[Attributes]
     leased: Grant = False
     scopes: list[Scope] = msgspec.field(default_factory=list)
+    shared: Since2[list[tuple[int, int]]] = msgspec.field(default_factory=list)
 
 
 class Contents(Message):

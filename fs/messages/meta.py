@@ -452,6 +452,7 @@ class OpenSession(Request[SessionOpened]):
     ``leases``: the client accepts leases and answers each ``Recall``.
     ``retains_replies``: the last reply in each slot outlives the session, for ``GetReply``.
     ``reclaims``: the session becomes silent when its lease ends, for ``ReclaimSession``.
+    ``mount``: a digest of the mount point, by which a remount is the same client; 0: there is none.
     """
 
     nonce: bytes
@@ -460,6 +461,7 @@ class OpenSession(Request[SessionOpened]):
     leases: bool = False
     retains_replies: Since2[bool] = False
     reclaims: Since2[bool] = False
+    mount: Since2[int] = 0
 
 
 @method(0x0121)
@@ -479,6 +481,8 @@ class ResumeSession(Request[Alive]):
     reclaims: Since2[bool] = False
     """As in ``OpenSession``. A leader that has not been told uses the value at the opening, or
     True if that preceded cluster version 5."""
+    mount: Since2[int] = 0
+    """As in ``OpenSession``."""
 
 
 @method(0x0122)

@@ -275,6 +275,10 @@ class Mutations:
                     self._remember(mutation, outcome)
             else:
                 self._applied(mutation.session, request, outcome)
+                if names := in_flight.pending.names:
+                    directories = {directory for directory, _ in names}
+                    now_ns = self._clock.now_ns()
+                    self._sessions.changers.changed(mutation.session, directories, now_ns)
             guard = self._driver.space
             if isinstance(outcome, Reintegrated) and guard and guard.space().spare_bytes < 0:
                 outcome = replace(outcome, is_disk_full=True)

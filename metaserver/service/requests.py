@@ -499,16 +499,22 @@ class Service:
         assert isinstance(opened, meta.SessionOpened)
         self._connections.check_not_superseded(opened.session, caller.peer)
         self._sessions.opened(opened.session)
-        self._bind(caller.peer, opened.session, reclaims=request.reclaims)
+        self._bind(caller.peer, opened.session, request)
         lease_ms = self._sessions.session_leases.lease_ms
         recovery = self._state.tables.recoveries.last
         history = 0 if recovery is None else recovery.term
         version = self._state.totals.version
         return Answer(meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history, version))
 
-    def _bind(self, peer: Peer, session: int, *, reclaims: bool) -> None:
+    def _bind(
+        self, peer: Peer, session: int, request: meta.OpenSession | meta.ResumeSession
+    ) -> None:
         """Bind the session to this connection."""
-        if not reclaims and self._state.session(session) is not None:
+        record = self._state.session(session)
+        if record is not None:
+            machine = self._state.tables.sessions.machine(session)
+            self._sessions.changers.identify(record, machine, request.mount)
+        if not request.reclaims and record is not None:
             self._sessions.silence.exclude(session)
         elif self._sessions.session_leases.is_alive(session):
             self._sessions.silence.include(session)
@@ -517,7 +523,6 @@ class Service:
             peer.notify(referrals.VolumeSwitching())
         if self._connections.bind(session, peer):
             self._mutations.moved(session)
-            record = self._state.session(session)
             if record is not None and record.leases:
                 self._recalls.begin(session)
             self._coherence.session_reclaimed()
@@ -545,7 +550,7 @@ class Service:
             reserved = [one for one in reserved if one[2] in self._chunks.reservations]
         self._authorization.resuming(caller.peer, request)
         self._leader.resume(request.session, request.open_inodes, reserved)
-        self._bind(caller.peer, request.session, reclaims=request.reclaims)
+        self._bind(caller.peer, request.session, request)
         for inode in request.claims:
             if not self._sessions.leases.reclaim(request.session, inode):
                 self._sessions.session_leases.revoke(request.session)
@@ -581,17 +586,21 @@ class Service:
         scope = scope_of(self._state.tables, inode) if request.scoped else None
         grant = claimed and self._recalls.generation
         has_appender = self._coherence.is_locked_by_others(session, inode, [LockKind.APPEND])
-        return Answer(Claimed(self._state.attributes(inode), grant, limited, scope, has_appender))
+        shared_ms = self._sessions.changers.shared_ms(session, inode, self._leader.clock.now_ns())
+        attributes = self._state.attributes(inode)
+        return Answer(Claimed(attributes, grant, limited, scope, has_appender, shared_ms))
 
     def _acquire_free_write_leases(self, request: ClaimFree, caller: Caller) -> Answer:
         # The reply cannot say ``limited``, and a limited machine must not write back changes.
         is_limited = self._authorization.limits(caller.peer) is not None
         inodes, scoped = [] if is_limited else request.inodes[:LEASE_BATCH_MAX], request.scoped
-        claimed = self._coherence.grant_free_write_leases(
-            self._leasing_session(caller), inodes, scoped=scoped
-        )
+        session, now_ns = self._leasing_session(caller), self._leader.clock.now_ns()
+        claimed = self._coherence.grant_free_write_leases(session, inodes, scoped=scoped)
         scopes = [scope_of(self._state.tables, inode) for inode in claimed if scoped]
-        return Answer(Nodes([self._state.attributes(inode) for inode in claimed], scopes=scopes))
+        shared_ms = self._sessions.changers.shared_ms
+        shared = [(one, left_ms) for one in claimed if (left_ms := shared_ms(session, one, now_ns))]
+        attributes = [self._state.attributes(inode) for inode in claimed]
+        return Answer(Nodes(attributes, scopes=scopes, shared=shared))
 
     def _leasing_session(self, caller: Caller) -> int:
         session = self._session(caller)

@@ -20,6 +20,7 @@ from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.entries import SetSessionLease
 from ..state.machine import State
 from .arbiter import GracePeriod
+from .directory_changers import DirectoryChangers
 from .leases import Leases
 from .open_files import OpenFiles
 from .orphan_reaper import OrphanReaper
@@ -59,6 +60,7 @@ class SessionManager:
         self.silence = Silence(
             state, driver, self.open_files, self.orphans, clock.now_ns, protection_ms
         )
+        self.changers = DirectoryChangers()
         self.internal_errors: dict[int, InternalErrors | None] = {}
         """By session, what its last KeepAlive has reported."""
         self._leases_changed = trio.Event()
@@ -109,6 +111,7 @@ class SessionManager:
         """Clean up a session that has ended or become silent. ``Recalls.end`` ends its leases."""
         self.session_leases.end(session)
         self.internal_errors.pop(session, None)
+        self.changers.end(session)
         self.grace_period.reclaimed(session)
         if session in self._state.tables.sessions.silent:
             self.silence.began(session)
