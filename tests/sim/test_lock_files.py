@@ -7,7 +7,7 @@ import pytest
 import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import RenameFlags
+from tidefs.fs.messages.meta import MakeDirectory, RenameFlags
 
 from .distant import measured
 from .outage_scenes import LAPSE_S, cut_off
@@ -120,14 +120,14 @@ def test_a_private_directory_keeps_its_write_back(way):
     play(scene)
 
 
-def test_concurrent_changes_of_one_mount_leave_a_directory_private():
+def test_a_reply_that_overtakes_an_own_change_leaves_a_directory_private():
     async def scene(stage):
         laptop = await stage.mount("c0")
-        await laptop.mkdir(JOBS, 0o755)
-        async with trio.open_nursery() as nursery:
-            for number in range(20):
-                nursery.start_soon(laptop.mkdir, (*JOBS, b"%d" % number), 0o755)
-                nursery.start_soon(laptop.entries, JOBS)
+        metadata, jobs = laptop.vfs.core.metadata, (await laptop.mkdir(JOBS, 0o755)).inode
+        ended = metadata.begin_change([jobs])
+        await laptop.vfs.core.meta.call(MakeDirectory(jobs, b"first", 0o755, 0, 0))
+        await metadata.fetch(jobs)
+        ended()
         await work_in(laptop, JOBS)
         assert await is_buffered(stage, lambda: laptop.mkdir(LOCK, 0o755))
 

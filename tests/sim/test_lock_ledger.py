@@ -8,7 +8,12 @@ from tidefs.fs.attributes import Attributes
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.locks import LockAnswer, LockKind, SetLock, Unlock
 from tidefs.metaserver.state.effects import LocksGranted, LocksRevoked, SilenceEnded
-from tidefs.metaserver.state.entries import EndSession, InheritSession, SilenceSession
+from tidefs.metaserver.state.entries import (
+    EndProtection,
+    EndSession,
+    InheritSession,
+    SilenceSession,
+)
 from tidefs.tests.sim import determinism
 from tidefs.tests.sim.conditions import ViolationError
 from tidefs.tests.sim.lock_book import Belief, Book, Client
@@ -132,8 +137,8 @@ def watch(*entries, compare=None, leases=()):
     return determinism.run(main, 1)
 
 
-def ask(session, *, wait=True, token=0, ticket=0, effects=(), kind=LockKind.WHOLE):
-    request = SetLock(7, kind, 1, True, 0, LOCK_END, wait, 1)
+def ask(session, *, wait=True, token=0, ticket=0, effects=(), kind=LockKind.WHOLE, exclusive=True):
+    request = SetLock(7, kind, 1, exclusive, 0, LOCK_END, wait, 1)
     return session, request, LockAnswer(token, ticket, ATTRIBUTES, after_loss=False), effects
 
 
@@ -155,8 +160,15 @@ def test_a_session_that_expires_within_its_lease_is_detected():
         watch(end, leases=[("a", 5, 1)])
 
 
-def silence(*effects):
-    return 0, SilenceSession(1, []), None, effects
+def silence(*effects, protects=False):
+    return 0, SilenceSession(1, [], protects), None, effects
+
+
+READER = ask(2, ticket=2, exclusive=False)
+
+
+def test_a_reader_may_wait_for_a_protected_session():
+    watch(ask(1, token=1), READER, silence(protects=True))
 
 
 def test_locks_follow_a_silent_session_to_its_heir():
@@ -178,6 +190,9 @@ def test_locks_follow_a_silent_session_to_its_heir():
         ([silence(LocksRevoked(1, 7))], "nobody needs them"),
         ([ask(2, token=2, effects=[LocksRevoked(1, 7)])], "is not silent"),
         ([ask(2, ticket=2), silence()], "for a silent session"),
+        ([ask(2, ticket=2), silence(protects=True)], "for a silent session"),
+        ([READER, silence(protects=True), (0, EndProtection(1), None, [])], "for a silent session"),
+        ([READER, silence(LocksRevoked(1, 7), protects=True)], "for a reader"),
     ],
 )
 def test_a_needless_or_missing_revocation_is_detected(entries, message):

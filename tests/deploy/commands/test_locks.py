@@ -199,7 +199,9 @@ def test_a_silent_session_is_shown_and_evicted(group, tidefs_command):
     group.run(fall_silent)
     [held] = listed(tidefs_command, group)
     assert (held["state"], held["silent"]) == ("held", True)
-    assert "held, silent" in tidefs_command("locks", group.directory).stdout
+    assert held["protected"]
+    assert "held, silent, protected" in tidefs_command("locks", group.directory).stdout
+    assert re.search(r"exclude readers for another \d+ s", clients("list"))
     found = json.loads(clients("list", "--json"))["clients"]
     assert [(one["silent"], one["held_bytes"]) for one in found] == [(True, 2048), (False, 0)]
     assert re.search(r"alpha .* silent .* 2(\.0)? KiB", clients("list"))

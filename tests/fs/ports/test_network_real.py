@@ -10,6 +10,7 @@ import pytest
 import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ports import network_real
+from tidefs.fs.ports.network import HungUpError
 from tidefs.fs.ports.network_real import RealListener, RealNetwork, RealStream, parse_address
 
 NETWORK = RealNetwork()
@@ -156,6 +157,18 @@ async def test_connecting_without_a_listener_fails(tmp_path):
             await NETWORK.connect(address)
         assert caught.value.code is Code.DISCONNECTED
         assert address in caught.value.detail
+
+
+def test_a_reset_and_a_broken_pipe_show_that_the_peer_has_hung_up():
+    ours, theirs = socket.socketpair()
+    with ours:
+        stream = RealStream(ours, "x")
+        stream.send_nowait([b"unread"])
+        theirs.close()
+        with pytest.raises(HungUpError, match="reset"):
+            stream.receive_nowait(memoryview(bytearray(1)))
+        with pytest.raises(HungUpError, match="pipe"):
+            stream.send_nowait([b"x"])
 
 
 async def test_closing_a_stream_wakes_its_waiters():
