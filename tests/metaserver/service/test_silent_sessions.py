@@ -119,6 +119,12 @@ async def leader(tmp_path, nursery):
     return await Metaserver(tmp_path, nursery, session_lease=NEVER).start()
 
 
+async def protecting(tmp_path, nursery, time_ms):
+    """A leader under which a test revokes an exclusive lock after this time."""
+    settings = {"session_lease": NEVER, "lock_protection": Duration(time_ms)}
+    return await Metaserver(tmp_path, nursery, **settings).start()
+
+
 # --- the return
 
 
@@ -162,7 +168,8 @@ async def test_a_missing_session_retains_its_locked_files_but_no_new_file(leader
     assert await error(other, read(inode)) is None
 
 
-async def test_a_silent_session_accepts_nothing_and_its_nonce_opens_another(leader):
+async def test_a_silent_session_accepts_nothing_and_its_nonce_opens_another(tmp_path, nursery):
+    leader = await protecting(tmp_path, nursery, 0)
     [old] = await mounts(leader, 1)
     (inode, token), session = await old.locked("file"), old.session
     await old.fall_silent()
@@ -187,7 +194,8 @@ async def test_invalid_sessions_are_not_reclaimed(leader):
     assert await error(one, meta.KeepAlive(one.session)) is None
 
 
-async def test_a_full_metadata_disk_prevents_no_revocation_or_return(leader):
+async def test_a_full_metadata_disk_prevents_no_revocation_or_return(tmp_path, nursery):
+    leader = await protecting(tmp_path, nursery, 1)
     old, new = await mounts(leader, 2)
     kept, (tested, _) = await old.locked("kept"), await old.locked("tested")
     leader.disk.capacity_bytes = leader.disk.used_bytes + 1
@@ -197,7 +205,11 @@ async def test_a_full_metadata_disk_prevents_no_revocation_or_return(leader):
 
     await eventually(is_full)
     await old.fall_silent()
-    assert (await new.call(new.query(tested))).locks == []
+
+    async def is_free():
+        return not (await new.call(new.query(tested))).locks
+
+    await eventually(is_free)
     assert await new.reclaim(old) == [kept]
 
 
@@ -229,7 +241,8 @@ async def test_the_end_of_the_lease_passes_on_only_the_contested_lock(tmp_path, 
 
 
 @pytest.mark.parametrize("in_compound", [False, True])
-async def test_a_tested_lock_is_revoked_durably(leader, in_compound):
+async def test_a_tested_lock_is_revoked_durably(tmp_path, nursery, in_compound):
+    leader = await protecting(tmp_path, nursery, 0)
     old, other = await mounts(leader, 2)
     query = other.query((await old.locked("file"))[0])
     await old.fall_silent()
