@@ -169,7 +169,7 @@ class DentryCache:
         """Drop all entries of a directory."""
         directory = self._directories.pop(inode, None)
         if directory is not None:
-            self._count -= len(directory.names)
+            self._clear(inode, directory)
 
     def forget_parent(self, inode: int) -> None:
         """Drop the ``..`` entry of a directory that may have moved. Listings do not contain ``..``,
@@ -204,4 +204,4 @@ class DentryCache:
                 directory.collection = self._new_collection()
                 self._count -= len(names) - len(directory.names)
             else:
-                self.forget(oldest)
+                self._count -= len(self._directories.pop(oldest).names)

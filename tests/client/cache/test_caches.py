@@ -168,6 +168,7 @@ class TestNames:
         assert names.get(9, b"19") == 19
         names.forget(9)
         assert names.get(9, b"19") is None
+        assert names.places()[19] == (9, b"19"), "for the path of a lost change"
 
 
 class TestAttributes:
