@@ -271,7 +271,7 @@ OPTIONS: dict[str, _Option] = {
         "on_conflict",
         _command,
         None,
-        "mode coda: a command to run on conflicts, refused changes and pauses, given their paths",
+        "a command to run on conflicts, merges, lost changes and pauses, given their paths",
     ),
     "read_ahead": _Option(
         "read_ahead_bytes", _at_least(0), None, "read-ahead of the kernel, such as 4MiB (root only)"

@@ -1,10 +1,11 @@
 """The changes that a mount has acknowledged and cannot apply as made, for `tidefs salvage`."""
 
-from collections.abc import Sequence
+import errno
+from collections.abc import Collection, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple, Protocol
 
-from ..fs.errors import TideError
+from ..fs.errors import Code, TideError
 from ..fs.messages.meta import Change, MakeSymlink, Rename, SetAttributes
 
 
@@ -14,7 +15,7 @@ class Outcome(IntEnum):
     LOST = 0
     """It was not applied."""
     WAITING = 1
-    """Its data waits for space on the chunkservers."""
+    """Its data waits for space on the chunkservers. It is lost if its client ends."""
     COPIED = 2
     """Its file is a conflict copy."""
     MERGED = 3
@@ -48,6 +49,20 @@ class LostChange(NamedTuple):
     outcome: Outcome = Outcome.LOST
 
 
+class WriteError(NamedTuple):
+    """An error of the write-back, and the inodes whose changes it concerns."""
+
+    inodes: Collection[int]
+    error: TideError
+
+
+class RecordedLossError(TideError):
+    """Changes are lost, and the record has them all. The detail names paths and the remedy."""
+
+    def __str__(self) -> str:
+        return self.detail
+
+
 class Salvage(Protocol):
     """Saves the lost changes of one client."""
 
@@ -64,6 +79,15 @@ class Salvage(Protocol):
     def unsaved_writes(self) -> int:
         """The number of changes whose data could not be saved."""
 
+    def is_discarded(self, inodes: Collection[int]) -> bool:
+        """Whether changes of these inodes were recorded, and the user has discarded them all."""
+
+    def forget_discarded(self, inodes: Collection[int]) -> None:
+        """Call at a new error of these inodes, which no earlier discard must clear."""
+
+    def final_error(self, errors: Sequence[WriteError]) -> TideError | None:
+        """The error with which the client ends, if any. Call after ``wait_saved``."""
+
 
 class NoSalvage:
     """Implements ``Salvage`` for a caller that retains what it writes."""
@@ -78,6 +102,22 @@ class NoSalvage:
 
     async def wait_saved(self) -> None:
         pass
+
+    def is_discarded(self, inodes: Collection[int]) -> bool:
+        return False
+
+    def forget_discarded(self, inodes: Collection[int]) -> None:
+        pass
+
+    def final_error(self, errors: Sequence[WriteError]) -> TideError | None:
+        return errors[0].error if errors else None
+
+
+def cause_of(error: TideError) -> str:
+    """Why a change is lost. The general text of a code is omitted where it would mislead: most
+    codes for EIO speak of chunks and devices, and a moved volume has all its files."""
+    is_misleading = error.errno == errno.EIO or error.data.is_moved or error.code is Code.MERGED
+    return error.detail if error.detail and is_misleading else str(error)
 
 
 def arguments_of(request: Change[Any]) -> str:

@@ -31,7 +31,8 @@ class Piece(Message):
 
 class SavedChange(Message):
     """A ``LostChange``. ``names`` is its path below the directory ``top``, which is 0 for the mount
-    point. ``container`` is the quarantined file that has the data, if any."""
+    point. ``container`` is the quarantined file that has the data, if any. ``inode`` is 0 for the
+    report of an earlier mount, whose ``cause`` has the paths."""
 
     inode: int
     top: int
@@ -42,7 +43,7 @@ class SavedChange(Message):
     pieces: list[Piece] = []  # noqa: RUF012
     container: str = ""
     outcome: int = 0
-    """An ``Outcome``."""
+    """An ``Outcome``. The file of a WAITING change has no other, and its client keeps it locked."""
 
 
 class Batch(Message):

@@ -1,13 +1,16 @@
-"""Saves the lost changes of a mount or an API connection in the quarantine of a cache directory."""
+"""Writes the record of a mount or an API connection, in the quarantine of a cache directory."""
 
+import fcntl
 import logging
 import os
+import re
+import shlex
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import takewhile
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 from typing import NamedTuple, Protocol
 
 import trio
@@ -18,12 +21,18 @@ from ..fs.errors import Code, TideError
 from ..fs.ids import ROOT
 from ..fs.limits import NAMES_CACHED_MAX
 from ..fs.ports import Ports
+from ..fs.ports.disk import File
+from ..fs.ports.disk_real import RealFile
 from .cache.dentries import DentryCache, Places, path_in
-from .salvage import LostChange, Outcome, quoted
+from .salvage import LostChange, Outcome, RecordedLossError, WriteError, cause_of, quoted
 from .salvage_format import Batch, Piece, SavedChange, encode_index
+from .salvage_record import RecordedChange, by_outcome, counted, first_names, shown_path
 from .wholefile.cache_dir import LOST_PREFIX
 
 log = logging.getLogger(__name__)
+
+_INODE = re.compile(r"\b(?:inode|directory) (\d+)\b")
+"""How the layers without names refer to a file in the detail of an error."""
 
 
 class EntrySource(Protocol):
@@ -68,6 +77,8 @@ class SalvageStore:
         self.failure = ""
         """How many changes could not be saved, and why; empty if all were."""
         self.unsaved_writes = 0
+        self.watchers: list[Callable[[list[RecordedChange]], None]] = []
+        """Each gets every batch, once it is saved or has failed."""
         self._ports = ports
         self._locate = locate
         self._point = point
@@ -81,14 +92,23 @@ class SalvageStore:
         """The entries of lost changes, which the caches forget."""
         self._places: Places = {}
         self._jobs: deque[_Pending | _Withdrawal] = deque()
-        self._waiting: dict[int, PurePosixPath] = {}
-        """The files of the WAITING changes, by inode."""
+        self._waiting: dict[int, tuple[PurePosixPath, File]] = {}
+        """The files of the WAITING changes by inode, each open and locked."""
+        self._recorded: dict[int, list[RecordedChange]] = {}
+        """The losses and conflict copies that can explain the error of an inode."""
+        self._earlier: list[RecordedChange] = []
         self._saved: trio.Event | None = None
 
     def serve(self, cluster: str, names: DentryCache) -> None:
         """Use the names that one more client knows."""
         self._cluster = cluster
         self._caches.append(names)
+        self._remember(change for change in self._earlier if change.batch.cluster == cluster)
+        self._earlier = []
+
+    def inherit(self, changes: Iterable[RecordedChange]) -> None:
+        """Before ``serve``: what earlier processes have recorded. A takeover passes on errors."""
+        self._earlier = list(changes)
 
     def add(self, tasks: trio.Nursery, change: LostChange) -> None:
         """See ``Salvage``. The save runs in ``tasks``, even if they are cancelled, or in
@@ -99,15 +119,19 @@ class SalvageStore:
             pieces.append(Piece(offset, len(data), pending.data_bytes, checksum(data)))
             pending.data.append(bytes(data))
             pending.data_bytes += len(data)
-        error = change.cause  # the general text of STALE_VERSION is about chunks
-        cause = error.detail if error.code is Code.STALE_VERSION else str(error)
+        linked = self._linked(change.inode) if change.is_link else ""
+        saved = self._described(change.inode, change.what, "", change.entry)
+        cause = cause_of(change.cause)
+        if change.inode and change.outcome in (Outcome.LOST, Outcome.WAITING):
+            cause = self._with_paths(cause, self._places)
         if change.arguments:
             cause += f". {change.arguments}"
-        if change.is_link:
-            cause += f". It is another name of {self._linked(change.inode)}"
-        saved = self._described(change.inode, change.what, cause, change.entry)
-        saved = replace(saved, size=change.size, pieces=pieces, outcome=change.outcome.value)
-        pending.changes.append(saved)
+        if linked:
+            cause += f". It is another name of {linked}"
+        text, outcome = cause.encode(errors="backslashreplace"), change.outcome.value
+        pending.changes.append(
+            replace(saved, cause=text, size=change.size, pieces=pieces, outcome=outcome)
+        )
         self._start(tasks)
 
     def withdraw(self, tasks: trio.Nursery, inode: int) -> None:
@@ -118,21 +142,94 @@ class SalvageStore:
     def add_container(self, tasks: trio.Nursery, inode: int, path: str, cause: str) -> None:
         """Sync and describe a container that was quarantined as ``path``."""
         changes = self._pending(0).changes
-        changes.append(replace(self._described(inode, "write", cause, None), container=path))
+        saved = self._described(inode, "write", self._with_paths(cause, self._places), None)
+        changes.append(replace(saved, container=path))
         self._start(tasks)
 
     def _pending(self, waiting: int) -> _Pending:
         """The batch for the next change. A WAITING change has its own, to be withdrawn with it."""
         if not self._jobs:  # one scan of the caches serves all changes until the next write
-            self._places = dict(self._lost_places)
-            for cache in self._caches:
-                self._places |= cache.places()
-            if self._above is not None:
-                self._places |= self._above.places()
+            self._places = self._scan_places()
         last = self._jobs[-1] if self._jobs else None
         if waiting or not isinstance(last, _Pending) or last.waiting:
             self._jobs.append(last := _Pending(waiting))
         return last
+
+    def _scan_places(self) -> Places:
+        places = dict(self._lost_places)
+        for cache in self._caches:
+            places |= cache.places()
+        return places if self._above is None else places | self._above.places()
+
+    def _path(self, inode: int, places: Places) -> str | None:
+        """None if not even the last name is known."""
+        top, names = path_in(places, inode, self._root)
+        if top != self._root and not names:
+            return None
+        return shown_path(os.fsencode(self._point), 0 if top == self._root else top, names)
+
+    def _with_paths(self, text: str, places: Places) -> str:
+        return _INODE.sub(lambda found: self._path(int(found[1]), places) or found[0], text)
+
+    # --- the errors that the record explains
+
+    def is_discarded(self, inodes: Collection[int]) -> bool:
+        """See ``Salvage``."""
+        changes = self._changes_of(inodes)
+        is_settled = not (self._jobs or self.is_saving)
+        return bool(changes) and is_settled and not any(map(self._remains, changes))
+
+    def forget_discarded(self, inodes: Collection[int]) -> None:
+        """See ``Salvage``."""
+        for inode in inodes:
+            if remaining := list(filter(self._remains, self._recorded.pop(inode, ()))):
+                self._recorded[inode] = remaining
+
+    def final_error(self, errors: Sequence[WriteError]) -> TideError | None:
+        """See ``Salvage``. An error that only a conflict copy explains is no loss."""
+        lost: list[tuple[RecordedChange, TideError]] = []
+        unrecorded: TideError | None = None
+        for inodes, error in errors:
+            changes = self._changes_of(inodes)
+            if not changes and unrecorded is None:
+                unrecorded = self._unrecorded(inodes, error)
+            lost += (
+                (change, error)
+                for change in changes
+                if change.outcome is Outcome.LOST and self._remains(change)
+            )
+        if not lost:
+            return unrecorded
+        first, error = lost[0]
+        detail = f"changes of {first_names(change.path for change, _ in lost)} were not applied"
+        detail += f" ({first.cause})"
+        if first.source is None:
+            return error.copy(detail)
+        cache = shlex.quote(self._point or str(first.source.parent.parent))
+        detail += f". `tidefs salvage {cache}` lists them with their remedies"
+        if unrecorded is not None:
+            return error.copy(f"{detail}; also {unrecorded}")
+        return RecordedLossError(error.code, detail, data=error.data)
+
+    def _unrecorded(self, inodes: Collection[int], error: TideError) -> TideError:
+        places = self._scan_places()
+        detail = self._with_paths(error.detail, places)
+        if paths := first_names(self._path(one, places) or f"inode-{one}" for one in inodes):
+            detail = f"check {paths}, and repeat the last changes: {detail}".removesuffix(": ")
+        return error.copy(detail)
+
+    def _remember(self, changes: Iterable[RecordedChange]) -> None:
+        for change in changes:
+            if change.outcome in (Outcome.LOST, Outcome.COPIED):
+                self._recorded.setdefault(change.saved.inode, []).append(change)
+
+    def _changes_of(self, inodes: Collection[int]) -> list[RecordedChange]:
+        return [change for inode in inodes for change in self._recorded.get(inode, ())]
+
+    def _remains(self, change: RecordedChange) -> bool:
+        return change.source is None or self._ports.disk.exists(str(change.source).lstrip("/"))
+
+    # --- saving
 
     @property
     def is_saving(self) -> bool:
@@ -180,14 +277,15 @@ class SalvageStore:
                     job = self._jobs.popleft()
                     if isinstance(job, _Pending):
                         await self._save_batch(job)
-                    elif (path := self._waiting.pop(job.inode, None)) is not None:
-                        await self._delete(path)
+                    elif job.inode in self._waiting:
+                        await self._end_waiting(job.inode)
         finally:
             self._saved, self._places = None, {}
             saved.set()
 
-    async def _delete(self, path: PurePosixPath) -> None:
-        with suppress(TideError):  # the user may have discarded it
+    async def _end_waiting(self, inode: int) -> None:
+        path, file = self._waiting.pop(inode)
+        with closing(file), suppress(TideError):
             self._ports.disk.remove(str(path))
             await self._ports.disk.sync_directory(str(path.parent))
 
@@ -196,23 +294,43 @@ class SalvageStore:
         batch = Batch(os.fsencode(self._point), self._cluster, self._writer, now_ns, changes)
         try:
             directory = self._locate()
-            path = await self._write(PurePosixPath(directory.lstrip("/")), batch, pending.data)
+            path = await self._write(PurePosixPath(directory.lstrip("/")), batch, pending)
         except TideError as error:
-            self.unsaved_writes += sum(bool(one.pieces) for one in changes)
-            self._unsaved += len(changes)
-            self.failure = (
-                f"{self._unsaved:,} lost change{'' if self._unsaved == 1 else 's'}"
-                f" could not be saved on the local disk ({error})"
-            )
-            paths = sorted({os.fsdecode(b"/".join(one.names)) for one in changes})
-            log.error("%s; check %s", self.failure, paths)
+            if pending.waiting in self._waiting:  # a part of the file would count as a loss
+                await self._end_waiting(pending.waiting)
+            recorded = [RecordedChange(change, batch, None) for change in changes]
+            self._failed(recorded, error)
         else:
-            if pending.waiting:
-                self._waiting[pending.waiting] = path
-            log.warning("lost changes are saved in %s: see `tidefs salvage`", directory)
+            recorded = [RecordedChange(change, batch, Path("/", path)) for change in changes]
+            for outcome, group in by_outcome(recorded).items():
+                log.warning(
+                    "recorded %s (%r): see `tidefs salvage %s`",
+                    counted(outcome, len(group)),
+                    first_names(change.subject for change in group),
+                    shlex.quote(directory),
+                )
+        self._remember(recorded)
+        for watcher in self.watchers:
+            watcher(recorded)
+
+    def _failed(self, changes: list[RecordedChange], error: TideError) -> None:
+        self.unsaved_writes += sum(bool(change.saved.pieces) for change in changes)
+        for outcome, group in by_outcome(changes).items():
+            paths = sorted({change.subject for change in group})
+            if outcome is not Outcome.LOST:
+                what = counted(outcome, len(group))
+                log.warning("%s could not be recorded (%s); check %s", what, error, paths)
+                continue
+            for inode in self._waiting.keys() & {change.saved.inode for change in group}:
+                self._waiting.pop(inode)[1].close()  # that copy of the data becomes the loss
+            self._unsaved += len(group)
+            self.failure = (
+                f"{counted(outcome, self._unsaved)} could not be saved on the local disk ({error})"
+            )
+            log.error("%s; check %s", self.failure, paths)
 
     async def _write(
-        self, directory: PurePosixPath, batch: Batch, data: list[bytes]
+        self, directory: PurePosixPath, batch: Batch, pending: _Pending
     ) -> PurePosixPath:
         """Everything is written before the first wait, and from then on survives a kill."""
         disk = self._ports.disk
@@ -222,8 +340,10 @@ class SalvageStore:
         for one in reversed(new):  # os.makedirs makes only the last directory private
             disk.make_directory(str(one))
         with closing(disk.open(str(path), create=True)) as file:
+            if pending.waiting:
+                self._waiting[pending.waiting] = path, _locked(disk.open(str(path)))
             offset = 0
-            for part in (encode_index(batch), *data):
+            for part in (encode_index(batch), *pending.data):
                 file.write(offset, [part])
                 offset += len(part)
             await file.sync()
@@ -237,6 +357,15 @@ class SalvageStore:
         for parent in dict.fromkeys(one.parent for one in (path, path.parent, *new)):
             await disk.sync_directory(str(parent))
         return path
+
+
+def _locked(file: File) -> File:
+    """Show other processes that the client of a WAITING change lives. They probe the lock only
+    after they have read the index, so it is free. A simulated disk has no other processes."""
+    if isinstance(file, RealFile):
+        with suppress(OSError):  # the change then counts as lost until it is withdrawn
+            fcntl.flock(file.fileno(), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    return file
 
 
 class StoredSalvage:
@@ -258,3 +387,12 @@ class StoredSalvage:
     @property
     def unsaved_writes(self) -> int:
         return self._store.unsaved_writes
+
+    def is_discarded(self, inodes: Collection[int]) -> bool:
+        return self._store.is_discarded(inodes)
+
+    def forget_discarded(self, inodes: Collection[int]) -> None:
+        self._store.forget_discarded(inodes)
+
+    def final_error(self, errors: Sequence[WriteError]) -> TideError | None:
+        return self._store.final_error(errors)

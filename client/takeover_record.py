@@ -142,6 +142,8 @@ class ErrorRecord(Struct):
     is_reported: bool
     files: list[int]
     directories: list[int]
+    changed: list[int] = []
+    """All inodes of the lost change, also those that have a later error. Release 0.5 omits it."""
 
 
 class VfsRecord(Struct):

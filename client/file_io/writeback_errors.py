@@ -9,13 +9,14 @@ it.
 An error that has never been reported is also reported by the fsync(2) of a later open, unless the
 file has been emptied since. It never fails the write(2) or close(2) of a later open: a program that
 saves the file would stop after its truncation. Errors that were never reported are reported at
-unmount.
+unmount. An error counts as reported once the user has discarded its change from the salvage store.
 """
 
 import errno
 from collections.abc import Callable, Collection, Iterable
 
 from ...fs.errors import Code, TideError
+from ..salvage import NoSalvage, Salvage, WriteError, cause_of
 
 _OF_WRITES = frozenset(
     {errno.EIO, errno.ENOSPC, errno.EDQUOT, errno.ESTALE, errno.EACCES, errno.EROFS}
@@ -25,15 +26,16 @@ _OF_WRITES = frozenset(
 def as_write_error(error: TideError) -> TideError:
     """The error of a lost change, for write(2), fsync(2) and close(2). Their callers expect no
     error about names, such as EEXIST."""
-    return error if error.errno in _OF_WRITES else TideError(Code.DEVICE_ERROR, str(error))
+    return error if error.errno in _OF_WRITES else TideError(Code.DEVICE_ERROR, cause_of(error))
 
 
 class _Loss:
     """One error, shared by all affected inodes. ``waiting`` has the open files yet to report it."""
 
-    __slots__ = ("emptied", "error", "is_reported", "waiting")
+    __slots__ = ("emptied", "error", "inodes", "is_reported", "waiting")
 
-    def __init__(self, error: TideError, waiting: Iterable[object]) -> None:
+    def __init__(self, inodes: Iterable[int], error: TideError, waiting: Iterable[object]) -> None:
+        self.inodes = tuple(inodes)
         self.error = error
         self.waiting = set(waiting)
         self.is_reported = False
@@ -43,19 +45,29 @@ class _Loss:
 class WritebackErrors:
     """The last error of each inode of a mount."""
 
-    def __init__(self, open_on: Callable[[Collection[int]], Iterable[object]]) -> None:
+    def __init__(
+        self, open_on: Callable[[Collection[int]], Iterable[object]], salvage: Salvage | None = None
+    ) -> None:
         """``open_on`` returns the files and directories that are open on any of the given
         inodes."""
         self._open_on = open_on
+        self._salvage = salvage or NoSalvage()
         self._last: dict[int, _Loss] = {}
         self.inodes: Collection[int] = self._last.keys()
         """The inodes that have an error."""
 
     def add(self, inodes: Collection[int], error: TideError) -> None:
         """Record that a change to these inodes was lost."""
-        loss = _Loss(error, self._open_on(inodes))
+        for earlier in {self._last[inode] for inode in inodes if inode in self._last}:
+            self._is_unreported(earlier)  # while the store still knows what was discarded
+        self._salvage.forget_discarded(inodes)
+        loss = _Loss(inodes, error, self._open_on(inodes))
         for inode in inodes:
             self._last[inode] = loss
+
+    def _is_unreported(self, loss: _Loss) -> bool:
+        loss.is_reported = loss.is_reported or self._salvage.is_discarded(loss.inodes)
+        return not loss.is_reported
 
     def emptied(self, inode: int) -> None:
         """Record a truncation to 0, after which the contents do not depend on the lost change."""
@@ -67,7 +79,7 @@ class WritebackErrors:
         loss = self._last.get(inode)
         if loss is None:
             return
-        is_news = syncs and not (loss.is_reported or inode in loss.emptied)
+        is_news = syncs and inode not in loss.emptied and self._is_unreported(loss)
         if is_news or opened in loss.waiting:
             self.reported(inode, opened, loss.error)
             raise loss.error.copy()
@@ -93,27 +105,30 @@ class WritebackErrors:
             if loss.is_reported and not loss.waiting:
                 del self._last[inode]
 
-    def take_unreported(self) -> list[TideError]:
+    def take_unreported(self) -> list[WriteError]:
         """Return the errors that were never reported, and mark them as reported."""
         found = []
         for loss in self._last.values():
-            if not loss.is_reported:
+            if self._is_unreported(loss):
                 loss.is_reported = True
-                found.append(loss.error)
+                found.append(WriteError(loss.inodes, loss.error))
         return found
 
-    def export(self) -> list[tuple[list[int], TideError, bool, set[object]]]:
-        """For each error: its inodes, the error, whether it was reported, and the open files that
-        must still report it."""
+    def export(self) -> list[tuple[list[int], WriteError, bool, set[object]]]:
+        """For each error: the inodes whose last error it is, the error, whether it was reported,
+        and the open files that must still report it."""
         inodes: dict[_Loss, list[int]] = {}
         for inode, loss in self._last.items():
             inodes.setdefault(loss, []).append(inode)
-        return [(some, loss.error, loss.is_reported, loss.waiting) for loss, some in inodes.items()]
+        return [
+            (some, WriteError(loss.inodes, loss.error), not self._is_unreported(loss), loss.waiting)
+            for loss, some in inodes.items()
+        ]
 
     def inherit(
-        self, inodes: list[int], error: TideError, waiting: Iterable[object], *, is_reported: bool
+        self, inodes: list[int], error: WriteError, waiting: Iterable[object], *, is_reported: bool
     ) -> None:
         """Adopt one error of a predecessor."""
-        loss = _Loss(error, waiting)
+        loss = _Loss(error.inodes, error.error, waiting)
         loss.is_reported = is_reported
         self._last.update(dict.fromkeys(inodes, loss))

@@ -16,6 +16,7 @@ from ..coda.disconnected.local import JOURNAL
 from ..coda.disconnected.records import request_of
 from ..coda.disconnected.salvage import JournalImage, backlog_of
 from ..salvage_format import Batch, read_index
+from ..salvage_record import RecordedChange, changes_of
 from ..wholefile.cache_dir import LOST_PREFIX, OFFLINE_SUFFIX
 from ..wholefile.container_files import DIRECTORY
 
@@ -84,6 +85,11 @@ class CacheContents:
             self.files.append(UnsentFile(inode, source, Origin.ASIDE))
 
     @property
+    def record(self) -> list[RecordedChange]:
+        """The saved changes, oldest first."""
+        return [change for one in self.batches for change in changes_of(one.path, one.batch)]
+
+    @property
     def backlog(self) -> Backlog:
         """The numbers of unsent changes and of conflicts in the journal."""
         return backlog_of(len(self.journal.changes), self.journal.conflicts)
@@ -98,6 +104,8 @@ class CacheContents:
         path = self.directory / source
         try:
             self.batches.append(SavedBatch(path, *read_index(path)))
+        except FileNotFoundError:  # its mount has withdrawn it
+            return True
         except OSError as error:
             self.problems.append(f"{source} cannot be read: {error.strerror}")
         except TideError:

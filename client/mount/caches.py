@@ -6,7 +6,7 @@ earlier release (docs/reference/formats.md has its layout).
 
 import os
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -17,6 +17,8 @@ from ...fs.process.identity import LOCK
 from ..cache_format import QUARANTINE
 from ..coda.disconnected.backlog import Backlog
 from ..fuse.mountinfo import mount_at
+from ..salvage import Outcome
+from ..salvage_record import REMEDIES, RecordedChange, by_outcome, counted, first_names
 from ..wholefile.cache_dir import (
     CONNECTIONS,
     IDENTITY,
@@ -31,11 +33,9 @@ if TYPE_CHECKING:
 else:
     cache_contents = on_demand(".cache_contents", __package__)
 
-NAMES_SHOWN = 5
-
 
 class Cache(NamedTuple):
-    """One cache directory. ``kept`` counts the quarantined files in ``aside/``. ``problems``
+    """One cache directory. ``kept_names`` has the quarantined files in ``aside/``. ``problems``
     describes what could not be read."""
 
     directory: Path
@@ -45,10 +45,24 @@ class Cache(NamedTuple):
     backlog: Backlog = Backlog()
     paths: tuple[str, ...] = ()
     """The files with unsent contents. Only a ``coda`` cache has their names."""
-    kept: int = 0
+    kept_names: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
-    lost: int = 0
-    """The number of saved lost changes, apart from those in ``kept``."""
+    record: tuple[RecordedChange, ...] = ()
+
+    @property
+    def losses(self) -> list[RecordedChange]:
+        """The lost changes, apart from those in ``kept``."""
+        lost = (change for change in self.record if change.outcome is Outcome.LOST)
+        return [change for change in lost if not change.saved.container]
+
+    @property
+    def other_outcomes(self) -> dict[Outcome, list[RecordedChange]]:
+        """The changes that are not lost."""
+        return by_outcome(change for change in self.record if change.outcome is not Outcome.LOST)
+
+    @property
+    def kept(self) -> int:
+        return len(self.kept_names)
 
     @property
     def files(self) -> int:
@@ -56,8 +70,10 @@ class Cache(NamedTuple):
 
     @property
     def has_discardable(self) -> bool:
-        """Whether the quarantine has files. In mode ``coda`` they belong to conflicts instead."""
-        return bool(self.lost or self.kept) and not self.directory.name.endswith(OFFLINE_SUFFIX)
+        """Whether the quarantine has files that no mount needs. In mode ``coda`` they belong to
+        conflicts instead."""
+        has_changes = any(change.outcome is not Outcome.WAITING for change in self.record)
+        return bool(has_changes or self.kept) and not self.directory.name.endswith(OFFLINE_SUFFIX)
 
     @property
     def has_unsent(self) -> bool:
@@ -72,18 +88,48 @@ class Cache(NamedTuple):
     @property
     def phrases(self) -> list[str]:
         """Phrases that describe the contents of the cache."""
+        return [*self._work_phrases, *map(describe_changes, self.other_outcomes.values())]
+
+    @property
+    def has_work(self) -> bool:
+        """Whether the removal of the cache would destroy more than a report."""
+        return bool(self._work_phrases) or Outcome.WAITING in self.other_outcomes
+
+    @property
+    def _work_phrases(self) -> list[str]:
         phrases = describe_backlog(self.backlog)
         if self.files and not self.backlog.changes:
             phrases.append(f"{_count(self.files, 'unsent file')} ({first_names(self.paths)})")
-        if self.lost:
-            phrases.append(f"{_count(self.lost, 'lost change')} saved on this machine")
+        if losses := self.losses:
+            phrases.append(describe_changes(losses))
         if self.kept:
-            phrases.append(f"{_count(self.kept, 'file')} kept in {QUARANTINE}/")
+            names = first_names(change.path for change in self.record if change.saved.container)
+            phrases.append(
+                f"{_count(self.kept, 'file')} kept in {QUARANTINE}/{f' ({names})' if names else ''}"
+            )
         return [*phrases, *self.problems]
 
     @property
-    def notice(self) -> str:
-        """A message that describes the contents of the cache and the remedies."""
+    def notices(self) -> list[str]:
+        """Messages that describe the contents of the cache, each with its remedies."""
+        mount = "the mount" if self.is_mounted else "an earlier mount"
+        subject = f"{mount} on {self.point}" if self.point else "a program that used the Python API"
+        lines = [
+            f"{subject} has {describe_changes(changes)}: {REMEDIES[outcome]}"
+            for outcome, changes in self.other_outcomes.items()
+        ]
+        if phrases := self._work_phrases:  # last, because its remedy discards the others too
+            lines.append(f"{subject} has {', '.join(phrases)}: {', or '.join(self._remedies)}")
+        elif self.has_discardable:
+            directory = shlex.quote(str(self.directory))
+            lines.append(
+                f"`tidefs salvage {directory}` has the details, and"
+                f" `tidefs salvage --discard {directory}` clears this report"
+            )
+        return lines
+
+    @property
+    def _remedies(self) -> list[str]:
         point, directory = shlex.quote(self.point), shlex.quote(str(self.directory))
         remedies = []
         if self.is_mounted and self.backlog.changes:
@@ -95,13 +141,17 @@ class Cache(NamedTuple):
             if str(self.directory.parent) != os.path.realpath(default_directory()):
                 options += f" -o cache_dir={shlex.quote(str(self.directory.parent))}"
             remedies.append(f"mount the same file system there with {options}")
-        if self.has_unsent or self.lost or self.kept or self.problems:
+        if self.has_unsent or self.losses or self.kept or self.problems:
             remedies.append(f"export the files with `tidefs salvage {directory} DESTINATION`")
         if self.has_discardable:
             remedies[-1] += f", then run `tidefs salvage --discard {directory}`"
-        mount = "the mount" if self.is_mounted else "an earlier mount"
-        subject = f"{mount} on {self.point}" if self.point else "a program that used the Python API"
-        return f"{subject} has {', '.join(self.phrases)}: {', or '.join(remedies)}"
+        return remedies
+
+
+def describe_changes(changes: list[RecordedChange]) -> str:
+    """A phrase for recorded changes with the same outcome."""
+    subjects = first_names(change.subject for change in changes)
+    return f"{counted(changes[0].outcome, len(changes))} ({subjects})"
 
 
 def describe_backlog(backlog: Backlog) -> list[str]:
@@ -112,11 +162,6 @@ def describe_backlog(backlog: Backlog) -> list[str]:
         "refused change": backlog.refused,
     }
     return [_count(number, noun) for noun, number in counts.items() if number]
-
-
-def first_names(paths: Sequence[str]) -> str:
-    """The start of a list of paths, for a message."""
-    return ", ".join(paths[:NAMES_SHOWN]) + (", ..." if len(paths) > NAMES_SHOWN else "")
 
 
 def _count(number: int, noun: str) -> str:
@@ -179,7 +224,8 @@ def _has_retained(directory: Path) -> bool:
 
 def _read(cache: Cache) -> Cache:
     contents = cache_contents.CacheContents(cache.directory)
-    kept = sum(one.origin is cache_contents.Origin.ASIDE for one in contents.files)
+    aside = (one for one in contents.files if one.origin is cache_contents.Origin.ASIDE)
+    kept = tuple(os.path.basename(one.source) for one in aside)
     files = {one.inode for one in contents.files if one.origin is not cache_contents.Origin.ASIDE}
     paths = tuple(sorted(map(contents.path, files)))
     problems = tuple(contents.problems)
@@ -190,6 +236,6 @@ def _read(cache: Cache) -> Cache:
             point=point,
             cluster=cache.cluster or batches[-1].cluster,
             is_mounted=cache.is_mounted or (mount is not None and mount.is_tidefs),
-            lost=sum(not change.container for one in batches for change in one.changes),
+            record=tuple(contents.record),
         )
-    return cache._replace(backlog=contents.backlog, paths=paths, kept=kept, problems=problems)
+    return cache._replace(backlog=contents.backlog, paths=paths, kept_names=kept, problems=problems)

@@ -29,13 +29,20 @@ from ..fuse.kernel_driver import MountTarget
 from ..fuse.logged_device import AccessSink
 from ..modes import Mode, mode_named
 from ..options import MountOptions
+from ..salvage_record import record_of
 from ..salvage_store import SalvageStore
 from ..servers.counters import Counters
 from ..servers.disk_cache import DiskCache
 from ..takeover_record import client_name
 from ..vfs.interface import FileSystem, KernelCaches
 from ..vfs.vfs import Unsent, Vfs
-from ..wholefile.cache_dir import LockedDirectory, cache_directory, of_member, salvage_directory
+from ..wholefile.cache_dir import (
+    LockedDirectory,
+    cache_directory,
+    directory_of,
+    of_member,
+    salvage_directory,
+)
 from .conflict_notifier import ConflictNotifier
 from .member_cluster import MOUNT_POINT, MemberCluster
 from .remembered import compare
@@ -83,14 +90,23 @@ class Clients:
             self.disk_cache = DiskCache(cache_files, self.counters.disk_cache)
         self.notifier = ConflictNotifier(request.point, request.root, request.options.on_conflict)
         locate = self._locate = salvage_directory(request.options.cache_directory, request.point)
-        self.salvage = {"": SalvageStore(ports_in("/"), locate, request.point, request.root)}
+        own = directory_of(request.options.cache_directory, request.point)
+        self._earlier = [] if Path(own).is_relative_to(request.point) else record_of(own)
+        self.notifier.recorded(self._earlier)
+        self.salvage: dict[str, SalvageStore] = {}
         """By the id of a member cluster. Here and in arguments, the mounted cluster's is empty."""
+        self._add_store("", SalvageStore(ports_in("/"), locate, request.point, request.root))
         self.cache_locks: dict[str, int] = {}
         """The descriptor that locks each cache directory, by ``client_name``."""
         self.all: list[Client] = []
         self.home: list[Client] = []
         """The clients of the mounted cluster."""
         self.members: dict[str, MemberCluster] = {}
+
+    def _add_store(self, member: str, store: SalvageStore) -> None:
+        store.inherit(self._earlier)
+        store.watchers.append(self.notifier.recorded)
+        self.salvage[member] = store
 
     def of(self, member: str) -> list[Client]:
         """The clients of one cluster."""
@@ -139,6 +155,13 @@ class Clients:
     def has_unsent(self) -> bool:
         """Whether any changes would end with this process."""
         return any(map(_has_unsent, self.all))
+
+    @property
+    def has_recorded_all(self) -> bool:
+        """After ``close``: whether the salvage stores have all unsent changes. They do not get the
+        open files of a file cache."""
+        lacks_files = any(_has_unsent(one) and one.vfs.core.mode.sessions for one in self.all)
+        return not (lacks_files or any(store.failure for store in self.salvage.values()))
 
     def unsent(self) -> list[Unsent]:
         """Describe the changes that would end with this process."""
@@ -217,13 +240,14 @@ class Clients:
                 contact, request.resolver, self.nursery, self._network_of, self._path_of
             )
             self.members[cluster] = new
-            self.salvage[cluster] = SalvageStore(
+            store = SalvageStore(
                 self.ports_in("/"),
                 lambda: of_member(self._locate(), cluster),
                 request.point,
                 MOUNT_POINT,
                 new,
             )
+            self._add_store(cluster, store)
             self.counters.add_member(cluster)
         self.members[cluster].contact = contact
         return self.members[cluster]

@@ -1,4 +1,5 @@
-"""Notifies the user of conflicts, refusals and pauses, in the log and by ``-o on_conflict=``."""
+"""Runs ``-o on_conflict=`` for the changes in the record of a mount, and for the conflicts,
+refusals and pauses of mode ``coda``, which it also logs."""
 
 from __future__ import annotations
 
@@ -6,8 +7,9 @@ import logging
 import os
 import signal
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 import trio
 
@@ -17,6 +19,7 @@ from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.local import Local
 from ..coda.disconnected.salvage import is_refusal
 from ..coda.reintegration.pauses import Pauses
+from ..salvage_record import RecordedChange
 from ..wholefile.cache_dir import all_directories
 from .caches import Cache, survey
 
@@ -52,7 +55,15 @@ class ConflictNotifier:
         """The numbers of the conflicts that the command has not been given yet."""
         self._paused: dict[str, None] = {}
         """Likewise, the paths of the files that have paused their volumes."""
+        self._recorded: dict[str, Path | None] = {}
+        """Likewise, the paths in the record, each with the file of its last change."""
         self._wake = trio.Event()
+
+    def recorded(self, changes: Iterable[RecordedChange]) -> None:
+        """Report changes of the record. The mount point stands for an unknown path."""
+        for change in changes if self._command else ():
+            self._recorded[self._point if change.saved.top else change.path] = change.source
+            self._wake.set()
 
     def watch(self, local: Local, pauses: Pauses) -> None:
         """Report the conflicts that are unresolved now, and all later conflicts and pauses."""
@@ -95,10 +106,12 @@ class ConflictNotifier:
             await self._wake.wait()
             pause_s = PAUSE_S
             await trio.sleep(pause_s)
-            while self._pending or self._paused:
+            while self._pending or self._paused or self._recorded:
                 paused, self._paused = list(self._paused), {}
-                if (conflicts := self._take()) or paused:
-                    await self._notify(conflicts, paused)
+                conflicts = self._take()
+                recorded = [] if conflicts else self._take_recorded()
+                if conflicts or paused or recorded:
+                    await self._notify(conflicts, paused, recorded)
                 pause_s = min(2 * pause_s, PAUSE_MAX_S)
                 await trio.sleep(pause_s)
             self._wake = trio.Event()
@@ -106,10 +119,10 @@ class ConflictNotifier:
     def _take(self) -> list[Conflict]:
         """Take as many pending conflicts as fit in one command, skipping those that were
         resolved."""
-        assert self._local is not None, "see watch"
         taken: list[Conflict] = []
         size_bytes = 0
         for number in list(self._pending)[:PATHS_MAX]:
+            assert self._local is not None, "see watch"
             del self._pending[number]
             if (conflict := self._local.conflicts.get(number)) is not None:
                 taken.append(conflict)
@@ -118,8 +131,24 @@ class ConflictNotifier:
                 break
         return taken
 
-    async def _notify(self, conflicts: Sequence[Conflict], paused: Sequence[str]) -> None:
-        paths = dict.fromkeys(map(self._path, [*paused, *(one.path for one in conflicts)]))
+    def _take_recorded(self) -> list[str]:
+        """Likewise, skipping the changes that were withdrawn or discarded."""
+        taken: list[str] = []
+        size_bytes = 0
+        for path in list(self._recorded)[:PATHS_MAX]:
+            source = self._recorded.pop(path)
+            if source is None or os.path.lexists(source):
+                taken.append(path)
+                size_bytes += len(os.fsencode(path))
+            if size_bytes >= PATHS_MAX_BYTES:
+                break
+        return taken
+
+    async def _notify(
+        self, conflicts: Sequence[Conflict], paused: Sequence[str], recorded: Sequence[str]
+    ) -> None:
+        of_coda = map(self._path, [*paused, *(one.path for one in conflicts)])
+        paths = dict.fromkeys([*of_coda, *recorded])
         environment = {
             **os.environ,
             "TIDEFS_MOUNT": self._point,
@@ -142,8 +171,8 @@ async def log_other_caches(own: str) -> None:
 
     with trio.move_on_after(SURVEY_TIMEOUT_S):
         for cache in await trio.to_thread.run_sync(others, abandon_on_cancel=True):
-            if cache.needs_attention:
-                log.warning("%s", cache.notice)
+            for notice in cache.notices:
+                log.warning("%s", notice)
 
 
 async def _run(arguments: Sequence[str], environment: dict[str, str]) -> str:

@@ -52,7 +52,7 @@ from .dead_sessions import end_sessions, keep_listed
 from .flush import send_before_exit
 from .monitor import export_metrics
 from .point import free_point
-from .progress import LossRecord, Progress
+from .progress import Progress, UnsentNotes
 from .remembered import note_end
 from .request import MountRequest
 from .snapshot_view import find_snapshot
@@ -155,7 +155,7 @@ class _Process:
         self._clients = Clients(
             request, self._ports_in, nursery, closing, cache_files, network_of, self._start_syncs
         )
-        losses = LossRecord(request.options.cache_directory, request.point)
+        losses = UnsentNotes(request.options.cache_directory, request.point)
         self._progress = Progress(self._clients, losses, ports.clock)
         self._access_log: AccessLog | None = None
         self._access: AccessSink | None = None
@@ -382,7 +382,7 @@ class _Process:
         if mount is not None:
             set_read_ahead(mount.device, options.read_ahead_bytes)  # overrides the kernel's value
         limits = driver.limits if isinstance(driver, KernelDriver) and not options.read_only else ""
-        loss = self._progress.losses.take_earlier()
+        loss = await self._progress.losses.move_earlier(self._clients.salvage[""], self._nursery)
         for line in filter(None, (limits, loss)):
             log.warning("%s", line)
         if self._progress.status_file is not None:
@@ -411,14 +411,14 @@ async def _note_end(request: MountRequest, clients: Clients) -> None:
 
 async def _close(clients: Clients, progress: Progress) -> None:
     """Write back all changes. Losses are reported in the log and to ``tidefs umount``."""
-    reason = ""
+    failure = None
     try:
         await clients.close()
     except TideError as error:
-        reason = str(error)
+        failure = error
         raise
     finally:
-        progress.close(reason)
+        progress.close(failure)
 
 
 def _leaves(group: BaseExceptionGroup[TideError]) -> Iterator[TideError]:

@@ -1,9 +1,10 @@
 """Reports a mount's pending write-back to ``tidefs umount``, the log, the service manager and the
 next mount.
 
-The next mount of the mount point gets a *record* of the changes that could not be sent. A service
-manager kills a client that takes too long, so the record is written in advance, and removed when
-the danger has passed. It is one line of text, in a file that its writer keeps locked.
+The next mount of the mount point gets a *note* of the changes that could be neither sent nor saved,
+and moves it into its salvage store. A service manager kills a client that takes too long, so the
+note is written in advance, and removed when the danger has passed. It is one line of text, in a
+file that its writer keeps locked.
 """
 
 import fcntl
@@ -17,10 +18,13 @@ from pathlib import Path
 
 import trio
 
+from ...fs.errors import Code, TideError
 from ...fs.internal_errors import internal_errors
 from ...fs.messages.mount import ConnectionStatus
 from ...fs.ports.clock import Clock
 from ...fs.process.quantities import format_size
+from ..salvage import LostChange, RecordedLossError, cause_of
+from ..salvage_store import SalvageStore
 from ..vfs.vfs import Unsent
 from ..wholefile.cache_dir import directory_of
 from . import sd_notify
@@ -35,7 +39,7 @@ PATHS_MAX = 1_000
 
 
 def describe(unsent: list[Unsent], now_ns: int) -> str:
-    """The text of a record."""
+    """The text of a note."""
     paths = sorted(os.fsdecode(path) for one in unsent for path in one.paths)
     listed = ", ".join(map(repr, paths[:PATHS_MAX])) + (", ..." if len(paths) > PATHS_MAX else "")
     return (
@@ -45,8 +49,8 @@ def describe(unsent: list[Unsent], now_ns: int) -> str:
     )
 
 
-class LossRecord:
-    """The records of one mount point. Create it before the mount, which may cover them."""
+class UnsentNotes:
+    """The notes of one mount point. Create it before the mount, which may cover them."""
 
     def __init__(self, cache_directory: str | None, point: str) -> None:
         self._start = Path(directory_of(cache_directory, point) + "+")
@@ -60,17 +64,22 @@ class LossRecord:
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
                 self._earlier[path] = file.read()
 
-    def take_earlier(self) -> str:
-        """What earlier clients have lost; empty if nothing. No later mount reports it again."""
+    async def move_earlier(self, store: SalvageStore, tasks: trio.Nursery) -> str:
+        """Put the notes of earlier clients into the record. Returns their text if that fails."""
         earlier, self._earlier = self._earlier, {}
+        texts = list(filter(None, earlier.values()))
+        for text in texts:
+            store.add(tasks, LostChange(0, "earlier mount", TideError(Code.DEVICE_ERROR, text)))
+        await store.wait_saved()
         for path in earlier:
             with suppress(OSError):
                 path.unlink()
-        texts = "; ".join(filter(None, earlier.values()))
-        return texts and f"an earlier mount on {self._point} has lost changes: {texts}"
+        if texts and store.failure:
+            return f"an earlier mount on {self._point} has lost changes: {'; '.join(texts)}"
+        return ""
 
     def write(self, text: str) -> None:
-        """Create or replace the record of this process, on stable storage."""
+        """Create or replace the note of this process, on stable storage."""
         if not self._is_usable:
             return
         try:
@@ -85,13 +94,13 @@ class LossRecord:
             log.warning("the next mount cannot be told about unsent changes: %s", error)
 
     def seal(self) -> None:
-        """Leave the record as it is, for the next mount."""
+        """Leave the note as it is, for the next mount."""
         if self._own is not None:
             os.close(self._own[0])
         self._own, self._is_usable = None, False
 
     def discard(self) -> None:
-        """Remove the record of this process."""
+        """Remove the note of this process."""
         if self._own is not None:
             (descriptor, path), self._own = self._own, None
             with suppress(OSError):
@@ -109,7 +118,7 @@ LOG_EACH = 4
 class Progress:
     """The write-back progress of one mount. ``status_file`` is set once it is mounted."""
 
-    def __init__(self, clients: Clients, losses: LossRecord, clock: Clock) -> None:
+    def __init__(self, clients: Clients, losses: UnsentNotes, clock: Clock) -> None:
         self.losses = losses
         self._clock = clock
         self._record_due_s = 0.0
@@ -174,9 +183,10 @@ class Progress:
             log.info("%s", text)
             sd_notify.notify(f"STATUS={text}")
 
-    def close(self, reason: str) -> None:
-        """Report the outcome: everything was written back, or ``reason`` says why it never will
+    def close(self, error: TideError | None) -> None:
+        """Report the outcome: everything was written back, or ``error`` says why it never will
         be."""
+        reason = "" if error is None else cause_of(error)
         unwritten_bytes = self._clients.write_back_state.unwritten_bytes
         outcome = f"some data written here is lost: {reason}" if reason else ""
         if unwritten_bytes:
@@ -185,11 +195,13 @@ class Progress:
             )
         if self._clients.has_unsent:
             outcome = outcome or f"some changes made here are lost: {GAVE_UP}"
-            self._record_unsent()
-        elif outcome:
-            self.losses.write(outcome)
-        else:
+        is_recorded = error is None or isinstance(error, RecordedLossError)
+        if is_recorded and self._clients.has_recorded_all:
             self.losses.discard()
+        elif self._clients.has_unsent:
+            self._record_unsent()
+        else:
+            self.losses.write(outcome)
         self.losses.seal()
         if outcome:
             log.error("%s", outcome)

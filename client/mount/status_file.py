@@ -81,7 +81,8 @@ class Status(msgspec.Struct, frozen=True):
     internal_errors: InternalErrors | None = None
     kernel_limits: str = ""
     earlier_loss: str = ""
-    """The start of the report of what an earlier mount of this mount point could not send."""
+    """The start of the report of what an earlier mount of this mount point could not send, if
+    the record could not take it."""
     unsaved: str = ""
     """The start of ``SalvageStore.failure``."""
     sessions: Sessions | None = None

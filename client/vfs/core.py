@@ -113,7 +113,9 @@ class Core:
         self.kernel = Kernel(leases=mode.leases)
         self.free_space = FreeSpace(meta, clock, leases=mode.leases)
         self.files = FileTable(
-            environment.cache_bytes, deferred=changes.kept, errors=WritebackErrors(handles.on)
+            environment.cache_bytes,
+            deferred=changes.kept,
+            errors=WritebackErrors(handles.on, environment.salvage),
         )
         self.metadata = Metadata(
             meta,

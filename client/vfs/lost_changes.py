@@ -65,8 +65,12 @@ class LostChanges:
                 self._writer.lose(file, error, reported=True)
             file.report_loss(error)
 
-    def save_unsent(self, cause: TideError) -> None:
-        """Save what the mount still buffers when it ends. The servers may have a part of it."""
+    def save_unsent(self, cause: TideError) -> list[int]:
+        """Save what the mount still buffers when it ends, and return the inodes. The servers may
+        have a part of it."""
+        inodes = [record.after[0].inode for record in self._changes]
+        inodes += (file.inode for file in self._files.modified())
+        self._salvage.forget_discarded(inodes)
         for record in self._changes:
             if record.request is not None or record.detached:
                 self._salvage.add(record.for_salvage(cause))
@@ -76,3 +80,4 @@ class LostChanges:
                 self._writer.save(file, cause)
             if file.parked is not None:
                 self._salvage.withdraw(file.inode)
+        return inodes

@@ -10,6 +10,7 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
 from ..file_io.dirty_ranges import UnsyncedChunk
 from ..file_io.file import File, LockState
+from ..salvage import WriteError
 from ..takeover_record import (
     ErrorRecord,
     FileRecord,
@@ -53,11 +54,12 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
     open_directories = tables.directories.by_handle() if directories else {}
     errors = [
         ErrorRecord(
-            *(inodes, error.code, error.detail, is_reported),
+            *(inodes, loss.error.code, loss.error.detail, is_reported),
             [handle for handle, one in open_files.items() if one in waiting],
             [handle for handle, one in open_directories.items() if one in waiting],
+            list(loss.inodes),
         )
-        for inodes, error, is_reported, waiting in core.files.errors.export()
+        for inodes, loss, is_reported, waiting in core.files.errors.export()
     ]
     return VfsRecord(
         [
@@ -124,7 +126,7 @@ def inherit(core: Core, record: VfsRecord, reopen: Reopen = reopen_paged) -> Non
     for error in record.errors:
         waiting: list[object] = [open_files[handle] for handle in error.files]
         waiting += [directories[handle] for handle in error.directories]
-        lost = TideError(Code(error.code), error.detail)
+        lost = WriteError(error.changed or error.inodes, TideError(Code(error.code), error.detail))
         core.files.errors.inherit(error.inodes, lost, waiting, is_reported=error.is_reported)
     core.locks.manager.inherit(record.locks)
     core.locking_processes.inherit(record.locks, record.processes)

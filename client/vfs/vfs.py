@@ -33,6 +33,7 @@ from ...fs.limits import ATIME_BATCH_MS, ATIME_UNMOUNT_TIMEOUT_MS
 from ...fs.messages.locks import LocksGranted
 from ..cache.dentries import Places
 from ..locks.processes import LockingProcesses
+from ..salvage import WriteError
 from ..servers.open_gate import OpenGate
 from .core import Core
 from .file_contents import FileContents
@@ -138,24 +139,27 @@ class Vfs:
     async def close(self) -> None:
         """Write everything back, before the mount ends.
 
-        Raises the first error if data could not be stored, including earlier errors that no
-        application has seen.
+        Raises an error if data could not be stored, also for earlier losses that no application has
+        seen and that the user has not discarded.
         """
         failures = [TideError(Code.DISCONNECTED, "the client ended before it was sent")]
+        unsent: list[int] = []
         try:
             failures = await self.contents.close()
         finally:
             if failures:
-                self.core.lost_changes.save_unsent(failures[0])
-        failures = self.core.files.errors.take_unreported() + failures
+                unsent = self.core.lost_changes.save_unsent(failures[0])
+        errors = self.core.files.errors.take_unreported()
+        errors += (WriteError(unsent, failure) for failure in failures)
         if self.core.closes is not None:
             await self.core.closes.finish()
         with trio.move_on_after(self.core.meta.round_trip().timeout_s(ATIME_UNMOUNT_TIMEOUT_MS)):
             await self.core.metadata.send_atime_updates()
-        for failure in failures:
-            log.warning("some writes to this mount could not be stored: %s", failure)
-        if failures:
-            raise failures[0]
+        if errors:
+            await self.core.salvage.wait_saved()
+        if (error := self.core.salvage.final_error(errors)) is not None:
+            log.warning("some writes to this mount could not be stored: %s", error)
+            raise error
 
     # --- the session
 

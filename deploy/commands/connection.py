@@ -8,7 +8,8 @@ from msgspec.structs import asdict
 
 from ...client.coda.disconnected.connectivity import Order
 from ...client.coda.disconnected.salvage import is_refusal
-from ...client.mount.caches import Cache, first_names
+from ...client.mount.caches import Cache
+from ...client.salvage_record import first_names
 from ...fs.ids import ROOT
 from ...fs.messages.mount import (
     ConflictEntry,

@@ -9,7 +9,10 @@ import click
 
 from ...client.cache_format import QUARANTINE
 from ...client.fuse import mountinfo
-from ...client.mount.caches import Cache, survey
+from ...client.mount.caches import Cache, describe_changes, survey
+from ...client.mount.status_file import status_of
+from ...client.salvage import Outcome
+from ...client.salvage_record import by_outcome
 from ...client.wholefile.cache_dir import all_directories, directories_in, is_cache
 from ...fs.ports.disk_real import RealDisk
 from ...fs.process.quantities import format_size
@@ -31,8 +34,8 @@ REPORT_S = 2
 @click.option(
     "--discard",
     is_flag=True,
-    help="Delete the lost changes and quarantined files of CACHE. Work that a mount can still send"
-    " is retained.",
+    help="Clear the record of CACHE: delete its lost changes and quarantined files. Conflict"
+    " copies, and work that a mount can still send, are retained.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @json_option
@@ -45,7 +48,9 @@ def salvage(
     (default: all caches of this user). DESTINATION is a new or empty directory. The command copies
     the unsent files to DESTINATION/files/, under their original paths, and lists all changes in
     DESTINATION/changes.txt. Files of which only parts were saved go to DESTINATION/fragments/.
-    Without DESTINATION, the caches are only listed.
+    Without DESTINATION, the caches are only listed. With CACHE, the list has each lost change,
+    conflict copy, merged directory, restriction of permissions and file that waits for space, with
+    its remedy.
 
     The command needs neither a server nor access to the cluster. The cache may be in use or
     damaged, and only --discard changes it.
@@ -60,10 +65,10 @@ def salvage(
         _discard(found, yes=yes, as_json=as_json)
         return
     if destination is None:
-        _print_list(found, as_json=as_json)
+        _print_list(found, cache, as_json=as_json)
         return
     if not found:
-        raise Failure(Exit.FAILURE, f"{cache} has no unsent work: nothing was exported")
+        raise Failure(Exit.FAILURE, f"{_nothing_in(cache)}: nothing was exported")
     if len(found) > 1:
         names = ", ".join(on_one_line(str(one.directory)) for one in found)
         raise Failure(Exit.USAGE, f"{cache} has several caches: name one of {names}")
@@ -76,23 +81,39 @@ def _directories(text: str) -> list[Path]:
     point, mount = mountinfo.find(text)
     if directories := [one.directory for one in survey(all_directories()) if one.point == point]:
         return directories
-    if mount is None or not mount.is_tidefs:
-        directories = [Path(point)] if is_cache(Path(point)) else directories_in(Path(point))
+    if mount is not None and mount.is_tidefs:
+        if mount.owner == os.geteuid():
+            return []  # a mount without a file cache creates its directory at the first loss
+        raise Failure(
+            Exit.FAILURE, f"{text} was mounted by user {mount.owner}: run the command as that user"
+        )
+    directories = [Path(point)] if is_cache(Path(point)) else directories_in(Path(point))
     if not directories:
         raise Failure(
             Exit.FAILURE,
-            f"{text} is neither a readable cache nor the mount point of one: `tidefs salvage`"
-            " lists the caches of this user",
+            f"nothing is saved for {text}: no mount of this user has left changes there, and it is"
+            " not a readable cache. `tidefs salvage` lists the caches of this user",
         )
     return directories
 
 
-def _print_list(found: list[Cache], *, as_json: bool) -> None:
+def _nothing_in(cache: str | None) -> str:
+    """What an empty result means."""
+    if cache is None:
+        return "no cache has unsent work, conflicts or preserved files"
+    _, mount = mountinfo.find(cache)
+    status = status_of(mount) if mount is not None and mount.is_tidefs else None
+    if status is not None and status.unsaved:
+        return f"{cache}: {status.unsaved}. The log of the mount names the files"
+    return f"{cache} has no lost changes and no unsent work"
+
+
+def _print_list(found: list[Cache], cache: str | None, *, as_json: bool) -> None:
     if as_json:
         print_json({"caches": unsent_work.as_json(found)})
         return
     if not found:
-        click.echo("no cache has unsent work, conflicts or preserved files")
+        click.echo(_nothing_in(cache))
         return
     rows = [
         [
@@ -105,29 +126,55 @@ def _print_list(found: list[Cache], *, as_json: bool) -> None:
     ]
     heading = ["MOUNT POINT", "MOUNTED", "CONTENT", "CACHE"]
     print_lines(table([heading, *([*map(on_one_line, row)] for row in rows)]))
-    click.echo("export one with: tidefs salvage CACHE DESTINATION")
+    record = [change for one in found for change in one.record]
+    if record and cache is None:
+        click.echo("list the changes and their remedies with: tidefs salvage CACHE")
+    elif record:
+        print_lines([*unsent_work.record_lines(record), ""])
+    if any(one.has_work for one in found):
+        click.echo("export one with: tidefs salvage CACHE DESTINATION")
+    if any(one.has_discardable for one in found):
+        click.echo("clear its record with: tidefs salvage --discard CACHE")
 
 
 def _discard(found: list[Cache], *, yes: bool, as_json: bool) -> None:
-    """Empty the quarantines. What a mount saves during the confirmation is retained."""
+    """Empty the quarantines. What a mount saves during the confirmation is retained, and so is the
+    only durable copy of data that waits for space."""
     chosen = [one for one in found if one.has_discardable]
     if found and not chosen:
-        raise Failure(Exit.FAILURE, f"nothing was discarded: {on_one_line(found[0].notice)}")
-    disks = [RealDisk(str(one.directory / QUARANTINE)) for one in chosen]
-    files = [(disk, name) for disk in disks for name in disk.names("")]
-    lines = [
-        f"{count(one.lost, 'lost change')} and {count(one.kept, 'quarantined file')} in"
-        f" {on_one_line(str(one.directory))}"
-        for one in chosen
-    ]
+        notices = on_one_line("; ".join(found[0].notices))
+        raise Failure(Exit.FAILURE, f"nothing was discarded: {notices}")
+    files = [(one, name) for one in chosen for name in _discardable_names(one)]
+    lines = [on_one_line(f"{_discardable(one)} in {one.directory}") for one in chosen]
     if chosen:
-        confirm([f"This deletes {line}. No server has this data." for line in lines], yes=yes)
-    for disk, name in files:
-        disk.remove(name)
+        warnings = [
+            f"This deletes the record of {line}."
+            + (" No server has the saved data." if one.losses or one.kept else " No file changes.")
+            for one, line in zip(chosen, lines, strict=True)
+        ]
+        confirm(warnings, yes=yes)
+    for one, name in files:
+        RealDisk(str(one.directory / QUARANTINE)).remove(name)
     if as_json:
         print_json({"discarded": unsent_work.as_json(chosen)})
     else:
-        print_lines([f"discarded {line}" for line in lines] or ["there is nothing to discard"])
+        print_lines(
+            [f"discarded the record of {line}" for line in lines] or ["there is nothing to discard"]
+        )
+
+
+def _discardable_names(cache: Cache) -> list[str]:
+    """The files that the survey has counted, so that none is deleted without being named."""
+    waiting = {change.source for change in cache.other_outcomes.get(Outcome.WAITING, ())}
+    batches = {change.source for change in cache.record} - waiting
+    return [*(source.name for source in batches if source is not None), *cache.kept_names]
+
+
+def _discardable(cache: Cache) -> str:
+    groups = by_outcome(change for change in cache.record if not change.saved.container)
+    groups.pop(Outcome.WAITING, None)
+    phrases = [*map(describe_changes, groups.values())]
+    return ", ".join([*phrases, count(cache.kept, "quarantined file")] if cache.kept else phrases)
 
 
 def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:

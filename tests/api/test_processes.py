@@ -292,7 +292,9 @@ def test_calls_time_out_and_an_exit_ends_while_the_servers_hang(connect, live, s
     with stopped(*live.pids().values()):
         with pytest.raises(TimeoutError, match=r"within \d+ ms: .*tidefs status"):
             fs.exists("file")
-        assert "are lost" in child.communicate("\n")[1]
+        error = child.communicate("\n")[1]
+        assert "are lost" in error
+        assert "/file', and see `tidefs salvage`" in error
     wait_until(lambda: not failed(fs.exists, "file"))
 
 

@@ -20,6 +20,7 @@ from tidefs.tests.inherited_mounts import without_foreign_mounts
 TREE = Path(tidefs.__file__).parent
 USER = pwd.getpwnam("nobody")
 """fusermount3 requires a user that has a name."""
+_AS_USER = ["--setuid", str(USER.pw_uid), "--setgid", str(USER.pw_gid)]
 COMMAND_TIMEOUT_S = 100
 FIRST = """if True:
     import signal, sys
@@ -75,16 +76,23 @@ class Machine:
 
     def user(self, *words, check=True, **options):
         """Run a command as USER."""
-        identity = ["--setuid", str(USER.pw_uid), "--setgid", str(USER.pw_gid)]
-        return self._run(identity, words, check, **options)
+        return self._run(_AS_USER, words, check, **options)
 
-    def _run(self, identity, words, check, **options):
-        options.setdefault("timeout", COMMAND_TIMEOUT_S)
+    def start(self, *words, **options):
+        """Start a command as USER, with the options of ``subprocess.Popen``."""
+        environment = {**os.environ, **self._environment}
+        return subprocess.Popen(self._command(_AS_USER, words), env=environment, **options)
+
+    def _command(self, identity, words):
         into = ["nsenter", "--target", self.pid, "--mount", "--pid"]
         # With --wd, nsenter(1) opens the directory outside, where relative paths see no mount.
         command = ["env", "-C", self.directory, *map(str, words)]
+        return [*into, *self._network, *identity, "--", *command]
+
+    def _run(self, identity, words, check, **options):
+        options.setdefault("timeout", COMMAND_TIMEOUT_S)
         done = subprocess.run(
-            [*into, *self._network, *identity, "--", *command],
+            self._command(identity, words),
             capture_output=True,
             text=True,
             check=False,

@@ -59,8 +59,11 @@ def test_the_next_mount_reports_what_was_lost(make_cluster, stage, is_killed, wa
         if is_killed:
             os.kill(client, signal.SIGKILL)
         cluster.up()
-    for is_first in True, False:
+    for is_cleared in False, False, True:
+        if is_cleared:
+            cluster.call("salvage", "--discard", "--yes", point)
         cluster.call("umount", point, check=False)
-        said = cluster.call("mount", cluster.directory, point, *options).stderr
-        for text in said, str(cluster.status()["notes"]):
-            assert ("./notes/a" in text) == (is_killed and is_first)
+        said = cluster.call("mount", cluster.directory, point, *options)
+        status = cluster.call("status", cluster.directory, check=False)
+        for text in said.stdout + said.stderr, status.stdout:
+            assert ("./notes/a" in text) == (is_killed and not is_cleared)

@@ -4,13 +4,17 @@ recovers."""
 import contextlib
 import errno
 import itertools
+import json
 import os
 import shutil
+import signal
 import subprocess
 
 import pytest
 import tidefs
+from tidefs.fs.limits import WRITE_BACK_FREE_MIN_BYTES
 from tidefs.tests.capabilities import require
+from tidefs.tests.conftest import clients
 
 pytestmark = pytest.mark.mount
 
@@ -51,6 +55,46 @@ def test_a_full_disk_refuses_writes_and_recovers(small_disk, stage, tidefs_comma
     assert (point / "again").read_bytes() == content
     assert (point / "kept").read_bytes() == b"kept"
     tidefs_command("umount", point)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_data_that_waits_for_space_is_in_the_record(
+    small_disk, stage, tidefs_command, wait_until, is_killed
+):
+    def record():
+        caches = json.loads(tidefs_command("salvage", point, "--json").stdout)["caches"]
+        return [(one["outcome"], one["path"]) for cache in caches for one in cache["record"]]
+
+    def overtake_a_write():
+        """Fill the disk in the second for which the mount buffers the data."""
+        resize(small_disk, 2 * WRITE_BACK_FREE_MIN_BYTES)
+        (point / "data").unlink(missing_ok=True)
+        write_when_there_is_space(point / "data", content)
+        resize(small_disk, shutil.disk_usage(small_disk).used + len(content) // 2)
+        subprocess.run(["sync", point], check=True)
+        return record()
+
+    point, content = stage / "mnt", os.urandom(200_000)
+    point.mkdir()
+    resize(small_disk, 2 * WRITE_BACK_FREE_MIN_BYTES)
+    tidefs_command("mount", small_disk / "tide", point)
+    assert wait_until(overtake_a_write) == [("waiting", f"{point}/data")]
+    assert tidefs_command("salvage", "--discard", "--yes", point, check=False).returncode
+    if is_killed:
+        os.kill(*clients(stage), signal.SIGKILL)
+        wait_until(lambda: record() == [("lost", f"{point}/data")])
+        tidefs_command("salvage", point, stage / "rescued")
+        assert (stage / "rescued/files/data").read_bytes() == content
+    resize(small_disk, 2 * WRITE_BACK_FREE_MIN_BYTES)
+    if not is_killed:
+        wait_until(lambda: not record())
+        assert (point / "data").read_bytes() == content
+    tidefs_command("umount", point)
+
+
+def resize(disk, size_bytes):
+    subprocess.run(["mount", "-o", f"remount,size={size_bytes}", disk], check=True)
 
 
 def is_told_to_be_full(said):

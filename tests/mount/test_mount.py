@@ -221,7 +221,7 @@ async def test_a_second_signal_abandons_the_write_back(
         os.kill(os.getpid(), signal.SIGTERM)
         await ended.wait()
     assert "5 bytes" in caplog.text
-    assert "lost changes are saved" in caplog.text
+    assert "recorded 1 lost change" in caplog.text
     with pytest.raises(OSError, match="not connected"):
         file.close()
 

@@ -9,7 +9,6 @@ import os
 import stat
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from datetime import datetime
 from itertools import count
 from pathlib import Path
 
@@ -28,6 +27,7 @@ from ....fs.replicated_limits import NAME_MAX_BYTES
 from ...api.files.pieces import sparse_pieces, write_pieces
 from ...console import on_one_line
 from .lost_files import LostFile, lost_files
+from .unsent_work import local_time, record_lines
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_EXCL
@@ -102,7 +102,6 @@ FILES, UNNAMED, LIST = b"files", b"unnamed", b"changes.txt"
 FRAGMENTS = b"fragments"
 SCANS_MAX = 5
 """A running mount renames its files, so the cache is rescanned for files that have vanished."""
-NS_PER_S = 10**9
 
 
 class Export:
@@ -148,22 +147,16 @@ class Export:
         self._make_stranded()
         for lost_file in lost_files(self._contents.batches):
             self._assemble(lost_file)
-        lost = [
-            f"{_time(one.batch.time_ns)}  {change.what} /{_shown(_saved_names(change)[1:])}:"
-            f" {_shown([change.cause])}"
-            for one in self._contents.batches
-            for change in one.batch.changes
-        ]
         sections = {
             "Problems": self.problems,
             "Exported files": self._lines,
             "Unsent changes, oldest first": changes,
-            "Lost changes, oldest first": lost,
             "Unresolved conflicts and refused changes": conflicts,
         }
         lines = [f"Unsent work in {self._contents.directory}"]
         for heading, rows in sections.items():
             lines += ["", f"{heading}:", *(f"  {row}" for row in rows)] if rows else []
+        lines += record_lines(self._contents.record)
         with self._directory.new_file([LIST]) as (new, _), open(new, "wb", closefd=False) as file:
             file.write("".join(f"{on_one_line(line)}\n" for line in lines).encode())
 
@@ -332,11 +325,7 @@ class Export:
         tree = self._contents.journal.tree
         if len(self._tops) == 2:
             tree.mounted = next(iter(self._tops))
-        return f"{_time(change.time_ns)}  {in_full(tree, change)}"
-
-
-def _time(time_ns: int) -> str:
-    return datetime.fromtimestamp(time_ns // NS_PER_S).astimezone().isoformat(sep=" ")
+        return f"{local_time(change.time_ns)}  {in_full(tree, change)}"
 
 
 def _saved_names(change: SavedChange) -> list[bytes]:

@@ -6,8 +6,11 @@ from typing import BinaryIO
 
 from ....client.cache.intervals import IntervalSet
 from ....client.mount.cache_contents import SavedBatch
+from ....client.salvage import Outcome
 from ....client.salvage_format import Piece, SavedChange
 from ....fs.codec import checksum
+
+_APPLIED = (Outcome.COPIED, Outcome.MERGED, Outcome.RESTRICTED)
 
 
 class LostFile:
@@ -67,7 +70,11 @@ def lost_files(batches: Iterable[SavedBatch]) -> list[LostFile]:
     files: list[LostFile] = []
     latest: dict[tuple[str, int], LostFile] = {}
     for saved in batches:
-        changes = [((saved.batch.writer, one.inode), one) for one in saved.batch.changes]
+        changes = [
+            ((saved.batch.writer, one.inode), one)
+            for one in saved.batch.changes
+            if one.outcome not in _APPLIED
+        ]
         for key, change in changes:
             if key in latest and latest[key].is_overwritten_by(change):
                 del latest[key]

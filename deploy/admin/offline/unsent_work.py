@@ -1,11 +1,13 @@
 """Reports the caches of this user that hold unsent work or conflicts."""
 
 from collections.abc import Iterable
+from datetime import datetime
 from typing import Any
 
 from ....client.coda.disconnected.backlog import Backlog
 from ....client.fuse.mountinfo import mount_at
 from ....client.mount.caches import Cache, survey
+from ....client.salvage_record import NOUNS, RecordedChange, by_outcome
 from ....client.wholefile.cache_dir import OFFLINE_SUFFIX, all_directories
 from ...console import on_one_line
 from ..mounts.client import connection_of
@@ -27,15 +29,45 @@ def _with_counts(cache: Cache) -> Cache:
 
 
 def notices(found: Iterable[Cache], *, except_mounted: Iterable[str] = ()) -> list[str]:
-    """A line for each cache that needs attention. ``except_mounted``: the mount points that the
-    command reports by itself, apart from their quarantine."""
+    """The lines of each cache that needs attention. ``except_mounted``: the mount points that the
+    command reports by itself, apart from their record."""
     excluded = set(except_mounted)
     return [
-        on_one_line(one.notice)
+        on_one_line(notice)
         for one in found
-        if one.has_discardable
-        or (one.needs_attention and not (one.is_mounted and one.point in excluded))
+        if one.record or one.has_discardable or not (one.is_mounted and one.point in excluded)
+        for notice in one.notices
     ]
+
+
+def record_lines(record: Iterable[RecordedChange]) -> list[str]:
+    """Each change with its time, path, cause and remedy, under a heading for each outcome."""
+    lines = []
+    for outcome, changes in by_outcome(record).items():
+        lines += ["", f"{NOUNS[outcome][1].capitalize()}, oldest first:"]
+        for change in changes:
+            when = local_time(change.batch.time_ns)
+            lines += [
+                on_one_line(f"  {when}  {change.saved.what} {change.path}: {change.cause}"),
+                f"    remedy: {change.remedy}",
+            ]
+    return lines
+
+
+def local_time(time_ns: int) -> str:
+    """A time in the lists of changes."""
+    return datetime.fromtimestamp(time_ns // 10**9).astimezone().isoformat(sep=" ")
+
+
+def _change_as_json(change: RecordedChange) -> dict[str, Any]:
+    return {
+        "outcome": change.outcome.name.lower(),
+        "path": change.path,
+        "change": change.saved.what,
+        "cause": change.cause,
+        "remedy": change.remedy,
+        "time_ns": change.batch.time_ns,
+    }
 
 
 def as_json(found: Iterable[Cache]) -> list[dict[str, Any]]:
@@ -50,7 +82,8 @@ def as_json(found: Iterable[Cache]) -> list[dict[str, Any]]:
             "unsent_files": one.files,
             "unsent_paths": list(one.paths),
             "kept_files": one.kept,
-            "lost_changes": one.lost,
+            "lost_changes": len(one.losses),
+            "record": [*map(_change_as_json, one.record)],
             "problems": list(one.problems),
         }
         for one in found

@@ -13,6 +13,7 @@ from ....client.modes import MODES, Mode, Validity, ValidityBasis, mode_named
 from ....client.options import MountOptions
 from ....client.vfs.vfs import Vfs
 from ....fs.errors import TideError
+from ....fs.ids import ROOT
 from ....fs.limits import API_CACHE_BYTES
 from .fence import Fence
 
@@ -76,6 +77,11 @@ class Clients:
     def unwritten_bytes(self) -> int:
         """The number of written bytes that no server has."""
         return sum(client.vfs.unwritten_bytes for client in self._by_mode.values())
+
+    def unsent_paths(self) -> list[bytes]:
+        """The last known paths of the files with such bytes."""
+        unsent = (client.vfs.unsent(ROOT) for client in self._by_mode.values())
+        return [path for files in unsent for path in files.paths]
 
     @property
     def trouble(self) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
+from ....client.salvage import RecordedLossError
 from ....fs.errors import CHECK_CLUSTER, Code, TideError
 
 T = TypeVar("T")
@@ -66,6 +67,8 @@ def os_error(error: TideError, filename: Any = None, filename2: Any = None) -> O
         text = os.strerror(number)
     else:
         text = f"{os.strerror(number)} ({detail})"
+    if isinstance(error, RecordedLossError):
+        text = detail
     return kind(number, text) if filename is None else kind(number, text, filename, None, filename2)
 
 

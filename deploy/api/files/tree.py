@@ -11,6 +11,8 @@ import trio
 
 from ....client.client import Client
 from ....client.modes import Mode
+from ....client.salvage import quoted
+from ....client.salvage_record import first_names
 from ....fs.attributes import referral_epoch
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
@@ -126,8 +128,12 @@ class Tree:
         async def give_up(scope: trio.CancelScope) -> None:
             cause = await self.clusters.wait_unreachable()
             if lost_bytes := sum(one.clients.unwritten_bytes for one in self.clusters.all()):
-                detail = f"{lost_bytes:,} bytes written to files that were still open are lost"
-                failures.append(os_error(TideError(Code.DISCONNECTED, f"{detail}: {cause}")))
+                paths = (path for one in self.clusters.all() for path in one.clients.unsent_paths())
+                detail = (
+                    f"{lost_bytes:,} bytes written to files that were still open are lost: {cause}."
+                    f" Check {first_names(map(quoted, paths))}, and see `tidefs salvage`"
+                )
+                failures.append(os_error(TideError(Code.DISCONNECTED, detail)))
             scope.cancel()
 
         async with trio.open_nursery() as closing:

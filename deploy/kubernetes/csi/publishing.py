@@ -213,9 +213,9 @@ def _remove_directory(point: str) -> None:
 
 def _remove_cache(directory: Path) -> bool:
     """Remove the file caches of a mount, unless they hold work that the servers lack."""
-    needed = [one for one in survey(directories_in(directory)) if one.needs_attention]
+    needed = [one for one in survey(directories_in(directory)) if one.has_work]
     for cache in needed:
-        log.warning("%s", cache.notice)
+        log.warning("%s", "; ".join(cache.notices))
     if not needed and directory.exists():
         shutil.rmtree(directory)
         unregister(str(directory))

@@ -60,7 +60,7 @@ class TestErrors:
         errors.add([FILE], FULL)
         errors.emptied(FILE)
         assert not self.is_told(errors, "later", syncs=True)
-        assert errors.take_unreported() == [FULL]
+        assert errors.take_unreported() == [((FILE,), FULL)]
         assert self.is_told(errors, "one")
 
     def test_an_error_reported_in_another_way_is_not_repeated(self):
@@ -78,7 +78,7 @@ class TestErrors:
         errors.not_reported(FILE)
         errors.closed(FILE, "one")
         errors.closed(FILE, "two")
-        assert errors.take_unreported() == [FULL]
+        assert errors.take_unreported() == [((FILE, FILE + 1), FULL)]
         assert errors.take_unreported() == []
 
     def test_an_error_is_dropped_once_reported_and_all_files_are_closed(self):

@@ -2,18 +2,25 @@
 
 import json
 import os
+import struct
 from pathlib import Path
 
+import msgspec
 import pytest
 import trio
 from tidefs.client.cache.dentries import DentryCache
+from tidefs.client.file_io.writeback_errors import WritebackErrors
 from tidefs.client.modlog.log import Record
-from tidefs.client.salvage import LostChange
-from tidefs.client.salvage_store import SalvageStore
+from tidefs.client.salvage import LostChange, Outcome, RecordedLossError, WriteError
+from tidefs.client.salvage_format import FIRST_LINE
+from tidefs.client.salvage_record import REMEDIES, record_of
+from tidefs.client.salvage_store import SalvageStore, StoredSalvage
 from tidefs.client.wholefile.cache_dir import default_directory, directory_of, salvage_directory
 from tidefs.deploy.admin.offline.unsent_work import caches, notices
+from tidefs.deploy.api.files.errors import os_error
 from tidefs.deploy.exits import Exit
 from tidefs.fs.attributes import Attributes, Kind
+from tidefs.fs.codec import checksum
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import Link, MakeSymlink, Rename, SetAttributes
@@ -29,11 +36,11 @@ def lost(inode, *pieces, what="write", size=None, entry=None):
     return LostChange(inode, what, CAUSE, pieces, size, entry)
 
 
-def save(*batches, parent=None, point=POINT, disk=None):
+def save(*batches, parent=None, point=POINT, disk=None, store=None):
     """Save each batch in a cancelled client."""
     ports, names = real_ports("/"), DentryCache()
     locate = salvage_directory(parent and str(parent), point)
-    store = SalvageStore(ports._replace(disk=disk or ports.disk), locate, point)
+    store = store or SalvageStore(ports._replace(disk=disk or ports.disk), locate, point)
     store.serve("cluster", names)
 
     async def main():
@@ -72,7 +79,7 @@ def test_whole_files_and_fragments_are_exported_apart(tmp_path):
         "fragments/inode-14": b"start",
     }
     assert "fragments/old  (only bytes 2-3 of 6)" in text
-    assert f"remove /stays: {CAUSE}" in text
+    assert f"remove {POINT}/stays: {CAUSE.detail}\n    remedy: check the file" in text
 
 
 def logged(request):
@@ -94,7 +101,10 @@ def logged(request):
 )
 def test_a_lost_change_is_listed_with_its_arguments(tmp_path, request_, call, arguments):
     save([lost(11, what="create", entry=(ROOT, b"a")), logged(request_)])
-    assert f"{call}: {CAUSE}. {arguments}\n" in export(tmp_path / "out")[1]
+    assert (
+        f"{call.replace(' ', f' {POINT}')}: {CAUSE.detail}. {arguments}\n"
+        in export(tmp_path / "out")[1]
+    )
 
 
 def test_a_later_loss_hides_no_earlier_one(tmp_path):
@@ -152,10 +162,128 @@ def test_a_full_disk_is_reported(caplog):
     disk = CrashDisk(real_ports().randomness, capacity_bytes=8192)
     store = save([lost(OLD, (0, bytes(100_000)))], disk=disk)
     assert store.failure.startswith("1 lost change could not be saved")
-    assert f"{store.failure}; check ['old']" in caplog.text
+    assert f"{store.failure}; check ['{POINT}/old']" in caplog.text
 
 
 def test_nothing_is_saved_below_the_mount_point(tmp_path):
     store = save([lost(OLD)], parent=tmp_path / "cache", point=str(tmp_path))
     assert "-o cache_dir=" in store.failure
     assert not (tmp_path / "cache").exists()
+
+
+def noted(outcome, inode=OLD, *pieces):
+    return lost(inode, *pieces)._replace(outcome=outcome)
+
+
+def listed():
+    found = json.loads(salvage("--json").stdout)["caches"]
+    return [(change["outcome"], change["path"]) for cache in found for change in cache["record"]]
+
+
+def discard():
+    return salvage("--discard", "--yes", POINT).exit_code
+
+
+def withdraw(store, inode):
+    async def main():
+        async with trio.open_nursery() as tasks:
+            store.withdraw(tasks, inode)
+
+    trio.run(main)
+
+
+@pytest.mark.parametrize("outcome", [Outcome.COPIED, Outcome.MERGED, Outcome.RESTRICTED])
+def test_an_applied_change_has_its_own_remedy_and_is_no_loss(tmp_path, outcome):
+    save([noted(outcome)])
+    for text in "".join(notices(caches())), salvage(POINT).stdout, export(tmp_path / "out")[1]:
+        assert f"{POINT}/old" in text
+        assert REMEDIES[outcome] in text
+        assert "lost" not in text.replace(str(tmp_path), "").lower()
+    (cache,) = json.loads(salvage("--json").stdout)["caches"]
+    assert (cache["lost_changes"], listed()) == (0, [(outcome.name.lower(), f"{POINT}/old")])
+    assert not caches()[0].has_work
+    assert (discard(), listed()) == (Exit.OK, [])
+
+
+@pytest.mark.parametrize("outcome", [Outcome.MERGED, Outcome.WAITING])
+def test_only_a_loss_that_cannot_be_saved_is_a_failure(outcome):
+    disk = CrashDisk(real_ports().randomness, capacity_bytes=8192)
+    store = save([noted(outcome, OLD, (0, bytes(100_000)))], disk=disk)
+    assert (store.failure, store.unsaved_writes) == ("", 1)
+    assert outcome is Outcome.MERGED or not disk.paths()
+
+
+def test_waiting_data_is_retained_until_it_is_withdrawn():
+    store = save([noted(Outcome.WAITING, OLD, (0, b"data")), lost(11)])
+    assert (discard(), listed()) == (Exit.OK, [("waiting", f"{POINT}/old")])
+    assert discard() == Exit.FAILURE
+    assert REMEDIES[Outcome.WAITING] in notices(caches())[0]
+    withdraw(store, OLD)
+    assert listed() == []
+
+
+def test_waiting_data_becomes_the_loss_that_cannot_be_saved(tmp_path, monkeypatch):
+    async def refuse(*_):
+        raise TideError(Code.NO_SPACE)
+
+    store = save([noted(Outcome.WAITING, OLD, (0, b"data"))._replace(size=4)])
+    monkeypatch.setattr(store, "_write", refuse)
+    withdraw(save([lost(OLD, (0, b"data"))], store=store), OLD)
+    assert listed() == [("lost", f"{POINT}/old")]
+    assert export(tmp_path / "out")[0] == {"files/old": b"data"}
+
+
+def test_a_cause_has_paths_and_no_text_about_devices():
+    cause = TideError(Code.DEVICE_ERROR, f"inode {OLD}, inode 77: the locks are lost")
+    save([lost(OLD)._replace(cause=cause)])
+    assert f": {POINT}/old, inode 77: the locks are lost\n" in salvage(POINT).stdout
+
+
+def test_a_batch_of_release_0_5_has_lost_changes():
+    save([noted(Outcome.MERGED)])
+    (path,) = Path(directory_of(None, POINT)).glob("aside/*")
+    change = [OLD, 0, [b"old"], "write", b"why", None, [], ""]
+    index = msgspec.msgpack.encode([POINT.encode(), "cluster", "writer", 1, [change]])
+    path.write_bytes(FIRST_LINE + struct.pack("<QQ", len(index), checksum(index)) + index)
+    assert listed() == [("lost", f"{POINT}/old")]
+
+
+class TestTheEndOfAClient:
+    @staticmethod
+    def errors(store):
+        errors = WritebackErrors(lambda _: (), StoredSalvage(store, None))
+        errors.add([OLD, ROOT], CAUSE)
+        return errors
+
+    def test_a_loss_is_named_with_its_remedy(self):
+        store = save([lost(OLD)])
+        error = store.final_error(self.errors(store).take_unreported())
+        assert isinstance(error, RecordedLossError)
+        assert f"changes of {POINT}/old were not applied ({CAUSE.detail})" in str(error)
+        assert f"`tidefs salvage {POINT}`" in str(error)
+        assert os_error(error).strerror == str(error), "for the Python API"
+
+    def test_a_discarded_loss_fails_nothing(self):
+        errors = self.errors(save([lost(OLD)]))
+        discard()
+        errors.raise_unreported(ROOT, object(), syncs=True)
+        assert errors.take_unreported() == []
+
+    def test_a_discard_does_not_clear_a_later_error(self):
+        store = save([lost(OLD)])
+        errors = self.errors(store)
+        discard()
+        errors.add([OLD], TideError(Code.NO_SPACE, f"inode {OLD}"))
+        error = store.final_error(errors.take_unreported())
+        assert (error.code, error.detail.count(f"{POINT}/old")) == (Code.NO_SPACE, 2)
+
+    def test_a_conflict_copy_is_no_loss(self):
+        assert save([noted(Outcome.COPIED)]).final_error([WriteError([OLD], CAUSE)]) is None
+
+    def test_a_successor_knows_the_record(self):
+        save([lost(OLD)])
+        successor = SalvageStore(real_ports("/"), salvage_directory(None, POINT), POINT)
+        successor.inherit(record_of(directory_of(None, POINT)))
+        errors = self.errors(save(store=successor))
+        discard()
+        assert errors.take_unreported() == []
