@@ -9,6 +9,7 @@ import socket
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from pathlib import Path
+from typing import cast
 
 import trio
 from msgspec.structs import replace
@@ -43,6 +44,7 @@ from ..wholefile.cache_dir import (
     of_member,
     salvage_directory,
 )
+from .call_recorder import CallRecorder, TraceFile
 from .conflict_notifier import ConflictNotifier
 from .member_cluster import MOUNT_POINT, MemberCluster
 from .remembered import compare
@@ -295,6 +297,10 @@ class Clients:
         if snapshot is not None:
             view = SnapshotView(vfs, snapshot, options.snapshot)
             return view, target._replace(root=snapshot.inode)
+        if request.trace_path:  # one vfs serves everything, so that the trace misses nothing
+            file = self._closing.enter_context(open(request.trace_path, "xb", buffering=0))  # noqa: SIM115
+            recorder = CallRecorder(vfs, TraceFile(file, self.ports_in("/").clock))
+            return cast("FileSystem", recorder), target._replace(root=request.root)
         # A mode that was given as an option overrides those of directories.
         open_mode = None if options.is_mode_asked else self._open_mode
         clusters = None if request.resolver is None else _MemberClients(self, options.timeout_ms)

@@ -85,6 +85,8 @@ class MountRequest(NamedTuple):
     """None: referrals are not followed."""
     location: Location | None = None
     """Set if a referral has led to the mounted volume. Only its cluster is accepted."""
+    trace_path: str = ""
+    """The new file for `call_recorder.py`; empty: the calls are not recorded."""
 
     @property
     def offline_directory(self) -> str:

@@ -189,6 +189,7 @@ def take_over_in_background(
 @click.option("--unless-told", type=click.Choice(list(MODES)), hidden=True)
 @click.option("--access-log", hidden=True)
 @click.option("--listed-as", default="", hidden=True)
+@click.option("--trace-path", default="", hidden=True)
 def mount(
     source_text: str,
     mount_point: str,
@@ -204,6 +205,7 @@ def mount(
     unless_told: str | None,
     access_log: str | None,
     listed_as: str,
+    trace_path: str,
 ) -> None:
     """Mount the file system. Arguments are validated before anything is created or started."""
     words = tuple(split_words(words))
@@ -253,7 +255,8 @@ def mount(
             request = request_for(source, [*route.addresses], point, name, options, route.identity)
             request = request._replace(root=chosen.root, location=chosen.location)
             listed_as = "" if chosen.location else listed_as  # commands take it for the cluster
-            _serve(request._replace(words=words, source=listed_as), options, ready_descriptor)
+            request = request._replace(words=words, source=listed_as, trace_path=trace_path)
+            _serve(request, options, ready_descriptor)
         else:
             _mount_in_background(source, name, point, options, chosen, given)
             _report_mounted(name, point, options, is_limited=is_limited and not options.snapshot)

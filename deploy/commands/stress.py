@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 import trio
@@ -21,9 +22,15 @@ from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
 from ..fstest.command_line import SEVERAL, names_in, show
 from ..fstest.stress import faults, rounds
+from ..fstest.stress.crash_states import report as crash_report
+from ..fstest.stress.crash_states import run as crash_run
+from ..fstest.stress.crash_states.model.crashes import STATES_MAX
+from ..fstest.stress.crash_states.outcome import CrashOutcome
+from ..fstest.stress.crash_states.user_commands import OUTPUT_VARIABLE
 from ..fstest.stress.model import COMMAND, Plan, Verdict
 from ..fstest.stress.outcome import Outcome
 from ..fstest.stress.report.as_json import as_json
+from ..fstest.stress.report.layout import wrapped
 from ..fstest.stress.report.page import page
 from ..fstest.stress.report.text import lines
 from ..fstest.stress.workloads import catalogue
@@ -39,6 +46,16 @@ MOUNTS_MAX = 16
 DURATION_MIN_S = 1
 SEEDS = 1_000_000
 EXITS = {Verdict.PASSED: Exit.OK, Verdict.VIOLATED: Exit.FAILURE, Verdict.UNKNOWN: Exit.PARTIAL}
+NOT_WITH_CRASH_STATES = {
+    "as_if": "--as-if",
+    "workloads": "--workload",
+    "kinds": "--fault",
+    "calls": "--call",
+    "paths": "--path",
+    "fault_command": "--fault-command",
+    "repair_command": "--repair-command",
+    "disk_cache": "--disk-cache",
+}
 
 
 def _listing(title: str, summaries: dict[str, str]) -> str:
@@ -116,6 +133,17 @@ _command_option = partial(click.option, multiple=True, metavar="COMMAND", callba
     " must exit with 0: no fault excuses a failure.",
 )
 @click.option(
+    "--crash-states",
+    is_flag=True,
+    help="Inject no faults: record one run of --run, and run --check in each state that a crash"
+    f" could leave, or in a sample of {STATES_MAX:,}. ${OUTPUT_VARIABLE} names a file with the"
+    " program's output until the crash. --duration limits each command.",
+)
+@_command_option(
+    "--prepare",
+    help="With --crash-states: a shell command that creates the files which exist before the run.",
+)
+@click.option(
     "--call",
     "calls",
     multiple=True,
@@ -172,6 +200,8 @@ def stress(
     kinds: tuple[str, ...],
     commands: tuple[str, ...],
     check: str,
+    crash_states: bool,
+    prepare: str,
     calls: tuple[str, ...],
     mounts: int | None,
     paths: tuple[str, ...],
@@ -184,6 +214,10 @@ def stress(
     in_json: bool,
 ) -> None:
     """Run the test. Arguments are validated before anything is created."""
+    if crash_states:
+        _check_crash_options(click.get_current_context().params)
+    elif prepare:
+        raise Failure(Exit.USAGE, "--prepare needs --crash-states")
     if paths and (source is not None or mode or mounts):
         raise Failure(
             Exit.USAGE,
@@ -192,14 +226,14 @@ def stress(
         )
     if paths and disk_cache:
         raise Failure(Exit.USAGE, "--path tests existing mounts: leave out --disk-cache")
-    _check_texts(source, commands, [*paths, check, fault_command, repair_command])
+    _check_texts(source, commands, [*paths, check, prepare, fault_command, repair_command])
     _check_calls(calls, mode)
     plan = Plan(
         source=source or "",
         paths=[*paths],
         mode="" if paths else mode or DEFAULT_MODE,
         guarantees=as_if or mode or DEFAULT_MODE,
-        mounts=len(paths) or mounts or MOUNTS,
+        mounts=len(paths) or mounts or (1 if crash_states else MOUNTS),
         workloads=[],
         faults=[],
         commands=[*commands],
@@ -211,10 +245,12 @@ def stress(
         fault_command=fault_command,
         repair_command=repair_command,
         disk_cache=disk_cache,
+        crash_states=crash_states,
+        prepare=prepare,
     )
     _check_commands(plan, kinds)
     _check_temporary_directory()  # the probes of the machine use it
-    plan, omitted = _completed(plan, workloads, kinds)
+    plan, omitted = _completed(plan, workloads, (NONE,) if crash_states else kinds)
     if not paths:
         probes.refuse_mounts(probes.fuse())
     if report is not None:
@@ -223,8 +259,28 @@ def stress(
         with os_failures(logs):
             logs.mkdir(exist_ok=True)
         plan = replace(plan, logs=str(resolved(logs)))
-    _announce(plan, omitted)
-    _finish(trio.run(rounds.run, plan, omitted), report, in_json=in_json)
+    if crash_states:
+        show(f"seed: {plan.seed}", err=True)
+        _finish_crash_states(trio.run(crash_run.run, plan), in_json=in_json)
+    else:
+        _announce(plan, omitted)
+        _finish(trio.run(rounds.run, plan, omitted), report, in_json=in_json)
+
+
+def _check_crash_options(given: dict[str, Any]) -> None:
+    if len(given["commands"]) != 1 or not given["check"]:
+        raise Failure(Exit.USAGE, "--crash-states needs --check, and exactly one --run")
+    excluded = [option for name, option in NOT_WITH_CRASH_STATES.items() if given[name]]
+    if given["mounts"] not in (None, 1):
+        excluded.append("--mounts")
+    if excluded:
+        raise Failure(
+            Exit.USAGE,
+            "--crash-states records one run on one mount, without faults: omit"
+            f" {', '.join(excluded)}",
+        )
+    if given["report"]:
+        raise Failure(Exit.USAGE, "--crash-states writes no page: omit --report, or use --json")
 
 
 def _check_texts(source: str | None, commands: Collection[str], others: Collection[str]) -> None:
@@ -355,7 +411,17 @@ def _announce(plan: Plan, omitted: dict[str, str]) -> None:
         f"faults: {', '.join(plan.faults) or NONE}",
         *(f"omitting the {name}: {reason}" for name, reason in omitted.items()),
     ]
-    show("\n".join(announced), err=True)
+    show("\n".join(wrapped(announced)), err=True)
+
+
+def _finish_crash_states(outcome: CrashOutcome, *, in_json: bool) -> None:
+    if in_json:
+        show(json.dumps(crash_report.as_json(outcome), indent=2))
+    else:
+        show("\n".join(crash_report.lines(outcome)))
+    if outcome.is_interrupted and outcome.verdict is Verdict.UNKNOWN:
+        raise Failure(Exit.INTERRUPTED, "interrupted")
+    raise SystemExit(EXITS[outcome.verdict])
 
 
 def _finish(outcome: Outcome, report: Path | None, *, in_json: bool) -> None:

@@ -24,7 +24,8 @@ class Plan(Struct, frozen=True):
     the working directory of the user.
     ``logs``: the directory that receives the logs of servers and clients; empty: none. ``calls``:
     the only program of the workload ``reference``; empty for random programs. ``check``,
-    ``fault_command``, ``repair_command``: the shell commands of these options; empty: none.
+    ``fault_command``, ``repair_command``, ``prepare``: the shell commands of these options; empty:
+    none. ``crash_states``: the test records one run instead of injecting faults.
     """
 
     source: str
@@ -44,6 +45,8 @@ class Plan(Struct, frozen=True):
     fault_command: str = ""
     repair_command: str = ""
     disk_cache: bool = False
+    crash_states: bool = False
+    prepare: str = ""
 
     @property
     def is_temporary(self) -> bool:

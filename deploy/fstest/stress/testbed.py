@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 import trio
 
+from ....client.call_trace import TRACE_MAX_BYTES
 from ....client.modes import mode_named
 from ....fs.errors import TideError
 from ....fs.flight_recorder import DIRECTORY_VARIABLE
@@ -24,13 +25,14 @@ from ...admin.restores.trash import purge_below
 from ...console import count
 from ...exits import Exit, Failure
 from ...fsck.run import Options
+from ...local_cluster.cluster_file import Shape
 from ..testbed import recordings
 from ..testbed.clients import Client, mount_all, unmount_all, unwritable_root
 from ..testbed.health import Health
 from ..testbed.janitor import Janitor, Removal, employed, environment
 from ..testbed.process import Process
 from ..testbed.recordings import Recorded
-from ..testbed.servers import Servers
+from ..testbed.servers import TEMPORARY, Servers
 from ..testbed.spare_space import spare_space
 from .channel import JANITOR
 from .checkers.exposure import RECOVERY_S
@@ -124,6 +126,10 @@ REINTEGRATION_MAX_S = 150
 CACHES_BYTES = 512 * MIB
 CLUSTER_BYTES = 3 * GIB
 """Space for three replicas of a round, above the free space that write-back needs."""
+RECORDING_BYTES = 4 * TRACE_MAX_BYTES
+"""Space for the trace, and for its data in the file cache, on a chunkserver and in one state."""
+FOR_RECORDING = Shape(metaservers=1, chunkservers=1, replicas=1, tcp=False)
+"""The calls of a program do not depend on the servers."""
 
 
 class Testbed:
@@ -140,8 +146,11 @@ class Testbed:
         modes = {f"mount-{number}": plan.mode for number in numbers}
         if MIXED in plan.workloads:
             modes[LAPTOP] = LAPTOP_MODE
+        self.trace = self.scratch / "trace"
+        """With ``--crash-states``, the calls on the only mount."""
+        trace = self.trace if plan.crash_states else None
         self._clients = [
-            Client(*one, self.source, janitor.layout, disk_cache=plan.disk_cache)
+            Client(*one, self.source, janitor.layout, disk_cache=plan.disk_cache, trace=trace)
             for one in modes.items()
         ]
         mounts = {one.name: Mount(one.name, one.point, one.mode) for one in self._clients}
@@ -210,6 +219,8 @@ class Testbed:
     def _check_space(self) -> None:
         """The scratch directory holds the mounts' caches, and the data of a temporary cluster."""
         needed_bytes = CLUSTER_BYTES if self._plan.is_temporary else CACHES_BYTES
+        if self._plan.crash_states:
+            needed_bytes = RECORDING_BYTES
         if (free_bytes := shutil.disk_usage(self.scratch).free) < needed_bytes:
             raise Failure(
                 Exit.MISSING_PREREQUISITE,
@@ -251,6 +262,7 @@ class Testbed:
             self._janitor,
             has_relay=not NEED_RELAY.isdisjoint(self._plan.faults),
             has_disks=not NEED_DISKS.isdisjoint(self._plan.faults),
+            shape=FOR_RECORDING if self._plan.crash_states else TEMPORARY,
         )
         if self._servers.network is not None:
             await self._servers.network.start(self._processes())
@@ -375,6 +387,11 @@ class Testbed:
     async def unmount(self) -> None:
         """End the test's own mounts."""
         await unmount_all(self._clients, UNMOUNT_MAX_S)
+
+    @property
+    def is_mounted(self) -> bool:
+        """Whether a client of the test still runs."""
+        return any(client.is_running for client in self._clients)
 
     def check_processes(self) -> list[Check]:
         """Check that no process has crashed or logged an internal error so far."""

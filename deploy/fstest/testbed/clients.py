@@ -4,6 +4,7 @@ import math
 import os
 import signal
 from collections.abc import Iterable
+from pathlib import Path
 
 import trio
 
@@ -28,7 +29,7 @@ a slow machine."""
 class Client(Process):
     """The client of one mount of ``source``. Its cache survives a restart, and is in ``directory``
     unless the client ``uses_cache_home``. All clients with ``disk_cache`` share one, which is small
-    enough for evictions."""
+    enough for evictions. ``trace``: the file in which the client records its calls."""
 
     def __init__(
         self,
@@ -39,6 +40,7 @@ class Client(Process):
         *,
         uses_cache_home: bool = False,
         disk_cache: bool = False,
+        trace: Path | None = None,
     ) -> None:
         super().__init__(name, layout.clients / name)
         self.point = str(layout.point(name))
@@ -51,6 +53,8 @@ class Client(Process):
             self._options += [
                 f'-odisk_cache="{layout.disk_cache}",disk_cache_size={DISK_CACHE_MIN_BYTES}'
             ]
+        if trace is not None:  # the replayer of events needs the vfs itself, not its recorder
+            self._options += [f"--trace-path={trace}", "-oinotify=off"]
         self.directory.mkdir(mode=0o700, parents=True)
         (self.directory / RINGS).mkdir()
         layout.point(name).mkdir()

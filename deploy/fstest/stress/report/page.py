@@ -125,6 +125,7 @@ def _front(outcome: Outcome) -> Iterator[str]:
     yield f'<header><h1>{TITLE}</h1><p id="verdict" class="{verdict.value}">'
     yield f"{verdict_sign(verdict)} {summary.verdict_sentence(outcome)}</p>"
     yield from _paragraphs([summary.setup_sentence(outcome), summary.as_if_note(outcome)])
+    yield from _paragraphs([summary.blind_spot_note(outcome)])
     yield from _paragraphs(summary.omission_sentences(outcome))
     started = datetime.fromtimestamp(outcome.started_at, UTC)
     yield f"<p><small>Started {started:%Y-%m-%d %H:%M} UTC. To repeat the test:</small></p>"

@@ -11,6 +11,7 @@ from ....console import ERASE_LINE
 from ...testbed.time_source import now_s
 from ..fault_log import FaultLog
 from ..latencies import Histogram
+from .layout import WIDTH, wrapped
 
 TICK_S = 0.25
 LOG_EVERY_S = 10.0
@@ -23,6 +24,7 @@ class ProgressDisplay:
         self._began_s = began_s
         self._is_terminal = sys.stderr.isatty()
         self._phase = "starting"
+        self._status = ""
         self._log: FaultLog | None = None
         self._faults_shown = 0
         self._operations = self._failed = 0
@@ -34,6 +36,13 @@ class ProgressDisplay:
         self._phase, self._log, self._faults_shown = f"round {number}, {name}", log, 0
         self._show_status()
 
+    def set_status(self, text: str, *, at_once: bool = False) -> None:
+        """Show this text instead of the round and its operations. Without ``at_once``, any thread
+        may call this."""
+        self._status = text
+        if at_once:
+            self._show_status()
+
     def count(self, latencies: Histogram) -> None:
         """Count operations."""
         self._operations += latencies.count
@@ -41,7 +50,9 @@ class ProgressDisplay:
 
     def say(self, text: str) -> None:
         """Show a line that stays."""
-        self._write(f"{format_clock(now_s() - self._began_s):>7}  {text}\n")
+        margin = f"{format_clock(now_s() - self._began_s):>7}  "
+        lines = wrapped([text], width=WIDTH - len(margin))
+        self._write(margin + f"\n{' ' * len(margin)}".join(lines) + "\n")
 
     def end_faults(self) -> None:
         """Stop reading the fault log, which is about to be closed."""
@@ -66,7 +77,8 @@ class ProgressDisplay:
             self._faults_shown += 1
 
     def _show_status(self) -> None:
-        text = f"{self._phase}: {self._operations:,} operations, {self._failed:,} interrupted"
+        counts = f"{self._operations:,} operations, {self._failed:,} interrupted"
+        text = self._status or f"{self._phase}: {counts}"
         self._logged_s = now_s()
         if self._is_terminal:
             line = f"{format_clock(now_s() - self._began_s):>7}  {text}"

@@ -9,13 +9,18 @@ from .....fs.process.quantities import in_largest_unit
 from ....console import count
 from ..faults import FAULTS
 from ..latencies import Histogram, combined
-from ..model import Check, Fault, Step, Verdict
+from ..model import Check, Fault, Plan, Step, Verdict
 from ..outcome import Outcome
 from ..workloads.catalogue import RUN, WORKLOADS, exclusion
 
 
 def command_line(outcome: Outcome) -> str:
     """The command with the same plan and seed, on one line and quoted for a shell."""
+    return " ".join(command_words(outcome))
+
+
+def command_words(outcome: Outcome) -> list[str]:
+    """The words of ``command_line``."""
     plan = outcome.plan
     words = [word for path in plan.paths for word in ("--path", path)]
     if not plan.paths:
@@ -38,13 +43,19 @@ def command_line(outcome: Outcome) -> str:
     if plan.check:
         words += ["--check", plan.check]
     words += [word for call in plan.calls for word in ("--call", call)]
-    words += ["--duration", _duration(plan.duration_s), "--seed", str(plan.seed)]
+    words += ["--duration", duration_option(plan.duration_s), "--seed", str(plan.seed)]
+    return shell_words(plan, words)
+
+
+def shell_words(plan: Plan, words: list[str]) -> list[str]:
+    """The quoted words of a command with these options, and with the plan's SOURCE."""
     if plan.source:
         words = [*words, "--", plan.source] if plan.source[0] == "-" else [plan.source, *words]
-    return " ".join(["tidefs", "stress", *map(_quoted, words)])
+    return ["tidefs", "stress", *map(_quoted, words)]
 
 
-def _duration(seconds: float) -> str:
+def duration_option(seconds: float) -> str:
+    """A value of ``--duration``."""
     amount, unit = in_largest_unit(round(seconds * 1000), "h m s ms", exact=True)
     return f"{int(amount)}{unit}"
 
@@ -147,6 +158,18 @@ def as_if_note(outcome: Outcome) -> str:
         f"Mode {plan.mode} was checked against the guarantees of {plan.guarantees}. A violation of"
         f" a guarantee that {plan.mode} does not give shows a difference between the modes, not a"
         " defect."
+    )
+
+
+def blind_spot_note(outcome: Outcome) -> str:
+    """What a test with ``--check`` cannot see, unless it has found a violation; otherwise empty."""
+    if not outcome.plan.check or outcome.verdict is Verdict.VIOLATED:
+        return ""
+    return (
+        "The check saw only the states that these faults happened to leave. Random faults rarely"
+        " hit a short unsafe step, and cannot show a missing fsync that matters only on other file"
+        " systems, such as a local disk. To check each state that a crash could leave, use"
+        " --crash-states."
     )
 
 

@@ -171,10 +171,18 @@ class Commands(Workload):
 
 
 def _advice(status: int) -> str:
+    return advice_on_command(
+        status, "No run has succeeded in this round, so check the command itself."
+    )
+
+
+def advice_on_command(status: int, otherwise: str) -> str:
+    """Sentences about a command that has failed without a fault. ``otherwise``: the first one,
+    unless the shell could not run a program."""
     cause = {
         NOT_FOUND: "The mistake is in the command: the shell did not find a program.",
         NOT_EXECUTABLE: "The mistake is in the command: a program is not executable.",
-    }.get(status, "No run has succeeded in this round, so check the command itself.")
+    }.get(status, otherwise)
     return (
         f"{cause} The command runs in a directory of the test: write a path relative to your"
         f' working directory as "${ORIGIN}"/PATH, within single quotes.'

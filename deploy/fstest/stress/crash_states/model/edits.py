@@ -1,0 +1,80 @@
+"""What one call does to names, data and attributes. Pure.
+
+``call`` is the index of the call. An edit applies to any state, whichever edits are lost before it.
+"""
+
+from typing import NamedTuple
+
+NO_INODE = 0
+MODE, UID, GID, MTIME = "mode", "uid", "gid", "mtime"
+
+
+class Bind(NamedTuple):
+    """Make a name refer to ``inode``. NO_INODE removes the name."""
+
+    call: int
+    directory: int
+    name: bytes
+    inode: int
+
+
+class Put(NamedTuple):
+    """Write data."""
+
+    call: int
+    inode: int
+    start: int
+    data: bytes
+
+    @property
+    def end(self) -> int:
+        """The offset after the data."""
+        return self.start + len(self.data)
+
+    def split(self, offsets: list[int]) -> list["Put"]:
+        """The parts between those of the ascending offsets that lie within the data."""
+        starts = [self.start, *(offset for offset in offsets if self.start < offset < self.end)]
+        return [
+            self._replace(start=start, data=self.data[start - self.start : end - self.start])
+            for start, end in zip(starts, [*starts[1:], self.end], strict=True)
+        ]
+
+
+class Zero(NamedTuple):
+    """Fill a range with zeros, without changing the size."""
+
+    call: int
+    inode: int
+    start: int
+    end: int
+
+
+class Resize(NamedTuple):
+    """Set the size of a file."""
+
+    call: int
+    inode: int
+    size: int
+
+
+class SetAttribute(NamedTuple):
+    """Set MODE, UID, GID or MTIME."""
+
+    call: int
+    inode: int
+    name: str
+    value: int
+
+
+class SetXattr(NamedTuple):
+    """Set an extended attribute, or remove it if ``value`` is None."""
+
+    call: int
+    inode: int
+    name: bytes
+    value: bytes | None
+
+
+DataEdit = Put | Zero | Resize
+InodeEdit = DataEdit | SetAttribute | SetXattr
+Edit = Bind | InodeEdit

@@ -1,0 +1,121 @@
+"""Describes a crash: the call, what is lost, and the usual remedy. Pure."""
+
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from ......client import call_trace as trace
+from .calls import Call
+from .crashes import Crash, Search
+from .edits import Bind, Edit, Put, Resize, Zero
+
+KEPT, LOST, TORN = "", "lost", "partly lost"
+REMEDIES_MAX = 3
+
+_AT_START = (
+    "A crash can come before the program's first change, so the check must accept that state."
+    " Create files that must exist with --prepare."
+)
+_REPLACE = (
+    "Do not change a file in place: write a new file, call fsync(2) on it, and rename it over the"
+    " old one."
+)
+_APPEND = (
+    "Write each record with one call, after all that it refers to is written and synced. Let the"
+    " reader ignore an incomplete last record. To replace a file, rename a synced new one over it."
+)
+_TORN = (
+    "A write to several pages is not atomic. Add a checksum, and let the reader ignore damaged"
+    " data; or write a new file, call fsync(2) on it, and rename it."
+)
+_REMOVE = (
+    "Remove a file only when its replacement is in place and synced. rename(2) replaces a file"
+    " atomically, without a removal before it."
+)
+_NAME = (
+    "Give a file its name only when it, and all that it refers to, is written and synced: write"
+    " under a temporary name, call fsync(2), and rename it."
+)
+_PRINT = "Report a result only after the changes for it are made and synced."
+_ATTRIBUTES = "Set the attributes of a new file under a temporary name, sync it, and rename it."
+
+
+class ShownCall(NamedTuple):
+    """A call before a crash. ``fate``: KEPT, LOST or TORN."""
+
+    number: int
+    text: str
+    fate: str
+
+
+class Explanation(NamedTuple):
+    """``calls``: the program's calls up to the crash, which is during or after the last one."""
+
+    calls: list[ShownCall]
+    is_during: bool
+    remedy: str
+
+    @property
+    def lost(self) -> list[ShownCall]:
+        """The calls whose effect is missing or incomplete."""
+        return [call for call in self.calls if call.fate != KEPT]
+
+
+def explain(search: Search, crash: Crash) -> Explanation:
+    """Describe one of the crashes of a search."""
+    run, changes = search.run, search.changes
+    at, shown = changes[crash.last].call, run.shown()
+    missing = [*crash.lost, *range(crash.last + 1, len(changes))]
+    lost = [edit for number in missing for edit in changes[number].edits if edit.call <= at]
+    lost_edits = Counter(edit.call for edit in lost)
+    all_edits = Counter(edit.call for change in changes for edit in change.edits)
+
+    def fate(index: int) -> str:
+        if not lost_edits[index]:
+            return KEPT
+        return LOST if lost_edits[index] == all_edits[index] else TORN
+
+    calls = [
+        ShownCall(number, run.calls[index].text, fate(index))
+        for number, index in enumerate(shown[: bisect_right(shown, at)], 1)
+    ]
+    if not calls:
+        return Explanation(calls, False, _AT_START)
+    is_during = fate(at) == TORN or isinstance(run.calls[at].record, trace.Synced)
+    earlier = [edit for edit in lost if edit.call < at]
+    if earlier:
+        remedy = _syncs(run.calls, earlier, len(calls) + (not run.calls[at].text))
+    else:
+        remedy = _TORN if fate(at) == TORN else _without_loss(run.calls[at])
+    return Explanation(calls, is_during, remedy)
+
+
+def _syncs(calls: list[Call], lost: Iterable[Edit], number: int) -> str:
+    targets = dict.fromkeys(_target(calls[edit.call].path, edit) for edit in lost)
+    named = " and on ".join([*targets][:REMEDIES_MAX])
+    others = ", and on the other changed files" if len(targets) > REMEDIES_MAX else ""
+    return f"Call fsync(2) on {named}{others} before call {number}."
+
+
+def _target(path: str, edit: Edit) -> str:
+    if not isinstance(edit, Bind):
+        return path
+    return "the working directory" if path == "." else f"the directory {path}"
+
+
+def _without_loss(call: Call) -> str:
+    """The remedy for a state that the calls pass through, by the call that has made it."""
+    if call.prints:
+        return _PRINT
+    match call.edits[0] if call.edits else None:
+        case Bind():
+            return _REMOVE if isinstance(call.record, trace.Removed) else _NAME
+        case Put() as edit if edit.start >= call.old_size:
+            return _APPEND
+        case Put() | Resize() | Zero():
+            return _REPLACE
+        case None:  # a publication
+            return _APPEND
+        case _:
+            return _ATTRIBUTES

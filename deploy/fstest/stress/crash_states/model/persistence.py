@@ -1,0 +1,379 @@
+"""The rules by which the edits of a run survive a crash. Pure.
+
+The rules of a mode are those of `docs/reference/guarantees.md` for a crash of the client. Time is
+not modelled: a change stays uncertain until a call makes it certain.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from typing import Protocol
+
+from ......client import call_trace as trace
+from ......client.modes import Mode
+from ......fs.limits import INLINE_MAX_BYTES
+from .calls import Call, Run
+from .changes import NEVER, Change, Ledger, PageOrder, WriteBehind
+from .edits import NO_INODE, Bind, DataEdit, Edit, Put, Resize, Zero
+
+
+class _Rules(Protocol):
+    def add(self, at: int, call: Call) -> None:
+        """Add the changes of the call with this index, and settle those that it makes certain."""
+
+    def finish(self, at: int) -> None:
+        """Add the edits that no change has yet, because all processes have ended."""
+
+
+def changes_in_mode(run: Run, mode: Mode) -> list[Change]:
+    """The changes of a run on a TideFS mount."""
+    if mode.sessions:
+        return _changes(run, _Sessions)
+    if mode.write_back:
+        return _changes(run, _WriteBack)
+    return _changes(run, lambda ledger: _Unbuffered(ledger, writes_through=mode.write_through))
+
+
+def changes_if_only_synced(run: Run) -> list[Change]:
+    """The changes of a run on a file system that guarantees only what fsync(2) does."""
+    changes = _changes(run, _OnlySynced)
+    _ignore_removed_files(changes)
+    return changes
+
+
+def _changes(run: Run, new_rules: Callable[[Ledger], _Rules]) -> list[Change]:
+    """The start of the program and its output are changes without edits, and always certain."""
+    ledger = Ledger()
+    rules = new_rules(ledger)
+    for at, call in enumerate(run.calls):
+        if at == run.start:
+            rules.finish(at - 1)
+            ledger.settle(at - 1, ledger.uncertain)
+        if at == run.start or call.prints:
+            ledger.settle(at, [ledger.add(at, NO_INODE, [])])
+        elif call.record is not None:
+            rules.add(at, call)
+    rules.finish(len(run.calls) - 1)
+    return ledger.changes
+
+
+def _ignore_removed_files(changes: list[Change]) -> None:
+    """The data of a file that certainly has no name is in no state. Counting it as certain spares
+    the search many equal states."""
+    entries: dict[tuple[int, bytes], int] = {}
+    removed_at: defaultdict[int, int] = defaultdict(int)
+    for change in changes:
+        for edit in change.edits:
+            if isinstance(edit, Bind):
+                old = entries.get((edit.directory, edit.name), NO_INODE)
+                removed_at[old] = max(removed_at[old], change.certain_at)
+                entries[edit.directory, edit.name] = edit.inode
+    removed_at.update(dict.fromkeys(entries.values(), NEVER))
+    for change in changes:
+        if change.edits and isinstance(change.edits[0], DataEdit):
+            change.certain_at = min(change.certain_at, removed_at[change.inode])
+
+
+def _subject(edits: tuple[Edit, ...]) -> int:
+    """The inode that a call changes. A rename belongs to its new directory."""
+    return edits[0].directory if isinstance(edits[0], Bind) else edits[0].inode
+
+
+def _is_paged(call: Call) -> bool:
+    return isinstance(call.record, trace.Written) and call.record.owner is None
+
+
+def _size_after(edit: DataEdit, call: Call) -> int:
+    return edit.size if isinstance(edit, Resize) else max(call.old_size, edit.end)
+
+
+def _data_edits(call: Call) -> list[DataEdit]:
+    """All edits of a call, or none."""
+    return [edit for edit in call.edits if isinstance(edit, DataEdit)]
+
+
+class _OnlySynced:
+    """fsync(2) of a file covers its data and attributes, but not its name; that needs fsync(2) of
+    the directory (fsync(2), "DESCRIPTION"). Changes of one name, or of one inode's attributes, keep
+    their order."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger = ledger
+        self._pages = PageOrder(ledger)
+        self._latest: dict[tuple[int, bytes], int] = {}
+        """By directory and name, the latest change. The empty name stands for the attributes."""
+
+    def add(self, at: int, call: Call) -> None:
+        ledger, record = self._ledger, call.record
+        if isinstance(record, trace.Synced):
+            numbers = ledger.before(record.covers, ledger.uncertain_of(record.inode))
+            if record.data_only:
+                numbers = [n for n in numbers if isinstance(ledger.changes[n].edits[0], DataEdit)]
+            ledger.settle(at, numbers)
+        elif data := _data_edits(call):
+            for edit in data:
+                self._pages.add(edit)
+        elif call.edits:
+            keys = [
+                (edit.directory, edit.name) if isinstance(edit, Bind) else (edit.inode, b"")
+                for edit in call.edits
+            ]
+            needs = [self._latest[key] for key in keys if key in self._latest]
+            number = ledger.add(at, _subject(call.edits), call.edits, needs)
+            self._latest.update(dict.fromkeys(keys, number))
+
+    def finish(self, at: int) -> None:
+        """Each call has added its edits."""
+
+
+class _Unbuffered:
+    """``nfs`` and ``uncached``: names and attributes are certain when their call returns. So is
+    data if the mode writes through; other data is certain after a close, an unlock or a sync."""
+
+    def __init__(self, ledger: Ledger, *, writes_through: bool) -> None:
+        self._ledger = ledger
+        self._writes_through = writes_through
+        self._behind = WriteBehind(ledger)
+
+    def add(self, at: int, call: Call) -> None:
+        ledger = self._ledger
+        match record := call.record:
+            case trace.Synced() | trace.Closed():
+                ledger.settle(at, ledger.before(record.covers, ledger.uncertain_of(record.inode)))
+            case trace.Locked(unlocks=True):
+                ledger.settle(at, ledger.uncertain_of(record.inode))
+            case _ if data := _data_edits(call):
+                for edit in data:
+                    self._write(at, call, edit)
+            case _ if call.edits:
+                ledger.settle(at, [ledger.add(at, _subject(call.edits), call.edits)])
+
+    def _write(self, at: int, call: Call, edit: DataEdit) -> None:
+        ledger, inode = self._ledger, edit.inode
+        if isinstance(edit, Resize) or (self._writes_through and not _is_paged(call)):
+            earlier = ledger.uncertain_of(inode) if isinstance(edit, Resize) else []
+            number = ledger.add(at, inode, [edit], earlier)
+            ledger.settle(at, [number])
+            self._behind.follow(inode, _size_after(edit, call), number)
+        else:
+            self._behind.add(edit, call.old_size, is_paged=_is_paged(call))
+
+    def finish(self, at: int) -> None:
+        """Each call has added its edits."""
+
+
+class _Log:
+    """The write-back log, of which a prefix survives (`client/modlog/write_back.py`)."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger = ledger
+        self.uncertain: list[int] = []
+
+    def append(self, at: int, inode: int, edits: Iterable[Edit], needs: Iterable[int] = ()) -> int:
+        """Add a change that survives only with all earlier ones, and with ``needs``."""
+        self.uncertain.append(self._ledger.add(at, inode, edits, [*self.uncertain[-1:], *needs]))
+        return self.uncertain[-1]
+
+    def flush(self, at: int, covers: int) -> None:
+        """Make the changes before the call ``covers`` certain."""
+        flushed = self._ledger.before(covers, self.uncertain)
+        self._ledger.settle(at, flushed)
+        del self.uncertain[: len(flushed)]
+
+
+class _WriteBack:
+    """``strict``: all changes are in the log, except writes to large files and through mappings."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger = ledger
+        self._log = _Log(ledger)
+        self._behind = WriteBehind(ledger)
+        self._large: set[int] = set()
+        self._unordered: list[int] = []
+        """The writes outside the log that the next change of names or attributes needs."""
+        self._mapped: defaultdict[int, list[int]] = defaultdict(list)
+        """By inode, the writes that can be in the kernel until the file is closed or synced."""
+        self._overwritten: set[int] = set()
+        """The large files whose latest write has not changed their size."""
+        self._resized_at: dict[int, int] = {}
+        """By inode, the latest call with any other edit of its data."""
+
+    def add(self, at: int, call: Call) -> None:
+        match record := call.record:
+            case trace.Synced():
+                self._sync(at, record)
+            case trace.Closed() | trace.Released():
+                self._unordered += self._mapped.pop(record.inode, [])
+            case _ if data := _data_edits(call):
+                for edit in data:
+                    self._write(at, call, edit)
+            case _ if call.edits:
+                self._after_all_data(at, call.edits)
+
+    def _after_all_data(self, at: int, edits: tuple[Edit, ...]) -> int:
+        data, self._unordered = self._unordered, []
+        return self._log.append(at, _subject(edits), edits, data)
+
+    def _write(self, at: int, call: Call, edit: DataEdit) -> None:
+        inode, size = edit.inode, _size_after(edit, call)
+        if size > INLINE_MAX_BYTES:
+            self._large.add(inode)
+        elif not size:
+            self._large.discard(inode)
+        if inode in self._large and size == call.old_size and isinstance(edit, Put | Zero):
+            self._overwritten.add(inode)
+        else:
+            self._overwritten.discard(inode)
+            self._resized_at[inode] = at
+        if isinstance(edit, Resize):
+            self._behind.follow(inode, size, self._after_all_data(at, (edit,)))
+        elif _is_paged(call):
+            self._mapped[inode] += self._behind.add(edit, call.old_size, is_paged=True)
+        elif inode in self._large:
+            self._unordered += self._behind.add(edit, call.old_size, is_paged=False)
+        else:
+            self._behind.follow(inode, size, self._log.append(at, inode, [edit]))
+
+    def _sync(self, at: int, record: trace.Synced) -> None:
+        """fdatasync(2) after overwrites in place leaves the log unsent (`in_place_sync.py`)."""
+        ledger, covers = self._ledger, record.covers
+        self._unordered += self._mapped.pop(record.inode, [])
+        ledger.settle(at, ledger.before(covers, ledger.uncertain_of(record.inode)))
+        if record.data_only and record.inode in self._overwritten:
+            covers = min(covers, self._resized_at[record.inode])
+        self._log.flush(at, covers)
+        ledger.settle(at, ledger.before(covers, self._unordered))
+        self._unordered = [number for number in self._unordered if number in ledger.uncertain]
+
+    def finish(self, at: int) -> None:
+        """Each call has added its edits."""
+
+
+class _Sessions:
+    """``afs`` and ``coda``: names, attributes and publications are in the log. The conditions of a
+    publication are those of `client/wholefile/closing.py` and `whole_files.py`."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger = ledger
+        self._log = _Log(ledger)
+        self._pages = PageOrder(ledger)
+        self._unpublished: defaultdict[int, list[DataEdit]] = defaultdict(list)
+        self._earlier: defaultdict[int, list[int]] = defaultdict(list)
+        """By inode, the changes of its data that the next one needs."""
+        self._changed: set[int] = set()
+        self._synced_copies: set[int] = set()
+        """The files whose copy the next mount publishes, with the writes since its fsync(2)."""
+        self._opened: defaultdict[int, dict[int, trace.Opened]] = defaultdict(dict)
+        """By inode and handle."""
+        self._writers: defaultdict[int, set[int | None]] = defaultdict(set)
+        """By handle, the processes that have written since its last publication."""
+        self._emptied: set[int] = set()
+        """The handles whose O_TRUNC is unpublished."""
+        self._lockers: set[tuple[int, int | None]] = set()
+        """Each inode and process whose close(2) can release a lock."""
+
+    def add(self, at: int, call: Call) -> None:
+        match record := call.record:
+            case trace.Opened():
+                self._open(at, call, record)
+            case trace.Written():
+                self._write(at, call, record)
+            case trace.Resized() | trace.Allocated():
+                self._resize(at, call, record)
+            case trace.Closed():
+                self._close(at, call, record)
+            case trace.Released():
+                self._release(at, call, record)
+            case trace.Locked():
+                self._lockers.add((record.inode, record.owner))
+                self._publish(at, record.inode)
+            case trace.Synced():
+                self._sync(at, call, record)
+            case _ if call.edits:
+                self._log.append(at, _subject(call.edits), call.edits)
+
+    def _open(self, at: int, call: Call, record: trace.Opened) -> None:
+        if record.truncates and record.appends:
+            self._truncate_by_name(at, call, record.inode)
+        elif record.truncates:
+            self._change_copy(call)
+            self._emptied.add(record.handle)
+        self._opened[record.inode][record.handle] = record
+
+    def _write(self, at: int, call: Call, record: trace.Written) -> None:
+        """Appends to an otherwise unchanged copy are published soon, in the background."""
+        inode = record.inode
+        self._writers[record.handle].add(record.owner)
+        if record.appends and not self._is_rewritten(inode):
+            self._changed.add(inode)
+            self._earlier[inode] = [self._ledger.add(at, inode, call.edits, self._earlier[inode])]
+        else:
+            self._change_copy(call)
+
+    def _resize(self, at: int, call: Call, record: trace.Resized | trace.Allocated) -> None:
+        opened = self._opened[record.inode].get(record.handle or 0)
+        if opened is None or (opened.appends and isinstance(record, trace.Resized)):
+            self._truncate_by_name(at, call, record.inode)
+        elif call.edits:
+            self._writers[opened.handle].add(None)
+            self._change_copy(call)
+
+    def _truncate_by_name(self, at: int, call: Call, inode: int) -> None:
+        is_in_use = self._is_rewritten(inode) and self._opened[inode]
+        self._change_copy(call)
+        if not is_in_use:
+            self._publish(at, inode)
+
+    def _is_rewritten(self, inode: int) -> bool:
+        return bool(self._unpublished[inode]) or inode in self._synced_copies
+
+    def _change_copy(self, call: Call) -> None:
+        for edit in _data_edits(call):
+            self._changed.add(edit.inode)
+            if edit.inode in self._synced_copies:
+                self._earlier[edit.inode] += self._pages.add(edit)
+            else:
+                self._unpublished[edit.inode].append(edit)
+
+    def _close(self, at: int, call: Call, record: trace.Closed) -> None:
+        writers, locker = self._writers[record.handle], (record.inode, record.owner)
+        has_written = record.owner in writers or (None in writers and not record.inherited)
+        if call.is_named and (has_written or locker in self._lockers):
+            self._publish(at, record.inode)
+            writers.clear()
+            self._emptied.discard(record.handle)
+        self._lockers.discard(locker)
+
+    def _release(self, at: int, call: Call, record: trace.Released) -> None:
+        others = self._opened[record.inode]
+        del others[record.handle]
+        has_written = self._writers.pop(record.handle, None) or record.handle in self._emptied
+        self._emptied.discard(record.handle)
+        if call.is_named and (has_written or not others):
+            self._publish(at, record.inode, in_background=True)
+
+    def _publish(self, at: int, inode: int, *, in_background: bool = False) -> None:
+        """Later changes can overtake a publication in the background."""
+        if inode not in self._changed:
+            return
+        edits, needs = self._unpublished.pop(inode, []), self._earlier[inode]
+        if in_background:
+            number = self._ledger.add(at, inode, edits, [*needs, *self._log.uncertain[-1:]])
+        else:
+            number = self._log.append(at, inode, edits, needs)
+        self._earlier[inode] = [number]
+        self._changed.remove(inode)
+        self._synced_copies.discard(inode)
+
+    def _sync(self, at: int, call: Call, record: trace.Synced) -> None:
+        inode = record.inode
+        if self._unpublished[inode] and call.is_named:
+            edits = self._unpublished.pop(inode)
+            self._earlier[inode] = [self._ledger.add(at, inode, edits, self._earlier[inode])]
+            self._synced_copies.add(inode)
+        self._ledger.settle(at, self._earlier.pop(inode, []))
+        self._log.flush(at, record.covers)
+
+    def finish(self, at: int) -> None:
+        """Publish the files whose release the trace does not have yet."""
+        for inode in sorted(self._changed):
+            self._publish(at, inode, in_background=True)
