@@ -51,6 +51,7 @@ nav:
       - guides/find-load.md
       - guides/semantics.md
       - guides/stress.md
+      - guides/crash-test.md
       - guides/benchmark.md
       - guides/locks-and-clients.md
       - guides/back-up.md

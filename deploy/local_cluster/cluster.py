@@ -22,6 +22,7 @@ from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.known_members import KnownMembers
 from ...fs.messages.locations import ServerAddress
 from ...fs.ports import ballast
+from ...fs.ports.network_real import UNIX_PATH_MAX_BYTES
 from ...fs.ports.randomness import RealRandomness
 from ..exits import Exit, Failure
 from . import access, data_directories
@@ -430,9 +431,17 @@ class Cluster:
                 if len(os.fsencode(run)) + 1 + longest <= SOCKET_PATH_MAX_BYTES:
                     run.mkdir(mode=0o700, exist_ok=True)
                     return
+                short = runtime_directory() / self.file.cluster[:16]
+                if (excess := len(os.fsencode(short)) + 1 + longest - UNIX_PATH_MAX_BYTES) > 0:
+                    raise Failure(
+                        Exit.MISSING_PREREQUISITE,
+                        f"the path {short.parent} is {excess} bytes too long for the sockets of the"
+                        " servers: set XDG_RUNTIME_DIR to a private directory with a shorter path"
+                        " or, if that variable is unset, TMPDIR",
+                    )
                 if run.exists():  # the directory was moved, and its path is longer than before
                     shutil.rmtree(run)
-                run.symlink_to(runtime_directory() / self.file.cluster[:16])
+                run.symlink_to(short)
             target = Path(os.readlink(run))
             target.mkdir(mode=0o700, exist_ok=True)
             found = target.lstat()

@@ -12,6 +12,7 @@ from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.tests.capabilities import require
 from tidefs.tests.deploy.builds import build_wheel, copy_product
+from tidefs.tests.deploy.private_machine import Machine
 from tidefs.tests.deploy.stress.browser import check_in_browser
 from tidefs.tests.deploy.stress.runs import TIDEFS, stress, violations
 
@@ -167,3 +168,18 @@ def test_one_path_is_no_cluster_and_only_runs_are_operations(tmp_path, capfd):
     assert [
         word for word in ("cluster", "server", "same tree", "comparing") if word in output
     ] == []
+
+
+@pytest.mark.full
+@pytest.mark.mount
+def test_a_temporary_directory_that_is_too_long_for_sockets_is_refused():
+    machine = Machine()
+    try:
+        machine.user("mkdir", directory := machine.directory / ("long" * 25))
+        variables = "env", "-u", "XDG_RUNTIME_DIR", f"TMPDIR={directory}"
+        options = "--workload", "counters", "--fault", "delay"
+        done = machine.user(*variables, *TIDEFS, "stress", *options, check=False)
+    finally:
+        machine.close()
+    assert done.returncode == Exit.MISSING_PREREQUISITE
+    assert "too long for the sockets of the servers: set XDG_RUNTIME_DIR" in done.stderr

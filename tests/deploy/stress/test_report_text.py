@@ -100,6 +100,28 @@ def test_a_long_command_does_not_widen_the_table():
     assert words(outcome).count("make;") == 50
 
 
+@pytest.mark.parametrize("make", [healthy, violated])
+def test_the_text_fits_into_80_columns(make):
+    outcome = make()
+    outcome.add([Check("run", "a long guarantee " * 9, Verdict.UNKNOWN, 0, "a long reason " * 9)])
+    assert all(len(line) <= 80 or line.startswith("To repeat") for line in lines(outcome))
+
+
+def test_a_shell_joins_the_lines_of_the_command():
+    outcome = empty(workloads=["run"], commands=["a " * 30, "b " * 30], faults=["delay"])
+    text = "\n".join(lines(outcome)[:-1]).partition("To repeat the test: ")[2]
+    assert max(map(len, text.splitlines())) <= 80
+    assert text.replace("\\\n  ", "") == command_line(outcome)
+
+
+def test_a_check_after_random_faults_states_what_it_cannot_see():
+    outcome = empty(commands=["./save"], check="./check")
+    outcome.add([Check("run", "the check exits with 0", Verdict.PASSED, 1)])
+    assert re.search("cannot show a missing fsync.* --crash-states. Passed", words(outcome))
+    assert "--crash-states" in page(outcome)
+    assert "--crash-states" not in words(healthy())
+
+
 def test_control_characters_are_escaped():
     assert all(line.isprintable() for line in lines(with_text(f"a\n{CONTROLS}")))
 

@@ -41,13 +41,14 @@ def tabulated(content: Table, indent: str = "") -> list[str]:
 
 
 def command_lines(title: str, words: list[str]) -> list[str]:
-    """A command of quoted words, with a shell's continuation lines between its options."""
+    """A command of quoted words, with a shell's continuation lines between its options. An option
+    that fits on no line gets none of its own."""
     options: list[str] = []
     for word in words:
         options += [word] if word.startswith("--") or not options else [f"{options.pop()} {word}"]
     lines = [title]
     for option in options:
-        if len(f"{lines[-1]} {option} \\") > WIDTH and lines[-1] != title:
+        if len(f"{lines[-1]} {option} \\") > WIDTH >= len(f"{INDENT}{option} \\"):
             lines[-1] += " \\"
             lines.append(INDENT + option)
         else:

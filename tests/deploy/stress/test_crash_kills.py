@@ -1,0 +1,75 @@
+"""Each state that a real kill of the client leaves is among the states of its mode."""
+
+import random
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import trio
+from msgspec.structs import replace
+from tidefs.client.modes import MODES
+from tidefs.deploy.fstest.stress import testbed as testbeds
+from tidefs.deploy.fstest.stress.crash_states import directories
+from tidefs.deploy.fstest.stress.crash_states.model.crashes import Search
+from tidefs.deploy.fstest.stress.crash_states.model.persistence import changes_in_mode
+from tidefs.deploy.fstest.stress.crash_states.recording import record
+from tidefs.deploy.fstest.stress.crash_states.user_commands import UserCommands
+from tidefs.deploy.fstest.stress.model import Plan
+from tidefs.deploy.fstest.testbed.clients import Client
+from tidefs.deploy.fstest.testbed.layout import Layout
+from tidefs.tests.deploy.stress import random_calls
+from tidefs.tests.depth import deep
+
+pytestmark = [pytest.mark.full, pytest.mark.mount]
+
+KILLS_PER_MODE = 10
+PROGRAM = [sys.executable, "-IS", random_calls.__file__]
+
+
+async def kill_during_run(client, seed):
+    """Return the files after a new mount, and the length of the program's output."""
+    directory = Path(client.point, f"killed-{seed}")
+    await trio.to_thread.run_sync(directory.mkdir)
+    in_directory = ["env", "-C", directory, *PROGRAM]
+    await trio.run_process([*in_directory, "prepare"])
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    program = await trio.lowlevel.open_process([*in_directory, str(seed), "pause"], **pipes)
+    async with program.stdout, program.stderr:
+        for _ in range(random.Random(seed).randint(3, random_calls.STEPS)):
+            assert await program.stderr.receive_some(1) == b"\n"
+        await client.kill()
+        output = b"".join([data async for data in program.stdout])
+        await program.wait()
+    await client.start()
+    return await trio.to_thread.run_sync(directories.read, directory), len(output)
+
+
+def all_states(run, mode):
+    search = Search(run, changes_in_mode(run, MODES[mode]))
+    for _ in search.steps(random.Random(0).shuffle, states_max=100_000):
+        pass
+    assert search.is_complete
+    found = search.found.items()
+    return [(search.tree(crash).listing(), state.printed_bytes) for state, crash in found]
+
+
+@pytest.mark.timeout(deep(600))
+@pytest.mark.parametrize("mode", MODES)
+async def test_a_real_kill_leaves_one_of_the_enumerated_states(mode):
+    prepare = shlex.join([*PROGRAM, "prepare"])
+    plan = Plan("", [], mode, mode, 1, [], [], [], 300, 0, crash_states=True, prepare=prepare)
+    first_seed = 1_000 * [*MODES].index(mode)
+    async with testbeds.open_testbed(plan, print) as testbed:
+        client = Client("killed", mode, testbed.source, Layout(testbed.scratch))
+        await client.start()
+        for seed in range(first_seed, first_seed + deep(KILLS_PER_MODE)):
+            one_run = replace(plan, commands=[shlex.join([*PROGRAM, str(seed)])])
+            commands = UserCommands(one_run, Path(testbed.mounts[0].point, f"recorded-{seed}"))
+            run = await trio.to_thread.run_sync(record, commands, testbed.trace)
+            survivor = await kill_during_run(client, seed)
+            calls = "\n".join(run.calls[at].text for at in run.shown())
+            assert survivor in all_states(run, mode), f"seed {seed}:\n{calls}"
+        await client.stop()
+        await testbed.unmount()

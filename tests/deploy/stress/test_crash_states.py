@@ -1,0 +1,205 @@
+"""``tidefs stress --crash-states``, as a user runs it."""
+
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+import tidefs
+from click.testing import CliRunner
+from tidefs.deploy.commands.stress import stress as stress_command
+from tidefs.deploy.exits import Exit
+from tidefs.tests.deploy.private_machine import Machine
+from tidefs.tests.deploy.stress import crash_programs as programs
+from tidefs.tests.deploy.stress.crash_programs import BUGS, OUTPUT, Program, python
+from tidefs.tests.deploy.stress.runs import TIDEFS, stress
+from tidefs.tests.waiting import wait_until
+
+PASSED, VIOLATED = "passed", "violated"
+
+
+def mounts(test):
+    return pytest.mark.full(pytest.mark.mount(test))
+
+
+@pytest.fixture
+def crash_test(tmp_path, monkeypatch):
+    """Returns the result of a program. Retained states are in ``tmp_path``."""
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+
+    def run(program, *options):
+        code, result = stress(tmp_path, *program.options(), *options)
+        exits = {PASSED: Exit.OK, VIOLATED: Exit.FAILURE, "unknown": Exit.PARTIAL}
+        assert code == exits[result["verdict"]]
+        return result
+
+    return run
+
+
+def verdicts(result):
+    assert result["obstacle"] is None
+    return [one["verdict"] for one in result["crash_states"]]
+
+
+@mounts
+@pytest.mark.parametrize("name", BUGS)
+def test_a_classic_bug_is_caught_and_its_correction_passes(name, crash_test):
+    bug = BUGS[name]
+    result = crash_test(bug.program)
+    assert verdicts(result) == [VIOLATED if bug.in_strict else PASSED, VIOLATED]
+    assert not any(one["sampled"] for one in result["crash_states"]), "no seed can miss the bug"
+    failure = result["crash_states"][1]["failure"]
+    assert bug.crash in failure["detail"]
+    assert bug.remedy in failure["remedy"]
+    state = Path(failure["directory"])
+    variables = {**os.environ, "TIDEFS_STRESS_OUTPUT": str(state / "output")}
+    line = ["sh", "-c", bug.program.check]
+    assert subprocess.run(line, cwd=state / "files", env=variables, check=False).returncode == 1
+    assert verdicts(crash_test(bug.program._replace(run=bug.corrected))) == [PASSED, PASSED]
+
+
+@mounts
+@pytest.mark.parametrize(
+    ("program", "expected"),
+    [
+        pytest.param(programs.sqlite("delete", "extra"), [PASSED] * 2, id="SQLite"),
+        pytest.param(programs.sqlite("wal", "extra"), [PASSED] * 2, id="SQLite, WAL"),
+        pytest.param(programs.sqlite("delete", "off"), [VIOLATED] * 2, id="SQLite, OFF"),
+        pytest.param(programs.sqlite("wal", "off"), [VIOLATED] * 2, id="SQLite, WAL, OFF"),
+        pytest.param(programs.lmdb(), [PASSED] * 2, id="LMDB"),
+        pytest.param(programs.lmdb("writemap=True"), [PASSED] * 2, id="LMDB, mapped"),
+        pytest.param(programs.lmdb("sync=False"), [VIOLATED] * 2, id="LMDB, no sync"),
+        pytest.param(programs.git(), [PASSED, VIOLATED], id="Git"),
+        pytest.param(programs.SED, [PASSED, VIOLATED], id="sed"),
+    ],
+)
+def test_real_programs_agree_with_their_manuals(program, expected, crash_test):
+    assert verdicts(crash_test(program, "--seed=1")) == expected
+
+
+@mounts
+def test_the_mode_decides_the_first_verdict(crash_test):
+    program = BUGS["a rewrite in place"].program
+    assert verdicts(crash_test(program, "--mode=session")) == [PASSED, VIOLATED]
+
+
+EVERYTHING = """mkdir -p a/b
+for n in 1 2; do (echo $n > a/b/$n; sync a/b/$n) & done; wait
+ln a/b/1 hard; ln -s "$PWD"/a/b/2 absolute; mkfifo fifo; cp -p old copy; chmod 0 copy
+truncate -s 9000 old; fallocate -p -l 2 old; mv a/b moved; mv moved a/b; rm fifo
+sync a/b a .; echo done > /dev/stdout"""
+
+
+@mounts
+def test_directories_processes_links_and_absolute_paths(crash_test):
+    complete = "test hard -ef a/b/1 && grep -qx 2 absolute"
+    check = f"test -f old && if grep -q done {OUTPUT}; then {complete}; fi"
+    assert verdicts(crash_test(Program(EVERYTHING, check, "echo old > old"))) == [PASSED, PASSED]
+
+
+STORE_AND_WRITE = """import mmap, os
+flag, data = mmap.mmap(os.open("flag", os.O_RDWR), 1), os.open("data", os.O_WRONLY | os.O_SYNC)
+{}
+{}
+flag.flush()"""
+
+
+@mounts
+@pytest.mark.parametrize("mode", ["strict", "nfs"])
+def test_a_store_to_a_mapping_is_recorded_before_later_calls(mode, crash_test):
+    steps = 'flag[:] = b"1"', 'os.write(data, b"1")'
+    for order, verdict in (steps, VIOLATED), (steps[::-1], PASSED):
+        run = python(STORE_AND_WRITE.format(*order), "-S")
+        program = Program(run, "grep -q 0 flag || test -s data", "echo 0 > flag; touch data")
+        assert verdicts(crash_test(program, "--mode", mode)) == [verdict] * 2
+
+
+@mounts
+def test_many_states_are_sampled_and_the_verdict_says_so(tmp_path):
+    program = Program("for n in $(seq 8); do echo $n > $n; done", "true")
+    done = subprocess.run([*TIDEFS, "stress", *program.options()], capture_output=True, check=True)
+    assert re.search(rb"certain +passed +1,000 of 1,000 sampled\n", done.stdout)
+    assert done.stdout.endswith(b"Passed: the check succeeds in a sample of the crash states.\n")
+
+
+SET_ACL = """import os, struct
+entries = (1, 6, -1), (2, 4, 0), (4, 4, -1), (16, 4, -1), (32, 4, -1)
+value = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+os.setxattr(".", "system.posix_acl_default", value)"""
+
+
+@mounts
+@pytest.mark.parametrize(
+    ("program", "reason"),
+    [
+        (Program("true", "true"), "has changed nothing"),
+        (Program("touch f ../g", "true"), "outside the working directory"),
+        (Program(python(SET_ACL, "-S"), "true"), "posix_acl_default of . is not modelled"),
+        (Program("touch f; expr 6 + 1 >&2; false", "true"), "(exit code 1) without a crash"),
+        (Program("touch f", "gti"), "did not find a program"),
+        (Program("touch f", "test -e f || sleep 1000"), "did not end within 10 s"),
+    ],
+)
+def test_what_cannot_be_judged_is_unknown(program, reason, crash_test):
+    result = crash_test(program, "--duration=10s")
+    assert [one["verdict"] for one in result["crash_states"]] == ["unknown"] * 2
+    assert reason in result["obstacle"]
+
+
+@mounts
+def test_an_interrupted_test_is_unknown_and_leaves_nothing(tmp_path):
+    (temporary := tmp_path / "tmp").mkdir()
+    program = Program("touch f", f"touch {tmp_path}/checking; sleep 1000")
+    line = [*TIDEFS, "stress", "--json", *program.options()]
+    variables = {**os.environ, "TMPDIR": str(temporary)}
+    with subprocess.Popen(line, stdout=subprocess.PIPE, env=variables) as process:
+        wait_until((tmp_path / "checking").exists)
+        process.send_signal(signal.SIGINT)
+        result = json.load(process.stdout)
+    assert (process.returncode, result["verdict"]) == (Exit.INTERRUPTED, "unknown")
+    assert os.listdir(temporary) == []
+
+
+@mounts
+def test_an_ordinary_user_tests_on_an_existing_cluster():
+    machine = Machine()
+    try:
+        cluster = machine.directory / "cluster"
+        machine.tidefs("up", cluster, "--metaservers=1", "--chunkservers=1")
+        program = Program("mkdir d; echo new > d/f; chmod 0 d/f d", "true")
+        machine.tidefs("stress", cluster, *program.options())
+        assert machine.tidefs("ls", "--cluster", cluster, "tidefs:///").stdout == ""
+    finally:
+        machine.close()
+
+
+@mounts
+def test_the_example_of_the_guide_prints_what_the_guide_shows(tmp_path, monkeypatch):
+    guide = (Path(tidefs.__file__).parent / "docs/guides/crash-test.md").read_text()
+    script, line, shown = re.findall(r"```\w+\n(.*?)```", guide, re.DOTALL)[:3]
+    subprocess.run(["sh", "-c", script], cwd=tmp_path, check=True)
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    words = [*TIDEFS, *shlex.split(line.replace("\\\n", ""))[1:]]
+    done = subprocess.run(words, cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=False)
+    output = re.sub(r"/\S*/(tidefs-crash-state-)\w+", r"/tmp/\1k3x9", done.stdout)
+    assert re.fullmatch(".*".join(map(re.escape, shown.split("...\n"))), output, re.DOTALL)
+    assert max(map(len, output.splitlines())) <= 80
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--crash-states --run true", "needs --check"),
+        ("--crash-states --run true --run true --check true", "exactly one --run"),
+        ("--crash-states --run a --check b --fault kill --mounts 2", "omit --fault, --mounts"),
+        ("--crash-states --run a --check b --report page.html", "omit --report"),
+        ("--prepare true --run true", "--prepare needs --crash-states"),
+    ],
+)
+def test_options_that_do_not_fit_are_refused(options, message):
+    result = CliRunner().invoke(stress_command, options.split())
+    assert (result.exit_code, message in result.output) == (Exit.USAGE, True)
