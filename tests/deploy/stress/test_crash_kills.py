@@ -46,6 +46,11 @@ async def kill_during_run(client, seed):
     return await trio.to_thread.run_sync(directories.read, directory), len(output)
 
 
+def plan_in(mode):
+    prepare = shlex.join([*PROGRAM, "prepare"])
+    return Plan("", [], mode, mode, 1, [], [], [], 300, 0, crash_states=True, prepare=prepare)
+
+
 def all_states(run, mode):
     search = Search(run, changes_in_mode(run, MODES[mode]))
     for _ in search.steps(random.Random(0).shuffle, states_max=100_000):
@@ -58,9 +63,7 @@ def all_states(run, mode):
 @pytest.mark.timeout(deep(600))
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_real_kill_leaves_one_of_the_enumerated_states(mode):
-    prepare = shlex.join([*PROGRAM, "prepare"])
-    plan = Plan("", [], mode, mode, 1, [], [], [], 300, 0, crash_states=True, prepare=prepare)
-    first_seed = 1_000 * [*MODES].index(mode)
+    plan, first_seed = plan_in(mode), 1_000 * [*MODES].index(mode)
     async with testbeds.open_testbed(plan, print) as testbed:
         client = Client("killed", mode, testbed.source, Layout(testbed.scratch))
         await client.start()
@@ -73,3 +76,39 @@ async def test_a_real_kill_leaves_one_of_the_enumerated_states(mode):
             assert survivor in all_states(run, mode), f"seed {seed}:\n{calls}"
         await client.stop()
         await testbed.unmount()
+
+
+LINK_SYNCED_FILE = """import os, sys
+directory = os.open(sys.argv[1], os.O_RDONLY)
+file = os.open(sys.argv[1], os.O_TMPFILE | os.O_WRONLY)
+os.write(file, b"synced")
+os.fsync(file)
+os.link(f"/proc/self/fd/{file}", "linked", dst_dir_fd=directory)
+os.fsync(file if sys.argv[2] == "file" else directory)
+print(flush=True)
+sys.stdin.read()"""
+LOSES_DATA = pytest.mark.xfail(
+    strict=True,
+    raises=pytest.RaisesGroup(AssertionError),
+    reason="fsync(2) skips a file without a name",
+)
+
+
+@pytest.mark.parametrize("synced_last", ["file", pytest.param("directory", marks=LOSES_DATA)])
+@pytest.mark.parametrize("mode", ["afs", "coda"])
+async def test_a_temporary_file_that_is_synced_and_linked_survives(mode, synced_last):
+    async with testbeds.open_testbed(plan_in(mode), print) as testbed:
+        client = Client("killed", mode, testbed.source, Layout(testbed.scratch))
+        await client.start()
+        line = [sys.executable, "-ISc", LINK_SYNCED_FILE, client.point, synced_last]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        program = await trio.lowlevel.open_process(line, **pipes)
+        async with program.stdin, program.stdout:
+            await program.stdout.receive_some()
+            await client.kill()
+        await program.wait()
+        await client.start()
+        data = await trio.Path(client.point, "linked").read_bytes()
+        await client.stop()
+        await testbed.unmount()
+    assert data == b"synced"

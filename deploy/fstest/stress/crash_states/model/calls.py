@@ -153,9 +153,10 @@ class _Reader:
             call = self._set_up(call, record)
         elif isinstance(record, trace.Created | trace.Linked | trace.Removed | trace.Renamed):
             call = self._change_names(call, record)
+        elif isinstance(record, trace.Written) and record.inode == self._output_inode:
+            call = self._print(call, record.data)
         elif record.inode == self._output_inode:
-            is_write = isinstance(record, trace.Written)
-            call = self._print(call, record.data) if is_write else call._replace(record=None)
+            call = call._replace(record=None)
         elif record.inode in self.inodes:
             size, is_named = self._sizes[record.inode], self.names.is_named(record.inode)
             path = self.names.path(record.inode)
@@ -169,8 +170,8 @@ class _Reader:
         self.calls.append(call)
 
     def _is_start(self, record: Record) -> bool:
-        is_creation = isinstance(record, trace.Created)
-        return is_creation and (record.parent, record.name) == (self.top, OUTPUT.encode())
+        place = self.top, OUTPUT.encode()
+        return isinstance(record, trace.Created) and (record.parent, record.name) == place
 
     def _set_up(self, call: Call, record: Record) -> Call:
         """Recognise the inodes that the test has created."""

@@ -310,7 +310,7 @@ class _Sessions:
             self._change_copy(call)
 
     def _resize(self, at: int, call: Call, record: trace.Resized | trace.Allocated) -> None:
-        opened = self._opened[record.inode].get(record.handle or 0)
+        opened = None if record.handle is None else self._opened[record.inode][record.handle]
         if opened is None or (opened.appends and isinstance(record, trace.Resized)):
             self._truncate_by_name(at, call, record.inode)
         elif call.edits:
@@ -365,6 +365,7 @@ class _Sessions:
         self._synced_copies.discard(inode)
 
     def _sync(self, at: int, call: Call, record: trace.Synced) -> None:
+        """The client retains no copy of a file without a name (`client/wholefile/connected.py`)."""
         inode = record.inode
         if self._unpublished[inode] and call.is_named:
             edits = self._unpublished.pop(inode)
