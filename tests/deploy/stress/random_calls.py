@@ -1,7 +1,7 @@
-"""A program for crash tests: ``random_calls.py prepare``, or ``random_calls.py SEED [pause]``.
+"""A program for crash tests: ``random_calls.py prepare``, or ``random_calls.py SEED``.
 
-The calls depend only on the seed. Standard error gets one line after each step. With ``pause``,
-some steps are followed by a pause, in which a mount can send its buffered changes.
+The calls depend only on the seed. Each step waits for one byte of input, or for its end, and is
+followed by a newline on standard error.
 """
 
 import fcntl
@@ -9,7 +9,6 @@ import mmap
 import os
 import random
 import sys
-import threading
 
 STEPS = 16
 PAGE = 4096
@@ -115,12 +114,11 @@ class Program:
             self.mappings[descriptor].flush()
 
 
-def main(seed, pauses=False):
-    program, timing = Program(seed), random.Random(f"pauses {seed}")
+def main(seed):
+    program = Program(seed)
     for number in range(STEPS):
+        os.read(0, 1)
         program.step(number)
-        if pauses and timing.random() < 0.2:
-            threading.Event().wait(timing.uniform(0, 1.5))
         os.write(2, b"\n")
 
 
@@ -128,4 +126,4 @@ if __name__ == "__main__":
     if sys.argv[1] == "prepare":
         prepare()
     else:
-        main(*sys.argv[1:])
+        main(sys.argv[1])

@@ -1,5 +1,6 @@
 """Each state that a real kill of the client leaves is among the states of its mode."""
 
+import os
 import random
 import shlex
 import subprocess
@@ -25,21 +26,30 @@ from tidefs.tests.depth import deep
 pytestmark = [pytest.mark.full, pytest.mark.mount]
 
 KILLS_PER_MODE = 10
+STEPS_AHEAD = 2
+"""The program may run ahead of the test, so that a kill can hit a call in progress."""
 PROGRAM = [sys.executable, "-IS", random_calls.__file__]
 
 
-async def kill_during_run(client, seed):
-    """Return the files after a new mount, and the length of the program's output."""
-    directory = Path(client.point, f"killed-{seed}")
+async def kill_during_run(client, other_point, seed):
+    """Return the files after a new mount, and the length of the program's output. The other mount
+    sometimes lists the directory, so that the client sends its buffered changes."""
+    rng, name = random.Random(seed), f"killed-{seed}"
+    directory = Path(client.point, name)
     await trio.to_thread.run_sync(directory.mkdir)
     in_directory = ["env", "-C", directory, *PROGRAM]
     await trio.run_process([*in_directory, "prepare"])
-    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    program = await trio.lowlevel.open_process([*in_directory, str(seed), "pause"], **pipes)
-    async with program.stdout, program.stderr:
-        for _ in range(random.Random(seed).randint(3, random_calls.STEPS)):
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    program = await trio.lowlevel.open_process([*in_directory, str(seed)], **pipes)
+    async with program.stdin, program.stdout, program.stderr:
+        await program.stdin.send_all(b"." * STEPS_AHEAD)
+        for _ in range(rng.randint(3, random_calls.STEPS - STEPS_AHEAD)):
+            if rng.random() < 0.1:
+                await trio.to_thread.run_sync(os.listdir, Path(other_point, name))
+            await program.stdin.send_all(b".")
             assert await program.stderr.receive_some(1) == b"\n"
         await client.kill()
+        program.kill()
         output = b"".join([data async for data in program.stdout])
         await program.wait()
     await client.start()
@@ -71,7 +81,7 @@ async def test_a_real_kill_leaves_one_of_the_enumerated_states(mode):
             one_run = replace(plan, commands=[shlex.join([*PROGRAM, str(seed)])])
             commands = UserCommands(one_run, Path(testbed.mounts[0].point, f"recorded-{seed}"))
             run = await trio.to_thread.run_sync(record, commands, testbed.trace)
-            survivor = await kill_during_run(client, seed)
+            survivor = await kill_during_run(client, testbed.mounts[0].point, seed)
             calls = "\n".join(run.calls[at].text for at in run.shown())
             assert survivor in all_states(run, mode), f"seed {seed}:\n{calls}"
         await client.stop()
