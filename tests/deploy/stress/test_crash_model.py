@@ -272,6 +272,19 @@ def test_a_sample_depends_only_on_the_seed():
     assert first.found == again.found != other.found
 
 
+def test_a_failure_in_a_sample_is_reduced_to_its_cause():
+    script = Script(a=b"old", b=b"old", c=b"old")
+    script.write("a", b"new").write("b", b"new").write("c", b"new").print().create("later")
+    search = script.search(SYNCED, states_max=2)
+
+    def fails(crash):
+        return search.state(crash).printed_bytes and "b=old" in _as_text(search.tree(crash))
+
+    everything = Crash(search.first + 5, tuple(range(search.first + 1, search.first + 4)))
+    explanation = explain(search, search.simplified(everything, fails))
+    assert [call.fate for call in explanation.calls] == ["", "lost", "", ""]
+
+
 def test_an_explanation_names_unpublished_writes_as_lost():
     search = Script().create("t").write("t", b"new").rename("t", "f").close("f").search("afs")
     (crash,) = (one for one in search.found.values() if _as_text(search.tree(one)) == "f=")

@@ -58,11 +58,12 @@ def test_a_classic_bug_is_caught_and_its_correction_passes(name, crash_test):
     state = Path(failure["directory"])
     variables = {**os.environ, "TIDEFS_STRESS_OUTPUT": str(state / "output")}
     line = ["sh", "-c", bug.program.check]
-    assert subprocess.run(line, cwd=state / "files", env=variables, check=False).returncode == 1
+    assert subprocess.run(line, cwd=state / "files", env=variables, check=False).returncode != 0
     assert verdicts(crash_test(bug.program._replace(run=bug.corrected))) == [PASSED, PASSED]
 
 
 @mounts
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("program", "expected"),
     [

@@ -76,14 +76,21 @@ class Checker:
         for state, crash in search.simplest_first():
             trio.from_thread.check_cancelled()
             self._show(f"{title}: {judgement.checked:,} of {total} checked")
-            status, output = self._check(search, state, crash)
-            if status:
-                directory = self._retain(search, state, crash)
-                explanation = explain(search, crash)
-                judgement.failure = FailedState(explanation, ending(status), output, directory)
+            if self._check(search, state, crash)[0]:
+                judgement.failure = self._failure(search, crash)
             judgement.checked += 1
             if judgement.failure is not None:
                 return
+
+    def _failure(self, search: Search, found: Crash) -> FailedState:
+        def fails(crash: Crash) -> bool:
+            return self._check(search, search.state(crash), crash)[0] != 0
+
+        crash = search.simplified(found, fails)
+        state = search.state(crash)
+        status, output = self._results[state]
+        directory = self._retain(search, state, crash)
+        return FailedState(explain(search, crash), ending(status), output, directory)
 
     def _check(self, search: Search, state: State, crash: Crash) -> tuple[int, str]:
         if state not in self._results:

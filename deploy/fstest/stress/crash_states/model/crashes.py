@@ -11,6 +11,7 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from .calls import Run
@@ -21,6 +22,7 @@ STATES_MAX = 1_000
 CRASHES_PER_STATE_MAX = 10
 """Many crashes can leave the same state. The search ends if it finds too few new ones."""
 RECENT_INODES = 3
+SIMPLIFICATIONS_MAX = 50
 
 Shuffle = Callable[[list[Any]], None]
 
@@ -72,6 +74,32 @@ class Search:
     def simplest_first(self) -> list[tuple[State, Crash]]:
         """What was found, by the number of lost calls, and then by time."""
         return sorted(self.found.items(), key=lambda item: self._complexity(item[1]))
+
+    def simplified(self, crash: Crash, fails: Callable[[Crash], bool]) -> Crash:
+        """An earlier crash, or one with fewer losses, that ``fails`` too. A sample can lack it."""
+        trials = 0
+        while not self.is_complete:
+            for simpler in self._simpler(crash):
+                if (trials := trials + 1) > SIMPLIFICATIONS_MAX:
+                    return crash
+                if fails(simpler):
+                    crash = simpler
+                    break
+            else:
+                break
+        return crash
+
+    def _simpler(self, crash: Crash) -> Iterator[Crash]:
+        """Without the last surviving call, or without the losses of one inode or of one call."""
+        changes, call = self.changes, self.changes[crash.last].call
+        if crash.last > self.first:
+            last = max(number for number in crash.survivors() if changes[number].call < call)
+            yield Crash(last, tuple(number for number in crash.lost if number < last))
+        for group_of in attrgetter("inode"), attrgetter("call"):
+            for group in dict.fromkeys(group_of(changes[number]) for number in crash.lost):
+                others = (number for number in crash.lost if group_of(changes[number]) != group)
+                if (lost := self._with_dependents(crash.lost, others)) != crash.lost:
+                    yield Crash(crash.last, lost)
 
     def steps(self, shuffle: Shuffle, states_max: int = STATES_MAX) -> Iterator[None]:
         """Search, and yield after each crash."""
