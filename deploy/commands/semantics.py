@@ -182,6 +182,7 @@ def semantics(
             may_kill=kill_leader or is_temporary,
             paths=paths,
             disk_cache=disk_cache,
+            is_temporary=is_temporary,
             without_fuse=no_fuse.cause if no_fuse else "",
         )
     )

@@ -34,7 +34,7 @@ class Actor:
 
     def __init__(self, who: int, machine: Machine, directory: str, files: tuple[File, ...]) -> None:
         self._who = who
-        self._root, self._link = machine
+        self._root, self._link = machine.calls, machine.link
         self._directory = directory
         self._entered: Calls | None = None
         self._block_bytes = defaultdict(
@@ -44,13 +44,6 @@ class Actor:
         self._record_numbers = itertools.count()
         self._files: dict[str, int] = {}
         self._maps: dict[str, mmap.mmap] = {}
-
-    def prepare(self, files: tuple[File, ...]) -> None:
-        """Create the directory and the files that exist before the first step."""
-        self._root.mkdir(self._directory)
-        for file in files:
-            data = contents.block(file.word, file.block_bytes) * file.blocks
-            write_file(self._root, f"{self._directory}/{file.name}", data, os.O_EXCL)
 
     def enter(self) -> None:
         """Open the directory, so that a step looks up only its own name and not a whole path."""
@@ -191,10 +184,9 @@ class Actor:
         return contents.counted(read_file(self._calls, found)) if found else NONE
 
     def _beside(self, name: str) -> str:
-        """Return the name of the conflict copy of a file (`client/coda/disconnected/conflicts.py`);
-        empty if there is none."""
+        """Return the name of the conflict copy of a file; empty if there is none."""
         names = self._calls.listdir(".")
-        return next((other for other in names if other.startswith(f"{name} (conflict")), "")
+        return next((other for other in names if contents.original_of(other) == name), "")
 
     # --- mappings, and the link
 
@@ -235,6 +227,13 @@ class Actor:
 def seen_of(error: OSError) -> str:
     """The observation of a call that has failed."""
     return UNSUPPORTED if error.errno in _LACKING else f"{ERROR_PREFIX}{error.strerror or error}"
+
+
+def create_files(calls: Calls, directory: str, files: tuple[File, ...]) -> None:
+    """Create the files that exist before the first step."""
+    for file in files:
+        data = contents.block(file.word, file.block_bytes) * file.blocks
+        write_file(calls, f"{directory}/{file.name}", data, os.O_EXCL)
 
 
 @contextmanager

@@ -1,5 +1,6 @@
 """The content of the test files: blocks that repeat a word, records, numbers. Pure."""
 
+import re
 from itertools import groupby
 
 from .steps import RECORD_BYTES
@@ -45,6 +46,13 @@ def _word(piece: bytes, block_bytes: int) -> str:
     words = list(dict.fromkeys(lines[:-1] or lines))
     whole = all(map(str.isalnum, words)) and any(word.startswith(lines[-1]) for word in words)
     return "/".join(words) if whole and len(words) <= WORDS_MAX else TORN
+
+
+def original_of(name: str) -> str:
+    """The file of which ``name`` is a conflict copy; empty if it is none. The note stands before
+    the suffix (``conflict_name`` in client/coda/planner/placement.py)."""
+    original, notes = re.subn(r" \(conflict, [^)]*\)", "", name)
+    return original if notes else ""
 
 
 def record(who: str, number: int) -> bytes:

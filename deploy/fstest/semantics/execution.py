@@ -17,10 +17,11 @@ from ..testbed.servers import TEMPORARY, Servers
 from .formatting import observed
 from .leader_kills import LeaderKills
 from .model import NOT_EXERCISED, Result
-from .mounts import Equipment, Site, running
+from .mounts import Equipment, Fleet, Site
 from .paths import entered
 from .plan import Plan, plan_of
 from .schedule import Schedule
+from .scratch_space import check_space
 from .selection import Selection
 
 NAME = "tidefs-semantics"
@@ -48,6 +49,7 @@ class Execution:
         self._kills = kills_often or (wanted.may_kill and any(one.kills for one in wanted.tests))
         crashes = any(test.uses("crash") for test in wanted.tests)
         self._overlap = not (self._kills or crashes or wanted.paths)
+        self._shape = TEMPORARY if self._kills else EMBEDDED  # only a failover needs several
         self._done: list[Result] = []
 
     async def run(self, publish: Publish) -> list[Result]:
@@ -88,24 +90,33 @@ class Execution:
                 yield site, None
             return
         given, wanted = self._target, self._wanted
-        equipment = Equipment(given is None, not wanted.without_fuse, wanted.disk_cache)
+        clients = sum(plan.mounts for plan in plans)
+        crashes = any(test.uses("crash") for test in wanted.tests)  # each leaves a ring behind
+        servers = 0 if given else self._shape.metaservers + self._shape.chunkservers
+        is_recorded = check_space(servers, clients * (2 if crashes else 1), echo)
+        equipment = Equipment(
+            given is None, not wanted.without_fuse, wanted.disk_cache, is_recorded
+        )
         if given is not None:  # without a leader, a client would block
             await Health(given).ask(lambda observer: observer.wait_leader(STATUS_TIMEOUT_MS))
-        echo(_announcement(given, sum(plan.mounts for plan in plans), equipment))
+        echo(_announcement(given, clients, equipment))
         directory = given.cluster.directory if given and given.cluster else None
         async with employed(NAME, directory, echo) as janitor:
+            source = given.source if given else str(janitor.layout.cluster)
+            fleet = Fleet(source, plans, janitor.layout, equipment)
             target = given or await self._start_temporary(janitor)
             async with (
-                running(target, plans, janitor.layout, echo, equipment) as site,
+                fleet.running(target, echo) as site,
                 trio.open_nursery() as restarts,
             ):
                 faults = LeaderKills(Health(target), janitor, restarts, often=self._kills_often)
                 yield site, faults if self._kills else None
 
     async def _start_temporary(self, janitor: Janitor) -> Target:
-        """The janitor ends the servers. Only a failover needs more than one of each role."""
-        shape = TEMPORARY if self._kills else EMBEDDED
-        servers = await Servers.temporary(janitor, has_relay=False, has_disks=False, shape=shape)
+        """The janitor ends the servers."""
+        servers = await Servers.temporary(
+            janitor, has_relay=False, has_disks=False, shape=self._shape
+        )
         try:
             await servers.start(servers.all)
         finally:

@@ -2,10 +2,19 @@
 
 from typing import NamedTuple
 
-from ....client.modes import ALIASES
+from ....client.modes import ALIASES, MODES
 
 SEMANTICS = {mode: name for name, mode in ALIASES.items()}
 """The name of the semantics of each mode in the lesson, in the order of its columns."""
+
+WITHOUT_WRITE_BACK = "writeback=off"
+OPTIONS_NOTE = f"Sessions use -o {WITHOUT_WRITE_BACK}: as in AFS, each close waits for the servers."
+
+
+def textbook_options(mode: str) -> list[str]:
+    """The mount options with which a mode follows the protocol of the textbooks. By default, a
+    mount may buffer a close under a write lease, which even a reader then recalls."""
+    return [WITHOUT_WRITE_BACK] if MODES[mode].sessions else []
 
 
 class Topic(NamedTuple):
@@ -21,7 +30,7 @@ TOPICS = (
     Topic(
         "read-after-write",
         "A writes; B opens and reads",
-        "Only sequential semantics recalls a write from A's cache before A closes.",
+        "Only under sequential semantics does a write leave A before A closes.",
     ),
     Topic(
         "read-after-close",

@@ -65,7 +65,9 @@ class Link:
 
 
 class Machine(NamedTuple):
-    """``calls``: in the root of the file system. Only faults and diagrams need a ``link``."""
+    """``calls``: in the root of the file system. Only faults and diagrams need a ``link``.
+    ``has_leases``: the servers tell it of each change."""
 
     calls: Calls
     link: Link | None = None
+    has_leases: bool = False

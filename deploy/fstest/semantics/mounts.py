@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import trio
 
+from ....client.modes import MODES
 from ....fs.errors import TideError
 from ....fs.flight_recorder import DIRECTORY_VARIABLE
 from ....fs.limits import DISK_CACHE_MIN_BYTES
@@ -28,7 +29,9 @@ from ..testbed.layout import Layout
 from ..testbed.recordings import RINGS
 from ..testbed.together import together
 from .calls import Calls, KernelCalls
+from .guarantees import UNCACHED
 from .lanes import Lane, result_of
+from .lesson import textbook_options
 from .machines import AnyClient, Link, Machine
 from .plan import Plan
 from .removal import purge_tree, remove_tree
@@ -40,90 +43,108 @@ DIRECTORY_PREFIX = "tidefs-semantics-"
 END_MAX_S = 30
 REQUEST_MAX_MS = 30_000
 """Many rounds leave many files, so the whole removal has no time limit."""
+SERVER = "server"
+"""The name of the client that stands for the servers."""
 
 
 class Site(NamedTuple):
-    """The machines of each mode, and the name of the test directory in the root. For
-    ``is_foreign``, see ``Runner``."""
+    """The machines of each mode, and the name of the test directory in the root. For the other
+    fields, see ``Runner``."""
 
     machines: Mapping[str, Sequence[Machine]]
     directory: str
+    server: Calls | None = None
     is_foreign: bool = False
 
 
 class Equipment(NamedTuple):
-    """How the clients run. ``is_temporary``: the cluster is, so the janitor removes everything."""
+    """How the clients run. ``is_temporary``: the cluster is, so the janitor removes everything.
+    ``is_recorded``: the clients have flight recorders."""
 
     is_temporary: bool
     has_mounts: bool
     disk_cache: bool
+    is_recorded: bool
 
 
-@asynccontextmanager
-async def running(
-    target: Target, plans: Sequence[Plan], layout: Layout, echo: Echo, equipment: Equipment
-) -> AsyncIterator[Site]:
-    """Yield the machines that the plans need, with a new directory in the root of the file system
-    and a subdirectory for each share.
+class Fleet:
+    """The clients of ``source`` that the plans need.
 
-    The root and the new directory do not change until the end. A change would recall the leases of
-    all clients, and add round trips to their steps. Failure if a client does not start, or if a
-    directory cannot be created.
+    One more client stands for the servers, because it caches nothing and holds no lease. It creates
+    the files of all tests, so that no machine begins with a lease or with unsent changes.
     """
-    by_mode = {
-        plan.mode: [
-            _client(name, plan.mode, target, layout, equipment) for name in NAMES[: plan.mounts]
-        ]
-        for plan in plans
-    }
-    clients = [client for of_mode in by_mode.values() for client in of_mode]
-    with environment({DIRECTORY_VARIABLE: RINGS}):
+
+    def __init__(
+        self, source: str, plans: Sequence[Plan], layout: Layout, equipment: Equipment
+    ) -> None:
+        self._plans = plans
+        self._equipment = equipment
+        self._server = UnmountedClient(SERVER, source, [f"mode={UNCACHED}"], layout)
+        self._by_mode = {
+            plan.mode: [
+                _client(letter, plan.mode, source, layout, equipment)
+                for letter in NAMES[: plan.mounts]
+            ]
+            for plan in plans
+        }
+        self.clients = [client for of_mode in self._by_mode.values() for client in of_mode]
+        for client in [self._server, *([] if equipment.is_recorded else self.clients)]:
+            (client.directory / RINGS).rmdir()  # which turns its flight recorder off
+
+    @asynccontextmanager
+    async def running(self, target: Target, echo: Echo) -> AsyncIterator[Site]:
+        """Yield the machines, with a new directory in the root of the file system and a
+        subdirectory for each share.
+
+        The root and the new directory do not change until the end. A change would recall the leases
+        of all clients, and add round trips to their steps. Failure if a client does not start, or
+        if a directory cannot be created.
+        """
         starts_max = STARTS_PER_CPU * len(os.sched_getaffinity(0))
-        await together((client.start for client in clients), starts_max)
-    machines = {mode: [*map(_machine, of_mode)] for mode, of_mode in by_mode.items()}
-    first = machines[plans[0].mode][0].calls
-    directory, root = DIRECTORY_PREFIX + RealRandomness().bytes(4).hex(), None
-    try:
-        with closing(Lane("files")) as lane:
-            root = await result_of(lane.start(partial(_root_inode, first)))
-            await result_of(lane.start(partial(_create, first, directory, plans)))
-        yield Site(machines, directory)
-    finally:
-        with trio.CancelScope(shield=True):
-            if equipment.is_temporary:
-                await together(one.kill for one in clients if isinstance(one, UnmountedClient))
-            else:
-                await _end(clients, echo)  # first, so that the removal recalls no leases
-                if root is not None:
-                    await _remove(target, root, directory, echo)
+        everyone = [self._server, *self.clients]
+        with environment({DIRECTORY_VARIABLE: RINGS}):
+            await together((client.start for client in everyone), starts_max)
+        machines = {
+            mode: [_machine(client, mode) for client in of_mode]
+            for mode, of_mode in self._by_mode.items()
+        }
+        server = UnmountedCalls(self._server, self._server.root)
+        directory = DIRECTORY_PREFIX + RealRandomness().bytes(4).hex()
+        try:
+            with closing(Lane("files")) as lane:
+                await result_of(lane.start(partial(_create, server, directory, self._plans)))
+            yield Site(machines, directory, server)
+        finally:
+            with trio.CancelScope(shield=True):
+                if self._equipment.is_temporary:
+                    await together(one.kill for one in everyone if isinstance(one, UnmountedClient))
+                else:
+                    await _end(everyone, echo)  # first, so that the removal recalls no leases
+                    await _remove(target, self._server.root, directory, echo)
 
 
-def _client(
-    letter: str, mode: str, target: Target, layout: Layout, equipment: Equipment
-) -> AnyClient:
+def _client(letter: str, mode: str, source: str, layout: Layout, equipment: Equipment) -> AnyClient:
     name, disk_cache = f"{mode}-{letter}", equipment.disk_cache
+    options = textbook_options(mode) if equipment.is_temporary else []
     if equipment.has_mounts:
         return Client(
-            name, mode, target.source, layout, uses_cache_home=True, disk_cache=disk_cache
+            name, mode, source, layout, uses_cache_home=True, disk_cache=disk_cache, options=options
         )
-    options = [f"mode={mode}"]
     if disk_cache:
         options += [f'disk_cache="{layout.disk_cache}"', f"disk_cache_size={DISK_CACHE_MIN_BYTES}"]
-    return UnmountedClient(name, target.source, options, layout)
+    return UnmountedClient(name, source, [f"mode={mode}", *options], layout)
 
 
-def _machine(client: AnyClient) -> Machine:
+def _machine(client: AnyClient, mode: str) -> Machine:
+    calls: Calls
     if isinstance(client, UnmountedClient):
-        return Machine(UnmountedCalls(client, client.root), Link(client, client.control))
-    return Machine(KernelCalls(Path(client.point)), Link(client, partial(with_mount, client.point)))
-
-
-def _root_inode(calls: Calls) -> int:
-    """The root of a client depends on the machine's access."""
-    try:
-        return calls.stat(".").inode
-    except OSError as error:
-        raise unwritable_root(error.strerror or str(error)) from None
+        calls, link = UnmountedCalls(client, client.root), Link(client, client.control)
+    else:
+        calls, link = (
+            KernelCalls(Path(client.point)),
+            Link(client, partial(with_mount, client.point)),
+        )
+    return Machine(calls, link, MODES[mode].leases)
 
 
 def _create(calls: Calls, directory: str, plans: Sequence[Plan]) -> None:

@@ -48,16 +48,17 @@ _GLOSSARY = {
     "round trip": "a request to the servers and its reply. The number is the median of all runs,"
     " without polls, and without what a mount sends after its last step.",
     "lease": "the right of a mount to use its cached copy until the servers recall it. A write"
-    " lease also lets it cache changes. A has created the files, so it may begin with leases.",
+    " lease also lets it cache changes. No mount begins with a lease on the files.",
     "callback": "the name for a lease in modes afs and coda. After a callback break, the next open"
     " fetches the file again; files that are open keep their version.",
-    "Lookup, ReadDirectory, ReadTree, GetAttributes, GetContent": "read names, attributes and"
-    " the data of small files.",
+    "Lookup, ReadDirectory, ReadTree, GetAttributes, GetContent, GetContents": "read names,"
+    " attributes and the data of small files.",
     "Open": "tells the servers that a file is open. A mount with a lease defers this request until"
     " the recall.",
     "Claim": "asks for a write lease.",
     "Commit, Reintegrate": "commit written data; Reintegrate sends a batch of cached changes.",
     "Publish": "replaces the whole contents of a file with a new version.",
+    "SetLock, Unlock": "take and release a lock. Around a Publish, the lock excludes appenders.",
     "offline": "disconnected from the servers. In all modes but coda, such a mount blocks until it"
     " reconnects.",
     "stale": "how long after a change another mount still showed the old state.",

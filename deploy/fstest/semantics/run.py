@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeVar
 from ....fs.errors import Code, TideError
 from ...exits import Exit, Failure
 from ..testbed.time_source import now_s
-from .actor import Actor, read_file, seen_of, write_file
+from .actor import Actor, create_files, read_file, seen_of, write_file
 from .calls import Calls
 from .lanes import LANE_MAX_S, BlockedError, Lane, at_once
 from .leader_kills import LeaderKills
@@ -291,8 +291,9 @@ class Runner:
     """Runs tests on ``machines``, with one lane for each until ``close``.
 
     ``directory``: an existing directory for the tests, relative to the root. Setting ``stop``
-    abandons the runs. ``is_foreign``: the file system is unknown, so nothing but the steps may
-    touch it.
+    abandons the runs. ``server``: calls that pass no cache, which create the initial files; None:
+    the first machine does that. ``is_foreign``: the file system is unknown, so nothing but the
+    steps may touch it.
     """
 
     def __init__(
@@ -301,10 +302,12 @@ class Runner:
         directory: str,
         faults: LeaderKills | None,
         stop: threading.Event,
+        server: Calls | None = None,
         *,
         is_foreign: bool = False,
     ) -> None:
         self._machines = machines
+        self._server = server or machines[0].calls
         self._directory = directory
         self._faults = faults
         self._lanes = [Lane(name) for name in NAMES[: len(machines)]]
@@ -364,25 +367,32 @@ class Runner:
             stop=self._stop,
             directory=directory,
             prepared_s=now_s(),
-            recorders=tuple(link.recorder for _, link in machines if link and link.recorder),
+            recorders=tuple(
+                one.link.recorder for one in machines if one.link and one.link.recorder
+            ),
             blocked_s=blocked_s if test.is_own or self._is_foreign else None,
             durations=self._durations,
         )
 
     def _prepare(self, stage: Stage, test: Litmus) -> str:
         """Create a directory with the files of the test, which all its mounts see. Returns the
-        observation of a call that did not succeed."""
+        observation of a call that did not succeed.
+
+        A client with leases may fetch the whole directory when it finds it, depending on earlier
+        tests, so it enters before the files exist. Any other would then miss them for a while.
+        """
+        early = [who for who in range(test.mounts) if self._machines[who].has_leases]
         try:
-            stage.do(0, partial(stage.actors[0].prepare, test.files))
+            stage.do(0, partial(self._server.mkdir, stage.directory))
+            self._enter(stage, early)
+            stage.do(0, partial(create_files, self._server, stage.directory, test.files))
             if self._is_foreign and test.files:
                 if self._settle_s is None:
                     self._settle_s = self._measure_settling()
                 pause(self._stop, self._settle_s * 1000)
-            for who in range(1, test.mounts):
-                calls = self._machines[who].calls
-                stage.do(who, partial(self._until_found, calls, stage.directory), FOUND_MAX_S)
-            for who, actor in enumerate(stage.actors):
-                stage.do(who, actor.enter)
+            self._enter(stage, [who for who in range(test.mounts) if who not in early])
+            for who in early:  # renews the lease on the directory, which is no part of a step
+                stage.do(who, partial(self._machines[who].calls.stat, stage.directory))
         except OSError as error:
             return seen_of(error)
         except BlockedError:
@@ -390,6 +400,12 @@ class Runner:
                 raise
             return BLOCKED
         return ""
+
+    def _enter(self, stage: Stage, machines: Sequence[int]) -> None:
+        for who in machines:
+            calls = self._machines[who].calls
+            stage.do(who, partial(self._until_found, calls, stage.directory), FOUND_MAX_S)
+            stage.do(who, stage.actors[who].enter)
 
     def _measure_settling(self) -> float:
         """Some file systems upload a file long after its close. Polling for the files of a test

@@ -60,7 +60,9 @@ class Schedule:
         site = self._site
         machines = [site.machines[mode][index] for index in share.mounts]
         directory = f"{site.directory}/{share.directory}"
-        runner = Runner(machines, directory, self._faults, self._stop, is_foreign=site.is_foreign)
+        runner = Runner(
+            machines, directory, self._faults, self._stop, site.server, is_foreign=site.is_foreign
+        )
         try:
             for test in share.tests:
                 result = self._trial(runner, test, mode)

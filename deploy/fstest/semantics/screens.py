@@ -34,8 +34,7 @@ def lesson(results: Sequence[Result]) -> Iterator[str]:
     yield ""
     yield from lines[:2]
     for topic, line in zip(topics, lines[2:], strict=True):
-        yield from ("", line) if topic is COST else (line,)
-        yield f"    {topic.why}"
+        yield from (line, f"    {topic.why}")
     yield ""
     yield from _remarks(results)
     yield f"Write your own:  tidefs semantics --print {TOPICS[0].test} > mine.txt"

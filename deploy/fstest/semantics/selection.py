@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from ....fs.limits import KIB
 from ...exits import Exit, Failure
+from .lesson import OPTIONS_NOTE, textbook_options
 from .model import BLOCKED, UNSUPPORTED, Litmus, Result, Run
 from .paths import PATH, obstacle
 from .phrases import MistakeError
@@ -19,7 +20,8 @@ FILE_MAX_BYTES = 64 * KIB
 class Selection(NamedTuple):
     """The tests to run. ``judge``: the mode whose guarantees apply; None: each mode is checked
     against its own. ``may_kill``: whether a step may kill the leader. ``paths``: see ``--path``.
-    ``without_fuse``: why the clients run without mounts; empty if they have mounts."""
+    ``without_fuse``: why the clients run without mounts; empty if they have mounts.
+    ``is_temporary``: the command starts a cluster of its own."""
 
     tests: Sequence[Litmus]
     modes: Sequence[str]
@@ -29,6 +31,7 @@ class Selection(NamedTuple):
     paths: Sequence[Path] = ()
     disk_cache: bool = False
     without_fuse: str = ""
+    is_temporary: bool = False
 
     def tests_in(self, mode: str) -> list[Litmus]:
         """Return the tests that can be run and evaluated in a mode. Not every mode can work
@@ -44,9 +47,12 @@ class Selection(NamedTuple):
     @property
     def notes(self) -> list[str]:
         """How the clients differ from mounts with the default options."""
-        if not self.without_fuse:
-            return []
-        return [f"Real clients and servers ran without FUSE: {self.without_fuse}."]
+        notes = []
+        if self.is_temporary and any(map(textbook_options, self.modes)):
+            notes.append(OPTIONS_NOTE)
+        if self.without_fuse:
+            notes.append(f"Real clients and servers ran without FUSE: {self.without_fuse}.")
+        return notes
 
     def in_order(self, results: Sequence[Result]) -> list[Result]:
         """Sort results by test, and then by mode."""

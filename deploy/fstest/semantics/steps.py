@@ -32,7 +32,7 @@ OBSERVING = frozenset(
 
 
 class File(NamedTuple):
-    """A file that exists before the first step: blocks that repeat ``word``, written by mount A."""
+    """A file that exists before the first step: blocks that repeat ``word``."""
 
     name: str
     word: str = "old"

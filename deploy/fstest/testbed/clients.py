@@ -29,7 +29,8 @@ a slow machine."""
 class Client(Process):
     """The client of one mount of ``source``. Its cache survives a restart, and is in ``directory``
     unless the client ``uses_cache_home``. All clients with ``disk_cache`` share one, which is small
-    enough for evictions. ``trace``: the file in which the client records its calls."""
+    enough for evictions. ``trace``: the file in which the client records its calls.
+    ``options``: further mount options."""
 
     def __init__(
         self,
@@ -41,6 +42,7 @@ class Client(Process):
         uses_cache_home: bool = False,
         disk_cache: bool = False,
         trace: Path | None = None,
+        options: Iterable[str] = (),
     ) -> None:
         super().__init__(name, layout.clients / name)
         self.point = str(layout.point(name))
@@ -49,6 +51,7 @@ class Client(Process):
         """When the last fault of this client ended."""
         self._source = source
         self._options = [] if uses_cache_home else [f"-ocache_dir={self.directory}/cache"]
+        self._options += [f"-o{option}" for option in options]
         if disk_cache:
             self._options += [
                 f'-odisk_cache="{layout.disk_cache}",disk_cache_size={DISK_CACHE_MIN_BYTES}'

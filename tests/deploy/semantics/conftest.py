@@ -12,8 +12,9 @@ from tidefs.deploy.exits import Exit
 class Command:
     """The command, with its experiment files in ``directory``."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, *, has_mounts):
         self._directory = directory
+        self.has_mounts = has_mounts
 
     def __call__(self, *options, texts=(), exit_code=Exit.OK):
         for at, text in enumerate(texts):
@@ -35,12 +36,12 @@ class Command:
 def without_fuse(stage, tmp_path, monkeypatch):
     """The command on a machine that lacks the device."""
     monkeypatch.setattr(probes, "FUSE_DEVICE", str(tmp_path / "fuse"))
-    return Command(tmp_path)
+    return Command(tmp_path, has_mounts=False)
 
 
 @pytest.fixture(params=[pytest.param("mounts", marks=pytest.mark.mount), "no FUSE"])
 def either_way(request, stage, tmp_path):
     """The command with mounts, and without FUSE."""
     if request.param == "mounts":
-        return Command(tmp_path)
+        return Command(tmp_path, has_mounts=True)
     return request.getfixturevalue("without_fuse")

@@ -30,8 +30,8 @@ def test_the_lesson_has_the_outcomes_of_mounts(without_fuse, tmp_path):
         for result, outcome in zip(row, outcomes, strict=True):
             has_expired = result["mode"] == "nfs" and result["steps"][-1]["ended_us"] > NFS_TTL_US
             assert result["observed"] == {outcome: 1} or has_expired, result
-    assert re.search("without FUSE: .*fuse cannot be opened", document["notes"][0])
-    for text in (document["notes"][0], ">Claim<", ">Recall x<", ">callback break<"):
+    assert re.search("without FUSE: .*fuse cannot be opened", document["notes"][-1])
+    for text in (*document["notes"], ">Claim<", ">Recall x<", ">callback break<"):
         assert text in report.read_text()
 
 
