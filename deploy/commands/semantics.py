@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 import trio
 
-from ...client.modes import MODES, canonical_name
+from ...client.modes import MODES
 from ...fs.ports.clock import RealClock
 from .. import probes
 from ..admin.leader.sources import HELP
@@ -23,7 +23,7 @@ from ..fstest.semantics.as_json import as_json
 from ..fstest.semantics.catalogue import BUILT_IN, CATALOGUE, text_of
 from ..fstest.semantics.execution import NAME, Execution, Publish
 from ..fstest.semantics.fit import fit_of
-from ..fstest.semantics.lesson import COST, SEMANTICS, TOPICS
+from ..fstest.semantics.lesson import COST, SEMANTICS, TOPICS, mode_of
 from ..fstest.semantics.model import Litmus, Result
 from ..fstest.semantics.orders import ORDERS_MAX, permuted
 from ..fstest.semantics.page import Heading, page
@@ -282,7 +282,7 @@ def _default_tests(source: str | None, paths: Sequence[Path]) -> list[Litmus]:
 
 
 def _modes(given: Sequence[str], tests: Sequence[Litmus], is_temporary: bool) -> list[str]:
-    names = {*map(canonical_name, names_in(given))}
+    names = {*map(mode_of, names_in(given))}
     if not is_temporary:
         return selected("--modes", "mode", names, MODES)
     needed = {*SEMANTICS}

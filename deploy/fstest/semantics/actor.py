@@ -5,17 +5,19 @@ import fcntl
 import itertools
 import mmap
 import os
+import posixpath
 import tempfile
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from pathlib import PurePath
 
 from ....fs.limits import KIB
 from . import contents
 from .calls import Calls
 from .machines import Machine
-from .model import ERROR_PREFIX, UNSUPPORTED
-from .steps import BLOCK_BYTES, NAMES, Action, File
+from .model import ERROR_PREFIX, NOT_OPEN, UNSUPPORTED
+from .steps import BLOCK_BYTES, NAMES, TO_APPEND, TO_OVERWRITE, TO_READ, TO_WRITE, TOP, Action, File
 
 NUMBER_BYTES = 8
 READ_BYTES = 1_020 * KIB
@@ -27,6 +29,12 @@ NONE = "none"
 _LACKING = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.ENOLCK, errno.ENODEV, errno.ESPIPE})
 """How a file system refuses a kind of call. See fcntl(2) for ENOLCK, mmap(2) for ENODEV, and
 lseek(2) for ESPIPE."""
+_OPEN_FLAGS = {
+    TO_READ: os.O_RDONLY,
+    TO_WRITE: os.O_RDWR,
+    TO_OVERWRITE: os.O_RDWR | os.O_TRUNC,
+    TO_APPEND: os.O_WRONLY | os.O_APPEND,
+}
 
 
 class Actor:
@@ -40,7 +48,9 @@ class Actor:
         self._block_bytes = defaultdict(
             lambda: BLOCK_BYTES, {file.name: file.block_bytes for file in files}
         )
-        self._is_cut = False
+        self._is_away = self._is_down = self._is_losing = False
+        self.is_reachable = True
+        """Whether the client runs, and has its link to the servers."""
         self._record_numbers = itertools.count()
         self._files: dict[str, int] = {}
         self._maps: dict[str, mmap.mmap] = {}
@@ -62,12 +72,25 @@ class Actor:
         except OSError as error:
             return seen_of(error)
         except KeyError:
-            return f"{ERROR_PREFIX}an earlier step has failed to open or map the file"
+            return NOT_OPEN
+
+    def visit(self, action: Action) -> str:
+        """Enter the directory only for one action."""
+        try:
+            self.enter()
+        except OSError as error:
+            return seen_of(error)
+        with closing(self):
+            return self.do(action)
 
     def leave(self) -> None:
-        """Close everything, and reconnect: the next test needs a connected client."""
+        """Close everything, and end all faults: the next test needs a connected client."""
+        if self._link and (self._is_losing or not self.is_reachable):
+            self._link.repair()  # first, because a close may need the servers
         self.close()
-        if self._is_cut:
+        if self._link and self._is_down:
+            self._link.restart()
+        if self._is_away:
             self._reconnect()
 
     def close(self) -> None:
@@ -104,7 +127,8 @@ class Actor:
         write_file(self._calls, name, self._block(name, word), os.O_TRUNC)
 
     def _publish(self, name: str, word: str, blocks: int) -> None:
-        temporary = f".{name}.{NAMES[self._who]}"
+        directory, last = posixpath.split(name)
+        temporary = posixpath.join(directory, f".{last}.{NAMES[self._who]}")
         write_file(self._calls, temporary, self._block(name, word) * blocks, os.O_EXCL)
         self._rename(temporary, name)
 
@@ -114,15 +138,23 @@ class Actor:
     def _delete(self, name: str) -> None:
         self._calls.unlink(name)
 
+    def _create_directory(self, name: str) -> None:
+        self._calls.mkdir(name)
+
+    def _delete_directory(self, name: str) -> None:
+        self._calls.rmdir(name)
+
+    def _list(self, name: str) -> str:
+        return contents.listed(self._calls.listdir(name))
+
     # --- open files
 
     def _block(self, name: str, word: str) -> bytes:
         return contents.block(word, self._block_bytes[name])
 
-    def _open(self, name: str, to_write: bool, to_append: bool) -> None:
-        append = os.O_APPEND | os.O_WRONLY if to_append else 0
-        flags = append or (os.O_RDWR if to_write else os.O_RDONLY)
-        self._files[name] = self._calls.open(name, flags)
+    def _open(self, name: str, purpose: str, alias: str) -> None:
+        self._block_bytes[alias] = self._block_bytes[name]
+        self._files[alias] = self._calls.open(name, _OPEN_FLAGS[purpose])
 
     def _close_file(self, name: str) -> None:
         self._calls.close(self._files.pop(name))
@@ -185,8 +217,10 @@ class Actor:
 
     def _beside(self, name: str) -> str:
         """Return the name of the conflict copy of a file; empty if there is none."""
-        names = self._calls.listdir(".")
-        return next((other for other in names if contents.original_of(other) == name), "")
+        directory, last = posixpath.split(name)
+        names = self._calls.listdir(directory or TOP)
+        copies = (other for other in names if contents.original_of(other) == last)
+        return next((posixpath.join(directory, other) for other in copies), "")
 
     # --- mappings, and the link
 
@@ -208,32 +242,58 @@ class Actor:
 
     def _disconnect(self, weak: bool) -> None:
         assert self._link
-        self._is_cut = True
+        self._is_away = True
         self._link.cut(weak=weak)
+
+    def _cut_off(self) -> None:
+        assert self._link
+        self._is_away, self.is_reachable = True, False
+        self._link.sever()
+
+    def _lose_reply(self) -> None:
+        assert self._link
+        self._is_losing = True
+        self._link.lose_reply()
 
     def _reconnect(self) -> None:
         assert self._link
         self._link.join()
-        self._is_cut = False
+        self._is_away, self.is_reachable = False, True
 
-    def _crash(self) -> None:
+    def _go_down(self) -> None:
         assert self._link
+        self._is_down, self.is_reachable = True, False
         self._link.kill()
         self.close()
+
+    def _restart(self) -> None:
+        assert self._link
         self._link.restart()
+        self._is_down, self.is_reachable = False, True
         self.enter()
+
+    def _crash(self) -> None:
+        self._go_down()
+        self._restart()
 
 
 def seen_of(error: OSError) -> str:
     """The observation of a call that has failed."""
-    return UNSUPPORTED if error.errno in _LACKING else f"{ERROR_PREFIX}{error.strerror or error}"
+    if error.errno in _LACKING:
+        return UNSUPPORTED
+    return f"{ERROR_PREFIX}{errno.errorcode.get(error.errno or 0, 'EIO')} ({error.strerror})"
 
 
 def create_files(calls: Calls, directory: str, files: tuple[File, ...]) -> None:
     """Create the files that exist before the first step."""
+    directories = {file.name for file in files if file.is_directory}
+    directories |= {str(above) for file in files for above in PurePath(file.name).parents}
+    for name in sorted(directories - {TOP}):
+        calls.mkdir(f"{directory}/{name}")
     for file in files:
-        data = contents.block(file.word, file.block_bytes) * file.blocks
-        write_file(calls, f"{directory}/{file.name}", data, os.O_EXCL)
+        if not file.is_directory:
+            data = contents.block(file.word, file.block_bytes) * file.blocks
+            write_file(calls, f"{directory}/{file.name}", data, os.O_EXCL)
 
 
 @contextmanager

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from .comparison import differs
+from .explanations import explanation
 from .formatting import allowed_outcomes, verdict
 from .model import Event, Message, Result, Run
 from .steps import NAMES
@@ -30,6 +31,7 @@ def _result(result: Result) -> dict[str, Any]:
         "because": result.guarantee.because,
         "observed": result.counts,
         "forbidden": result.forbidden,
+        "explanation": explanation(result) or None,
         "skipped": result.skipped or None,
         "undecided": result.undecided or None,
         "verdict": None if result.skipped else verdict(result),

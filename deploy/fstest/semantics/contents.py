@@ -3,6 +3,7 @@
 import re
 from itertools import groupby
 
+from . import steps
 from .steps import RECORD_BYTES
 
 NOTHING = "nothing"
@@ -24,7 +25,11 @@ def described(data: bytes, block_bytes: int) -> str:
     ``zeros``; ``torn`` for an incomplete word or block.
     """
     pieces = [data[at : at + block_bytes] for at in range(0, len(data), block_bytes)]
-    words = [_word(piece, block_bytes) for piece in pieces]
+    return summarised([_word(piece, block_bytes) for piece in pieces])
+
+
+def summarised(words: list[str]) -> str:
+    """The description of blocks with these words."""
     runs = [(word, len(list(run))) for word, run in groupby(words)]
     if len(runs) < 2:
         return runs[0][0] if runs else NOTHING
@@ -55,6 +60,13 @@ def original_of(name: str) -> str:
     return original if notes else ""
 
 
+def listed(names: list[str]) -> str:
+    """The names in a directory. A conflict copy of ``x`` is ``x.conflict``, because its real name
+    has a host and a date. Names with a leading dot are the temporary files of other steps."""
+    shown = (f"{original}.conflict" if (original := original_of(one)) else one for one in names)
+    return " ".join(sorted(name for name in shown if not name.startswith("."))) or NOTHING
+
+
 def record(who: str, number: int) -> bytes:
     """Build a record in which missing or interleaved parts are detectable."""
     line = f"{who} {number} "
@@ -68,4 +80,4 @@ def counted(data: bytes) -> str:
         who, number, *_ = [*piece.decode(errors="replace").split(" "), "", ""]
         if not number.isdigit() or piece != record(who, int(number)):
             return TORN
-    return f"{len(set(pieces))} records"
+    return steps.counted(len(set(pieces)), "record")

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import trio
 
@@ -13,6 +13,7 @@ from ...exits import Exit, Failure
 from ...local_cluster.cluster_file import EMBEDDED
 from ..testbed.health import Health
 from ..testbed.janitor import Janitor, employed
+from ..testbed.network import Network
 from ..testbed.servers import TEMPORARY, Servers
 from .formatting import observed
 from .leader_kills import LeaderKills
@@ -23,6 +24,7 @@ from .plan import Plan, plan_of
 from .schedule import Schedule
 from .scratch_space import check_space
 from .selection import Selection
+from .steps import RELAYED, RESTARTING
 
 NAME = "tidefs-semantics"
 """The name of the command in the list of mounts that use the cluster."""
@@ -47,8 +49,8 @@ class Execution:
         self._kills_often = kills_often
         self._is_quiet = is_quiet
         self._kills = kills_often or (wanted.may_kill and any(one.kills for one in wanted.tests))
-        crashes = any(test.uses("crash") for test in wanted.tests)
-        self._overlap = not (self._kills or crashes or wanted.paths)
+        self._crashes = any(test.uses(*RESTARTING) for test in wanted.tests)
+        self._overlap = not (self._kills or self._crashes or wanted.paths)
         self._shape = TEMPORARY if self._kills else EMBEDDED  # only a failover needs several
         self._done: list[Result] = []
 
@@ -91,9 +93,9 @@ class Execution:
             return
         given, wanted = self._target, self._wanted
         clients = sum(plan.mounts for plan in plans)
-        crashes = any(test.uses("crash") for test in wanted.tests)  # each leaves a ring behind
+        rings = clients * (2 if self._crashes else 1)  # that of a killed client stays
         servers = 0 if given else self._shape.metaservers + self._shape.chunkservers
-        is_recorded = check_space(servers, clients * (2 if crashes else 1), echo)
+        is_recorded = check_space(servers, rings, echo)
         equipment = Equipment(
             given is None, not wanted.without_fuse, wanted.disk_cache, is_recorded
         )
@@ -101,22 +103,30 @@ class Execution:
             await Health(given).ask(lambda observer: observer.wait_leader(STATUS_TIMEOUT_MS))
         echo(_announcement(given, clients, equipment))
         directory = given.cluster.directory if given and given.cluster else None
-        async with employed(NAME, directory, echo) as janitor:
+        async with AsyncExitStack() as ending, employed(NAME, directory, echo) as janitor:
             source = given.source if given else str(janitor.layout.cluster)
             fleet = Fleet(source, plans, janitor.layout, equipment)
-            target = given or await self._start_temporary(janitor)
+            network = None if given else await self._start_temporary(janitor, fleet, ending)
+            target = given or Target(source)
             async with (
-                fleet.running(target, echo) as site,
+                fleet.running(target, network, echo) as site,
                 trio.open_nursery() as restarts,
             ):
                 faults = LeaderKills(Health(target), janitor, restarts, often=self._kills_often)
                 yield site, faults if self._kills else None
 
-    async def _start_temporary(self, janitor: Janitor) -> Target:
-        """The janitor ends the servers."""
+    async def _start_temporary(
+        self, janitor: Janitor, fleet: Fleet, ending: AsyncExitStack
+    ) -> Network | None:
+        """Start the cluster, and return its relay if a test needs one. The janitor ends both."""
+        has_relay = any(test.uses(*RELAYED) for test in self._wanted.tests)
         servers = await Servers.temporary(
-            janitor, has_relay=False, has_disks=False, shape=self._shape
+            janitor, has_relay=has_relay, has_disks=False, shape=self._shape
         )
+        if (network := servers.network) is not None:
+            ending.callback(network.close)
+            ending.callback(network.stop)
+            await network.start([*servers.all, *fleet.clients])
         try:
             await servers.start(servers.all)
         finally:
@@ -128,7 +138,7 @@ class Execution:
                 Exit.FAILURE,
                 f"the temporary cluster lacks {', '.join(missing)}: check the space in $TMPDIR",
             )
-        return target
+        return network
 
 
 def _announcement(given: Target | None, clients: int, equipment: Equipment) -> str:

@@ -48,7 +48,8 @@ def fit_of(results: Sequence[Result]) -> Fit:
         test = result.test
         if (test.permutes or test.name) in BEYOND_SEMANTICS:
             continue
-        for outcome in (one for one in result.counts if one not in _NO_EVIDENCE):
+        no_evidence = _NO_EVIDENCE | {run.outcome for run in result.runs if run.trouble}
+        for outcome in (one for one in result.counts if one not in no_evidence):
             decided.add(test.name)
             for mode, name in SEMANTICS.items():
                 if outcome in result._replace(judge=mode).forbidden:

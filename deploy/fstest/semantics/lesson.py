@@ -2,13 +2,19 @@
 
 from typing import NamedTuple
 
-from ....client.modes import ALIASES, MODES
+from ....client.modes import ALIASES, MODES, canonical_name
 
 SEMANTICS = {mode: name for name, mode in ALIASES.items()}
 """The name of the semantics of each mode in the lesson, in the order of its columns."""
 
+UNIX = "unix"
 WITHOUT_WRITE_BACK = "writeback=off"
 OPTIONS_NOTE = f"Sessions use -o {WITHOUT_WRITE_BACK}: as in AFS, each close waits for the servers."
+
+
+def mode_of(name: str) -> str:
+    """The mode for which a name stands. Most textbooks call sequential semantics UNIX semantics."""
+    return canonical_name("sequential" if name == UNIX else name)
 
 
 def textbook_options(mode: str) -> list[str]:

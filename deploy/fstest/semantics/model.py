@@ -1,13 +1,15 @@
 """A litmus test as data, the results of its runs, and the verdict. Pure."""
 
+import errno
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
-from .steps import NAMES, File, Part, Race, Step, Until
+from .steps import FAULTS, NAMES, File, Part, Race, ServerRead, Step, Until
 
 FAILED = "failed"
-"""The outcome of a run with a failed call that no mode allows to fail. Never allowed."""
+"""The outcome of a built-in test with a failed call, which is never allowed. In an expectation, it
+stands for every outcome with an error."""
 UNFORESEEN = "unforeseen"
 """An outcome that the test does not list, such as data that was never written. Never allowed."""
 BLOCKED = "blocked"
@@ -25,7 +27,11 @@ _DESCRIPTIONS = {
     FAILED: "a call failed",
 }
 ERROR_PREFIX = "error: "
-"""The prefix of the observation of a failed call."""
+"""The prefix of the observation of a failed call, such as ``error: ENOENT (No such file)``."""
+NOT_OPEN = "not open"
+"""The observation of a step whose file an earlier step has failed to open. It is no value."""
+ANY = "*"
+"""In the values of an outcome, any value but an error."""
 
 Seen: TypeAlias = Mapping[str, str]
 """The observations of a run, by the names in the steps."""
@@ -35,12 +41,13 @@ Trips: TypeAlias = Mapping[str, int]
 
 class Outcome(NamedTuple):
     """One possible outcome. ``example``: observations that lead to it. ``others``: further such
-    observations."""
+    observations. ``failures``: lists of values that lead to it, and have errors."""
 
     name: str
     description: str
     example: Seen
     others: tuple[Seen, ...] = ()
+    failures: tuple[tuple[str, ...], ...] = ()
 
 
 class Guarantee(NamedTuple):
@@ -96,7 +103,19 @@ class Litmus(NamedTuple):
     @property
     def has_faults(self) -> bool:
         """Whether a step acts on a server, a client or their link."""
-        return self.kills or self.uses("crash", "disconnect", "reconnect")
+        return self.kills or self.uses(*FAULTS)
+
+    @property
+    def shown(self) -> list[Step | ServerRead]:
+        """The steps that can contribute a value to the outcome, in the order of the file."""
+        reads = (part for part in self.program if isinstance(part, ServerRead))
+        steps: list[Step | ServerRead] = [*self.steps[len(self.before) :], *reads]
+        return sorted(steps, key=lambda step: step.line)
+
+    def values(self, seen: Seen) -> list[tuple[Step | ServerRead, str]]:
+        """The steps that have seen something or have failed, each with its value."""
+        steps = (step for step in self.shown if seen.get(step.key, NOT_OPEN) != NOT_OPEN)
+        return [(step, value_of(seen[step.key])) for step in steps]
 
     def uses(self, *methods: str) -> bool:
         """Whether the action of a step has one of these methods."""
@@ -119,7 +138,7 @@ class Event(NamedTuple):
 
     ``who`` is None for an event on the servers. ``trips`` is None if the round trips are unknown or
     are counted in a later event, which then covers ``trips_of`` steps. ``attempts``: the number of
-    attempts in an Until.
+    attempts in an Until. ``line``: that of the step in its file.
     """
 
     who: int | None
@@ -131,6 +150,7 @@ class Event(NamedTuple):
     trips_of: int = 1
     raced: bool = False
     attempts: int = 0
+    line: int = 0
 
 
 REQUEST, RECALL, ANSWER = "request", "recall", "answer"
@@ -167,9 +187,9 @@ class Run(NamedTuple):
         for name, seen in self.seen.items():
             if is_trouble(seen):
                 calls = (
-                    f"{NAMES[one.who]} {one.description}"
+                    one.description if one.who is None else f"{NAMES[one.who]} {one.description}"
                     for one in self.events
-                    if one.who is not None and one.seen == seen
+                    if one.seen == seen
                 )
                 return f"{next(calls, name)}: {seen}"
         return ""
@@ -267,19 +287,51 @@ def is_trouble(seen: str) -> bool:
     return seen in (BLOCKED, UNSUPPORTED) or seen.startswith(ERROR_PREFIX)
 
 
+def value_of(seen: str) -> str:
+    """An observation as a value of an outcome. That of an error is its name, such as ENOENT."""
+    return seen.split()[1] if seen.startswith(ERROR_PREFIX) else seen
+
+
+def is_error(value: str) -> bool:
+    """Whether a value is an error. Data and names are in lower case, or have one letter."""
+    return value in errno.errorcode.values()
+
+
+def agrees(expected: str, value: str) -> bool:
+    """Whether a value is the expected one. The data ``D`` and the name ``d`` are spelled alike."""
+    return not is_error(value) if expected == ANY else expected.lower() == value.lower()
+
+
+def outcome_with_errors(test: Litmus, values: Sequence[str]) -> str:
+    """The name that the test gives to these values; empty if there is none."""
+    for outcome in test.outcomes:
+        for expected in outcome.failures:
+            if len(expected) == len(values) and all(map(agrees, expected, values)):
+                return outcome.name
+    return ""
+
+
 def outcome_of(test: Litmus, seen: Seen) -> str:
     """The name of the outcome."""
     for name in (BLOCKED, UNSUPPORTED):
         if name in seen.values():
             return name
-    if any(value.startswith(ERROR_PREFIX) for value in seen.values()):
-        return FAILED
+    if failed := {key for key, value in seen.items() if value.startswith(ERROR_PREFIX)}:
+        if not test.is_own or not failed <= {step.key for step in test.shown}:
+            return FAILED
+        found = [value for _, value in test.values(seen)]
+        expects_any = any(outcome.name == FAILED for outcome in test.outcomes)
+        return outcome_with_errors(test, found) or (FAILED if expects_any else ", ".join(found))
     for outcome in test.outcomes:
         if test.classify is not None:
             if test.classify(seen) == outcome.name:
                 return outcome.name
-        elif any(one.items() <= seen.items() for one in (outcome.example, *outcome.others)):
+        elif any(_has(seen, one) for one in (outcome.example, *outcome.others)):
             return outcome.name
     values = ", ".join(seen.get(name, "") for name in test.observed) or DONE
     is_taken = any(outcome.name == values for outcome in test.outcomes)
     return values if test.is_own and not is_taken else UNFORESEEN
+
+
+def _has(seen: Seen, expected: Seen) -> bool:
+    return all(key in seen and agrees(value, seen[key]) for key, value in expected.items())

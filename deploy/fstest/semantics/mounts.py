@@ -26,13 +26,14 @@ from ...local_cluster.processes import last_log_line
 from ..testbed.clients import STARTS_PER_CPU, Client, unwritable_root
 from ..testbed.janitor import environment
 from ..testbed.layout import Layout
+from ..testbed.network import Network
 from ..testbed.recordings import RINGS
 from ..testbed.together import together
 from .calls import Calls, KernelCalls
 from .guarantees import UNCACHED
 from .lanes import Lane, result_of
 from .lesson import textbook_options
-from .machines import AnyClient, Link, Machine
+from .machines import AnyClient, Control, Link, Machine
 from .plan import Plan
 from .removal import purge_tree, remove_tree
 from .steps import NAMES
@@ -92,7 +93,9 @@ class Fleet:
             (client.directory / RINGS).rmdir()  # which turns its flight recorder off
 
     @asynccontextmanager
-    async def running(self, target: Target, echo: Echo) -> AsyncIterator[Site]:
+    async def running(
+        self, target: Target, network: Network | None, echo: Echo
+    ) -> AsyncIterator[Site]:
         """Yield the machines, with a new directory in the root of the file system and a
         subdirectory for each share.
 
@@ -105,7 +108,7 @@ class Fleet:
         with environment({DIRECTORY_VARIABLE: RINGS}):
             await together((client.start for client in everyone), starts_max)
         machines = {
-            mode: [_machine(client, mode) for client in of_mode]
+            mode: [_machine(client, mode, network) for client in of_mode]
             for mode, of_mode in self._by_mode.items()
         }
         server = UnmountedCalls(self._server, self._server.root)
@@ -135,15 +138,14 @@ def _client(letter: str, mode: str, source: str, layout: Layout, equipment: Equi
     return UnmountedClient(name, source, [f"mode={mode}", *options], layout)
 
 
-def _machine(client: AnyClient, mode: str) -> Machine:
+def _machine(client: AnyClient, mode: str, network: Network | None) -> Machine:
     calls: Calls
+    control: Control
     if isinstance(client, UnmountedClient):
-        calls, link = UnmountedCalls(client, client.root), Link(client, client.control)
+        calls, control = UnmountedCalls(client, client.root), client.control
     else:
-        calls, link = (
-            KernelCalls(Path(client.point)),
-            Link(client, partial(with_mount, client.point)),
-        )
+        calls, control = KernelCalls(Path(client.point)), partial(with_mount, client.point)
+    link = Link(client, control, network, works_offline=MODES[mode].disconnects)
     return Machine(calls, link, MODES[mode].leases)
 
 

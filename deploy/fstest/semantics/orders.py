@@ -1,30 +1,33 @@
 """The interleavings of an experiment, in which each mount keeps the order of its steps. Pure."""
 
 from collections.abc import Iterator, Sequence
-from itertools import chain, islice, product
+from itertools import chain, islice
 
+from .locks import would_wait
 from .model import NO_EXPECTATION, Litmus
 from .phrases import MistakeError
-from .steps import NAMES, Part, Race, Step
+from .steps import NAMES, Part, Race, ServerRead, Step
 
 ORDERS_MAX = 200
-LEADER = "L"
-"""In an order, the letter of the step that kills the leader."""
+LEADER, SERVER = "L", "S"
+"""In an order, the letters of the steps that kill the leader, and that read the server's copy."""
 
 
 def permuted(test: Litmus) -> list[Litmus]:
     """One experiment for each order, named ``NAME ABAB``. MistakeError above ORDERS_MAX.
 
     If the test has races, only their steps move, and its expectations apply to every order.
-    Otherwise all steps move, and the expectations apply only to the order as written.
+    Otherwise all steps move, and the expectations apply only to the order as written. Orders in
+    which a mount passes a lock that another one holds cannot occur, and are left out.
     """
     written = test.unmeasured().program
     has_race = any(isinstance(part, Race) for part in written)
     groups: list[Sequence[Part]] = [written]
     if has_race:
         groups = [part.steps if isinstance(part, Race) else [part] for part in written]
-    choices = product(*(islice(_interleavings(group), ORDERS_MAX + 1) for group in groups))
-    programs = [tuple(chain(*choice)) for choice in islice(choices, ORDERS_MAX + 1)]
+    programs = [*islice(_interleavings(test.before, groups), ORDERS_MAX + 1)]
+    if not has_race and written not in programs:
+        programs.append(written)
     if len(programs) > ORDERS_MAX:
         raise MistakeError(
             f"{test.name} has more than {ORDERS_MAX} orders; remove steps, or put only those that"
@@ -51,15 +54,23 @@ def order_of(test: Litmus) -> str:
 
 
 def _letter(part: Part) -> str:
-    return NAMES[part.who] if isinstance(part, Step) else LEADER
+    if isinstance(part, Step):
+        return NAMES[part.who]
+    return SERVER if isinstance(part, ServerRead) else LEADER
 
 
-def _interleavings(parts: Sequence[Part]) -> Iterator[list[Part]]:
-    pending: list[tuple[list[Part], list[Part]]] = [([], [*parts])]
+def _interleavings(
+    setup: Sequence[Step], groups: Sequence[Sequence[Part]]
+) -> Iterator[tuple[Part, ...]]:
+    """The steps move only within their group. A deadlock is an order too, which ends as blocked."""
+    pending: list[tuple[list[Part], list[Part], int]] = [([], [], 0)]
     while pending:
-        taken, rest = pending.pop()
-        if not rest:
-            yield taken
+        taken, rest, begun = pending.pop()
+        if not rest and begun < len(groups):
+            rest, begun = [*groups[begun]], begun + 1
         letters = [*map(_letter, rest)]
-        for at in map(letters.index, sorted(set(letters), reverse=True)):
-            pending.append(([*taken, rest[at]], rest[:at] + rest[at + 1 :]))
+        firsts = map(letters.index, sorted(set(letters), reverse=True))
+        possible = [at for at in firsts if not would_wait(chain(setup, taken), rest[at])]
+        if not possible:
+            yield (*taken, *rest, *chain(*groups[begun:]))
+        pending += (([*taken, rest[at]], rest[:at] + rest[at + 1 :], begun) for at in possible)

@@ -8,6 +8,7 @@ from urllib.parse import quote
 from ..pages.document import BAD, GOOD, document, section, sign
 from ..pages.tables import as_html
 from .comparison import DIFFERS, RULES, SETTING, TITLE, differs
+from .explanations import explanation
 from .formatting import (
     ALLOWED,
     FORBIDDEN,
@@ -283,8 +284,8 @@ def _figure(test: Litmus, result: Result) -> Iterator[str]:
         yield f"<p>The old state was shown for {staleness(result)}.</p>"
     trips = "" if result.trips is None else f" Round trips: {number_of(result.trips)}."
     yield f"<p>All steps together: {time_of(result.took_us)}.{trips}</p>"
-    if run.trouble:
-        yield f"<p>{escaped(run.trouble)}</p>"
+    for text in filter(None, (run.trouble, explanation(result))):
+        yield f"<p>{escaped(text)}</p>"
     if run.messages is None:
         yield "<p>The messages of these mounts were not recorded.</p>"
     if because := result.guarantee.because:

@@ -19,7 +19,7 @@ from .model import NOT_EXERCISED, UNSUPPORTED, Litmus
 from .mounts import DIRECTORY_PREFIX, Site
 from .plan import Plan
 from .run import FOUND_MAX_S, becomes_visible
-from .steps import NAMES
+from .steps import NAMES, ServerRead
 
 PATH = "path"
 """In place of the mode, which is unknown."""
@@ -31,6 +31,8 @@ def obstacle(test: Litmus, paths: int) -> str:
     may use the path of another mount: all files are closed by then."""
     if test.has_faults:
         return f"{UNSUPPORTED}: a fault needs a TideFS cluster"
+    if any(isinstance(part, ServerRead) for part in test.program):
+        return f"{UNSUPPORTED}: the server's copy needs a TideFS cluster"
     if any(step.who >= paths for step in test.steps[:-1]) or (test.is_own and test.mounts > paths):
         return f"{NOT_EXERCISED}: needs {test.mounts} paths"
     return ""

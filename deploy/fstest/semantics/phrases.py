@@ -1,7 +1,7 @@
 """The phrases in which an experiment file states its files and actions. Pure."""
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from difflib import get_close_matches
 from functools import partial
 from typing import TypeVar
@@ -9,9 +9,10 @@ from typing import TypeVar
 from ....fs.limits import KIB
 from . import steps
 from .model import BLOCKED, DONE, FAILED, UNFORESEEN, UNSUPPORTED
-from .steps import NAMES, Action, File
+from .steps import NAMES, TO_APPEND, TO_OVERWRITE, TO_READ, TO_WRITE, Action, File, ServerRead
 
 NUMBER_MAX = 100
+DEPTH_MAX = 4
 LARGE_BLOCK_BYTES = 128 * KIB
 _RESERVED = {BLOCKED, DONE, FAILED, UNFORESEEN, UNSUPPORTED, "or", "nothing", "torn", "zeros"}
 
@@ -29,13 +30,22 @@ FILES: Mapping[str, Callable[..., File]] = {
         name, word, blocks, LARGE_BLOCK_BYTES
     ),
     "file FILE is empty": partial(File, blocks=0),
+    "directory FILE is empty": partial(File, blocks=0, is_directory=True),
+}
+OF_SERVER: Mapping[str, Callable[..., ServerRead]] = {"the server reads FILE": ServerRead}
+
+_PURPOSES = {
+    "": TO_READ,
+    " to read": TO_READ,
+    **{purpose: purpose for purpose in (TO_WRITE, TO_OVERWRITE, TO_APPEND)},
 }
 
 ACTIONS: Mapping[str, Callable[..., Action]] = {
-    "opens FILE": steps.opens,
-    "opens FILE to read": steps.opens,
-    "opens FILE to write": partial(steps.opens, to_write=True),
-    "opens FILE to append": partial(steps.opens, to_append=True),
+    **{
+        f"opens FILE{words}{naming}": partial(steps.opens, purpose=purpose)
+        for naming in ("", " as NAME")
+        for words, purpose in _PURPOSES.items()
+    },
     "closes FILE": steps.closes,
     "reads FILE": steps.reads,
     "writes WORD to FILE": lambda word, file: steps.writes(file, word),
@@ -54,6 +64,10 @@ ACTIONS: Mapping[str, Callable[..., Action]] = {
     ),
     "renames FILE to FILE": steps.renames,
     "deletes FILE": steps.deletes,
+    "creates the directory FILE": steps.creates_directory,
+    "deletes the directory FILE": steps.deletes_directory,
+    "lists FILE": steps.lists,
+    "lists the top directory": steps.lists,
     "appends N records to FILE": lambda count, file: steps.appends(file, count),
     "counts the records in FILE": steps.counts_records,
     "adds one to FILE": steps.adds_one,
@@ -65,7 +79,12 @@ ACTIONS: Mapping[str, Callable[..., Action]] = {
     "stores WORD in the mapping of FILE": lambda word, file: steps.stores(file, word),
     "syncs the mapping of FILE": steps.syncs_mapping,
     "unmaps FILE": steps.unmaps,
+    "waits N seconds": steps.waits,
     "crashes": steps.crashes,
+    "crashes and stays down": steps.goes_down,
+    "restarts": steps.restarts,
+    "is cut off": steps.is_cut_off,
+    "loses the reply to its next change": steps.loses_reply,
     "disconnects": steps.disconnects,
     "has a slow link": partial(steps.disconnects, weak=True),
     "reconnects": steps.reconnects,
@@ -74,22 +93,54 @@ ACTIONS: Mapping[str, Callable[..., Action]] = {
     "counts the records in the conflict copy of FILE": partial(steps.counts_records, beside=True),
 }
 
+_SYNONYMS = {
+    "closes": "commits publishes releases",
+    "creates": "makes mkdir touches",
+    "deletes": "erases removes rm rmdir unlinks",
+    "disconnects": "goes leaves",
+    "lists": "ls readdir",
+    "looks": "checks finds lookup stats",
+    "loses": "drops",
+    "opens": "empties truncates",
+    "reads": "fetches loads sees",
+    "renames": "moves mv",
+    "restarts": "boots mounts reboots recovers remounts",
+    "syncs": "flushes fsyncs msyncs",
+    "waits": "pauses sleeps times",
+    "writes": "changes modifies overwrites puts saves sets updates",
+}
+"""For a verb of the phrases, other verbs with its meaning."""
+_TYPING_ERROR_SIMILARITY = 0.75
+
 
 def meaning_of(text: str, phrases: Mapping[str, Callable[..., T]]) -> T:
-    """Build what the text states. Commas, letter case and a final s do not matter. MistakeError."""
-    words = text.lower().replace(",", " ").split()
+    """Build what the text states. Commas, quotes, letter case and a final s do not matter.
+    MistakeError."""
+    words = unquoted(text).lower().replace(",", " ").split()
     for phrase, build in phrases.items():
         slots = phrase.replace(",", "").split()
         if len(slots) == len(words) and all(map(_fits, slots, words)):
             pairs = zip(slots, words, strict=True)
             return build(*(_SLOTS[slot](word) for slot, word in pairs if slot in _SLOTS))
+    raise MistakeError(f'"{text}" is not a known phrase; {_hint("".join(words[:1]), phrases)}')
+
+
+def _hint(verb: str, phrases: Iterable[str]) -> str:
+    """Name the phrases with a verb of the same meaning; otherwise, those of a mistyped verb."""
     verbs = {phrase: phrase.split()[0].rstrip(",") for phrase in phrases}
-    nearest = get_close_matches("".join(words[:1]), set(verbs.values()), n=1)
-    similar = [f'"{phrase}"' for phrase, verb in verbs.items() if verb in nearest]
-    remedy = f"write {' or '.join(similar)}"
-    if not similar:
-        remedy = f"begin with one of {', '.join(dict.fromkeys(verbs.values()))}"
-    raise MistakeError(f'"{text}" is not a known phrase; {remedy}')
+    meant = [
+        known
+        for known in verbs.values()
+        if any(_fits(one, verb) for one in (known, *_SYNONYMS.get(known, "").split()))
+    ] or get_close_matches(verb, {*verbs.values()}, 1, _TYPING_ERROR_SIMILARITY)
+    if meant:
+        return "write " + " or ".join(f'"{one}"' for one in verbs if verbs[one] in meant)
+    return f"begin with one of {', '.join(dict.fromkeys(verbs.values()))}"
+
+
+def unquoted(text: str) -> str:
+    """Remove quotation marks, but no apostrophes."""
+    return re.sub(r"""["`\u201c\u201d\u201e]|(?<!\w)['\u2018]([^']*)'(?!\w)""", r"\1", text)
 
 
 def spelled(text: str) -> str:
@@ -109,12 +160,19 @@ def _fits(slot: str, word: str) -> bool:
 
 
 def _file(word: str) -> str:
-    """Without a slash and a leading dot, a name cannot leave the directory: no step makes links."""
-    if not re.fullmatch(r"\w[\w.-]{0,31}", word):
+    """Without a leading dot in any name, a path cannot leave the directory: no step makes links."""
+    names = word.split("/")
+    if len(names) > DEPTH_MAX or not all(re.fullmatch(r"\w[\w.-]{0,31}", name) for name in names):
         raise MistakeError(
             f'"{word}" is not a name in the directory of the experiment; use up to 32 letters and'
-            " digits, such as x or notes.txt"
+            f" digits, such as x or notes.txt, or a path of up to {DEPTH_MAX} names, such as d/x"
         )
+    return word
+
+
+def _name(word: str) -> str:
+    if not re.fullmatch(r"\w{1,32}", word):
+        raise MistakeError(f'"{word}" cannot name a descriptor; use letters and digits, as in fd1')
     return word
 
 
@@ -126,4 +184,9 @@ def _word(word: str) -> str:
     return spelled(word)
 
 
-_SLOTS: Mapping[str, Callable[[str], object]] = {"FILE": _file, "WORD": _word, "N": number}
+_SLOTS: Mapping[str, Callable[[str], object]] = {
+    "FILE": _file,
+    "NAME": _name,
+    "WORD": _word,
+    "N": number,
+}

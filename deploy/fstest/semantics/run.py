@@ -20,9 +20,9 @@ from .lanes import LANE_MAX_S, BlockedError, Lane, at_once
 from .leader_kills import LeaderKills
 from .machines import Machine
 from .messages import BACKGROUND, messages_of
-from .model import BLOCKED, Event, Litmus, Run, Trips, is_trouble, outcome_of
+from .model import BLOCKED, Event, Litmus, Run, Trips, agrees, is_trouble, outcome_of, value_of
 from .races import delays_ms
-from .steps import LEADER_DIES, NAMES, KillLeader, Race, Step, Until
+from .steps import LEADER_DIES, NAMES, KillLeader, Race, ServerRead, Step, Until
 
 
 class Meter:
@@ -80,11 +80,13 @@ class StoppedError(Exception):
 
 
 class Stage(NamedTuple):
-    """The environment of a run: a lane and an actor for each mount, and the roots whose round
-    trips are ``metered``. ``blocked_s``: see BLOCKED_S; None if a blocked step is an error."""
+    """The environment of a run: a lane and an actor for each mount, an actor for the servers, and
+    the roots whose round trips are ``metered``. ``blocked_s``: see BLOCKED_S; None if a blocked
+    step is an error."""
 
     lanes: Sequence[Lane]
     actors: Sequence[Actor]
+    server: Actor
     metered: Sequence[Calls]
     faults: LeaderKills | None
     stop: threading.Event
@@ -118,12 +120,12 @@ class OneRun:
         self._test = test
         self._number = number
         self._began_s = now_s()
-        self._meters: Sequence[Meter] = ()
+        self._meters: dict[int, Meter] = {}
         self._events: list[Event] = []
         self._seen: dict[str, str] = {}
         self._stale_us: int | None = None
         self._fresh = True
-        self._pending: dict[int, tuple[Step | Until, int]] = {}
+        self._pending: dict[int | None, tuple[Step | ServerRead | Until, int]] = {}
 
     def run(self, *, measure: bool) -> Run:
         """Execute the steps. Steps that only measure staleness are executed only with
@@ -149,6 +151,8 @@ class OneRun:
             match part:
                 case Step():
                     self._step(part)
+                case ServerRead():
+                    self._server_read(part)
                 case Race():
                     self._race(part)
                 case Until() if measure:
@@ -160,21 +164,20 @@ class OneRun:
                     self._note_death(began_us)
 
     def _note_blocked(self) -> None:
-        for step, began_us in [*self._pending.values()]:
+        for who, (step, began_us) in [*self._pending.items()]:
             words = step.action.description
-            self._events.append(Event(step.who, words, BLOCKED, began_us, self._now_us()))
+            self._events.append(Event(who, words, BLOCKED, began_us, self._now_us()))
         self._seen["a step"] = BLOCKED
 
     def _make_ready(self) -> None:
         """Execute the setup steps, which are recorded only if they fail, and then start the
         clock."""
         for step in self._test.before:
-            observation = self._stage.do(step.who, partial(self._execute, step))
-            self._note(step._replace(seen=""), observation)
-        self._meters = [
-            self._stage.do(who, partial(Meter, calls))
-            for who, calls in enumerate(self._stage.metered)
-        ]
+            observation = self._stage.do(step.who, partial(self._execute, step), _wait_s(step))
+            if is_trouble(observation.seen):
+                self._seen[step.statement] = observation.seen
+        for who in range(self._test.mounts):
+            self._trips(who)
         self._began_s = now_s()
 
     def _now_us(self) -> int:
@@ -184,25 +187,41 @@ class OneRun:
         self._events.append(Event(None, LEADER_DIES, "", began_us, self._now_us()))
 
     def _trips(self, who: int) -> Trips | None:
-        return self._stage.do(who, self._meters[who].read) if self._meters else None
+        """The requests since the last sample. Sampling can block while a mount is cut off."""
+        if not self._stage.metered or not self._stage.actors[who].is_reachable:
+            return None
+        if who not in self._meters:
+            self._meters[who] = self._stage.do(who, partial(Meter, self._stage.metered[who]))
+            return None
+        return self._stage.do(who, self._meters[who].read)
 
     def _execute(self, step: Step | Until) -> _Observation:
         """Execute and time a step. Runs in the lane of the step's mount."""
         began_us = self._now_us()
         self._pending[step.who] = step, began_us
-        seen = self._stage.actors[step.who].do(step.action)
+        if wait_s := _wait_s(step):
+            pause(self._stage.stop, wait_s * 1000)
+        seen = "" if wait_s else self._stage.actors[step.who].do(step.action)
         del self._pending[step.who]
         return _Observation(seen, began_us, self._now_us())
 
     def _note(self, step: Step, observation: _Observation) -> None:
         if step.seen or is_trouble(observation.seen):
-            self._seen[step.seen or step.action.description] = observation.seen
+            self._seen[step.key] = observation.seen
 
     def _step(self, step: Step) -> None:
-        observation = self._stage.do(step.who, partial(self._execute, step))
+        observation = self._stage.do(step.who, partial(self._execute, step), _wait_s(step))
         trips = self._trips(step.who)
         self._note(step, observation)
-        self._events.append(Event(step.who, step.action.description, *observation, trips))
+        words = step.action.description
+        self._events.append(Event(step.who, words, *observation, trips, line=step.line))
+
+    def _server_read(self, step: ServerRead) -> None:
+        server, began_us = self._stage.server, self._now_us()
+        self._pending[None] = step, began_us
+        seen = self._seen[step.key] = self._stage.do(0, partial(server.visit, step.action))
+        del self._pending[None]
+        self._events.append(Event(None, step.statement, seen, began_us, self._now_us()))
 
     def _race(self, race: Race) -> None:
         runners = sorted({step.who for step in race.steps})
@@ -214,6 +233,7 @@ class OneRun:
             return [(step, self._execute(step)) for step in race.steps if step.who == who]
 
         timeout_s = self._stage.timeout_s + max(waits_ms.values()) / 1000
+        timeout_s += sum(map(_wait_s, race.steps))
         done = at_once([(self._stage.lanes[who], partial(run, who)) for who in runners], timeout_s)
         events: list[Event] = []
         for who, attempts in zip(runners, done, strict=True):
@@ -227,7 +247,8 @@ class OneRun:
 
     def _until(self, until: Until) -> None:
         """Measure for how long the old state is visible after the last change of another mount."""
-        changed_us = max(event.ended_us for event in self._events if event.who != until.who)
+        others = (event for event in self._events if event.who != until.who and not _is_look(event))
+        changed_us = max(event.ended_us for event in others)
         attempts = self._stage.do(until.who, partial(self._poll_until, until), UNTIL_MAX_MS / 1000)
         trips = self._trips(until.who)
         first, last = attempts[0], attempts[-1]
@@ -239,25 +260,39 @@ class OneRun:
         stale = [
             observation.ended_us
             for observation in (*earlier, *attempts)
-            if observation.seen != until.wanted
+            if not _is_wanted(observation, until)
         ]
         self._stale_us = max(stale, default=changed_us) - changed_us
-        self._fresh = last.seen == until.wanted
+        self._fresh = _is_wanted(last, until)
         if len(attempts) == 1:
             return  # the new state was visible at once
-        words = f"{until.action.description} repeatedly"
+        words = f"{until.action.description} until {until.wanted}"
         event = Event(until.who, words, last.seen, first.began_us, last.ended_us, trips)
         self._events.append(event._replace(attempts=len(attempts)))
 
     def _poll_until(self, until: Until) -> list[_Observation]:
         attempts = [self._execute(until)]
-        while attempts[-1].seen != until.wanted:
+        while not _is_wanted(attempts[-1], until):
             waited_ms = (attempts[-1].ended_us - attempts[0].began_us) / 1_000
             if waited_ms > UNTIL_MAX_MS:
                 break
             pause(self._stage.stop, max(POLL_MS, waited_ms * POLL_SHARE))
             attempts.append(self._execute(until))
         return attempts
+
+
+def _wait_s(step: Step | Until) -> int:
+    """The duration of a step that only waits; otherwise 0."""
+    return int(str(step.action.arguments[0])) if step.action.method == "wait" else 0
+
+
+def _is_look(event: Event) -> bool:
+    """Whether the event is a ServerRead."""
+    return event.who is None and bool(event.seen)
+
+
+def _is_wanted(observation: _Observation, until: Until) -> bool:
+    return agrees(until.wanted, value_of(observation.seen))
 
 
 def pause(stop: threading.Event, duration_ms: float) -> None:
@@ -362,6 +397,7 @@ class Runner:
         return Stage(
             lanes=self._lanes[: test.mounts],
             actors=[Actor(who, one, directory, test.files) for who, one in enumerate(machines)],
+            server=Actor(0, Machine(self._server), directory, test.files),
             metered=[] if self._is_foreign else [machine.calls for machine in machines],
             faults=self._faults,
             stop=self._stop,
@@ -382,8 +418,10 @@ class Runner:
         tests, so it enters before the files exist. Any other would then miss them for a while.
         """
         early = [who for who in range(test.mounts) if self._machines[who].has_leases]
+        # A client that an earlier run has killed may still have a lease on the parent directory.
+        expiry_s = 0 if self._is_foreign else BLOCKED_WITH_FAULTS_S
         try:
-            stage.do(0, partial(self._server.mkdir, stage.directory))
+            stage.do(0, partial(self._server.mkdir, stage.directory), expiry_s)
             self._enter(stage, early)
             stage.do(0, partial(create_files, self._server, stage.directory, test.files))
             if self._is_foreign and test.files:

@@ -6,19 +6,21 @@ from itertools import groupby
 
 from ..pages.tables import aligned, folded
 from .comparison import SETTING, differs
+from .explanations import explanation
 from .fit import fit_of
 from .formatting import expected, number_of, observed, staleness
 from .guarantees import NFS, STRICT
 from .lesson import COST, SEMANTICS, TOPICS
-from .model import NOT_EXERCISED, Result
+from .model import NOT_EXERCISED, Result, value_of
 from .orders import order_of
-from .steps import LEADER_DIES, NAMES, KillLeader, Race, Step
+from .steps import LEADER_DIES, KillLeader, Race, ServerRead, Step
 
 WIDTH = 80
 ORDERS_SHOWN = 6
 _DIFFERS = "*"
 _LEGEND = f"{_DIFFERS} differs from {SEMANTICS[STRICT]}"
 _GAP = "  "
+_NARROW = len("ENOTEMPTY,")
 
 
 def lesson(results: Sequence[Result]) -> Iterator[str]:
@@ -50,8 +52,9 @@ def side_by_side(results: Sequence[Result]) -> Iterator[str]:
             if isinstance(part, KillLeader):
                 rows.append([LEADER_DIES, *[""] * len(row)])
             elif isinstance(part, Race):
-                rows += [_step(step, row, "| ") for step in part.steps]
-            elif isinstance(part, Step):
+                steps = [_step(step, row, _GAP) for step in part.steps]
+                rows += [["together:", *[""] * len(row)], *steps, ["end", *[""] * len(row)]]
+            elif isinstance(part, Step | ServerRead):
                 rows.append(_step(part, row, ""))
         rows.append(["outcome", *_outcomes(row)])
         if any(result.is_judged for result in row):
@@ -78,6 +81,8 @@ def by_order(results: Sequence[Result]) -> Iterator[str]:
                 orders.append(order_of(result.test))
         total = len({result.test.name for result in of_test})
         yield from _wrapped(f"{name}: in an order, each letter is the next step of that mount")
+        if of_test[0].test.uses("lock"):
+            yield "Orders in which a mount would pass a lock that is held are left out."
         for mode, outcomes in modes.items():
             yield ""
             yield SEMANTICS.get(mode, mode)
@@ -127,10 +132,10 @@ def notes(sentences: Iterable[str]) -> Iterator[str]:
     return (line for sentence in sentences for line in _wrapped(sentence))
 
 
-def _step(step: Step, row: Sequence[Result], prefix: str) -> list[str]:
-    seen = ({run.seen.get(step.seen, "") for run in result.runs} - {""} for result in row)
+def _step(step: Step | ServerRead, row: Sequence[Result], prefix: str) -> list[str]:
+    seen = ({value_of(run.seen.get(step.key, "")) for run in result.runs} - {""} for result in row)
     cells = (" or ".join(sorted(values)) for values in seen)
-    return [f"{prefix}{NAMES[step.who]} {step.action.description}", *cells]
+    return [prefix + step.statement, *cells]
 
 
 def _outcomes(row: Sequence[Result]) -> list[str]:
@@ -142,22 +147,30 @@ def _outcomes(row: Sequence[Result]) -> list[str]:
 
 
 def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    """The first column is folded last, so that its steps can be copied into a file."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     while sum(widths) + len(_GAP) * (len(widths) - 1) > WIDTH:
-        widths[widths.index(max(widths))] -= 1
+        wide = [
+            at for at, head in enumerate(rows[0]) if at and widths[at] > max(len(head), _NARROW)
+        ]
+        widths[max(wide or range(len(widths)), key=widths.__getitem__)] -= 1
     lines = [line for row in rows for line in folded(row, widths, at_hyphens=True)]
     return map(str.rstrip, aligned(lines, _GAP, widths))
 
 
 def _remarks(results: Iterable[Result]) -> Iterator[str]:
-    """The first call of each result that did not succeed, and the unexpected outcomes."""
+    """The first call of each result that has failed without being expected to, and the unexpected
+    outcomes."""
     for result in results:
         where = f"{result.test.name}, {SEMANTICS.get(result.mode, result.mode)}"
-        if troubles := [trouble for run in result.runs if (trouble := run.trouble)]:
+        surprises = (run for run in result.runs if run.outcome not in result.guarantee.allowed)
+        if troubles := [run.trouble for run in surprises if run.trouble]:
             yield from _wrapped(f"{where}: {troubles[0]}")
         if result.forbidden:
             seen = " and ".join(f'"{name}"' for name in result.forbidden)
             yield from _wrapped(f"UNEXPECTED: {where}: {seen}, but {result.guarantee.because}")
+            if reason := explanation(result):
+                yield from _wrapped(f"    {reason}")
 
 
 def _confirmation(results: Sequence[Result]) -> Iterator[str]:

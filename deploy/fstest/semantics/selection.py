@@ -12,6 +12,7 @@ from .paths import PATH, obstacle
 from .phrases import MistakeError
 from .races import is_exercised
 from .run import Runner
+from .steps import RELAYED
 from .syntax import parse
 
 FILE_MAX_BYTES = 64 * KIB
@@ -66,6 +67,8 @@ class Selection(NamedTuple):
             return reason
         if self.without_fuse and test.uses("map"):
             return f"{UNSUPPORTED}: a mapping needs FUSE"
+        if test.uses(*RELAYED) and not self.is_temporary:
+            return f"{UNSUPPORTED}: a fault of the network needs a temporary cluster; omit SOURCE"
         return "not tried: give --kill-leader" if test.kills and not self.may_kill else ""
 
     def trial(self, runner: Runner, test: Litmus, mode: str) -> Result:

@@ -22,6 +22,7 @@ OBSERVING = frozenset(
         "try_peek",
         "size",
         "look_up",
+        "list",
         "count_records",
         "add_one",
         "read_number",
@@ -29,30 +30,44 @@ OBSERVING = frozenset(
     }
 )
 """The methods of the actions that see something."""
+RELAYED = ("cut_off", "lose_reply")
+"""The methods of the faults that need a relay between the clients and the servers."""
+RESTARTING = ("crash", "go_down")
+FAULTS = (*RELAYED, *RESTARTING, "disconnect", "reconnect")
+TO_READ, TO_WRITE, TO_APPEND, TO_OVERWRITE = "", " to write", " to append", " to overwrite"
+"""The purposes of an open, as the ends of its phrase."""
+TOP = "."
+"""The directory of the experiment."""
+
+
+def counted(number: int, noun: str) -> str:
+    """``1 record``, ``2 records``."""
+    return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
 class File(NamedTuple):
-    """A file that exists before the first step: blocks that repeat ``word``."""
+    """A file that exists before the first step, with the directories in its name. Its blocks repeat
+    ``word``."""
 
     name: str
     word: str = "old"
     blocks: int = 1
     block_bytes: int = BLOCK_BYTES
+    is_directory: bool = False
 
 
 class Action(NamedTuple):
-    """A call of the ``method`` of ``Actor``. ``description`` has the mount as its subject, as in "B
-    reads x"."""
+    """A call of the ``method`` of ``Actor``. ``description`` is its phrase in a file."""
 
     description: str
     method: str
     arguments: tuple[object, ...] = ()
 
 
-def opens(file: str, *, to_write: bool = False, to_append: bool = False) -> Action:
-    """Open an existing file. A mount has each file open at most once."""
-    purpose = " to append" if to_append else " to write" if to_write else ""
-    return Action(f"opens {file}{purpose}", "open", (file, to_write, to_append))
+def opens(file: str, alias: str = "", *, purpose: str = TO_READ) -> Action:
+    """Open an existing file. Later steps name the descriptor by ``alias``, or else by ``file``."""
+    naming = f" as {alias}" if alias else ""
+    return Action(f"opens {file}{purpose}{naming}", "open", (file, purpose, alias or file))
 
 
 def closes(file: str) -> Action:
@@ -61,9 +76,12 @@ def closes(file: str) -> Action:
 
 def writes(file: str, word: str, first: int = 0, blocks: int = 1) -> Action:
     """Overwrite blocks with a word, with one write(2) each."""
-    many = f" in {blocks} writes" if blocks > 1 else ""
-    half = f" into block {first + 1}" if first else ""
-    return Action(f"writes {word} to {file}{many}{half}", "write", (file, word, first, blocks))
+    where = f"block {first + 1} of " if first else _blocks_of(blocks)
+    return Action(f"writes {word} to {where}{file}", "write", (file, word, first, blocks))
+
+
+def _blocks_of(blocks: int) -> str:
+    return f"{blocks} blocks of " if blocks > 1 else ""
 
 
 def reads(file: str) -> Action:
@@ -74,7 +92,7 @@ def reads(file: str) -> Action:
 def peeks(file: str, *, direct: bool = False, beside: bool = False) -> Action:
     """Open, read and close a file. ``direct``: with O_DIRECT. ``beside``: read the file's conflict
     copy instead; sees ``none`` if there is none."""
-    verb = "reads the conflict copy of" if beside else "opens, reads"
+    verb = "reads the conflict copy of" if beside else "opens, reads and closes"
     how = " with O_DIRECT" if direct else ""
     return Action(f"{verb} {file}{how}", "peek", (file, direct, beside))
 
@@ -85,7 +103,7 @@ def tries_peek(file: str) -> Action:
 
 
 def syncs(file: str) -> Action:
-    return Action(f"fsync of {file}", "sync", (file,))
+    return Action(f"syncs {file}", "sync", (file,))
 
 
 def gets_size(file: str) -> Action:
@@ -109,7 +127,9 @@ def makes(file: str, word: str) -> Action:
 
 def publishes(file: str, word: str, blocks: int) -> Action:
     """Write a new file, close it, and rename it to the name of the old one."""
-    return Action(f"writes another file, renames it to {file}", "publish", (file, word, blocks))
+    return Action(
+        f"replaces {file} with {_blocks_of(blocks)}{word}", "publish", (file, word, blocks)
+    )
 
 
 def renames(old: str, new: str) -> Action:
@@ -120,14 +140,27 @@ def deletes(name: str) -> Action:
     return Action(f"deletes {name}", "delete", (name,))
 
 
+def creates_directory(name: str) -> Action:
+    return Action(f"creates the directory {name}", "create_directory", (name,))
+
+
+def deletes_directory(name: str) -> Action:
+    return Action(f"deletes the directory {name}", "delete_directory", (name,))
+
+
+def lists(name: str = TOP) -> Action:
+    """Sees the sorted names in a directory, or ``nothing``."""
+    return Action("lists the top directory" if name == TOP else f"lists {name}", "list", (name,))
+
+
 def appends(file: str, records: int) -> Action:
     """Append records with the name of the mount and a number, to a file opened with O_APPEND."""
-    return Action(f"appends {records} records", "append", (file, records))
+    return Action(f"appends {counted(records, 'record')} to {file}", "append", (file, records))
 
 
 def counts_records(file: str, *, beside: bool = False) -> Action:
     """Sees ``40 records``, all complete and different, or ``torn``. ``beside``: see ``peeks``."""
-    where = "beside" if beside else "in"
+    where = "in the conflict copy of" if beside else "in"
     return Action(f"counts the records {where} {file}", "count_records", (file, beside))
 
 
@@ -138,7 +171,7 @@ def adds_one(file: str) -> Action:
 
 def reads_number(file: str) -> Action:
     """Open a file, read the number in it, and close it; sees the number."""
-    return Action(f"opens, reads {file}", "read_number", (file,))
+    return Action(f"reads the number in {file}", "read_number", (file,))
 
 
 def locks(file: str) -> Action:
@@ -157,43 +190,97 @@ def unlocks(file: str) -> Action:
 
 def maps(file: str) -> Action:
     """mmap(2), shared, of a file that is open for writing."""
-    return Action(f"maps {file} into memory", "map", (file,))
+    return Action(f"maps {file}", "map", (file,))
 
 
 def stores(file: str, word: str) -> Action:
     """Change the first block through the mapping."""
-    return Action(f"stores {word} in the mapping", "store", (file, word))
+    return Action(f"stores {word} in the mapping of {file}", "store", (file, word))
 
 
 def syncs_mapping(file: str) -> Action:
-    return Action("msync of the mapping", "sync_mapping", (file,))
+    return Action(f"syncs the mapping of {file}", "sync_mapping", (file,))
 
 
 def unmaps(file: str) -> Action:
-    return Action("unmaps it", "unmap", (file,))
+    return Action(f"unmaps {file}", "unmap", (file,))
 
 
 def crashes() -> Action:
     """Kill the client with SIGKILL, and mount again. The mount's open files are gone."""
-    return Action("crashes, mounts again", "crash")
+    return Action("crashes", "crash")
+
+
+def goes_down() -> Action:
+    """Kill the client with SIGKILL."""
+    return Action("crashes and stays down", "go_down")
+
+
+def restarts() -> Action:
+    return Action("restarts", "restart")
+
+
+def waits(seconds: int) -> Action:
+    return Action(f"waits {counted(seconds, 'second')}", "wait", (seconds,))
+
+
+def is_cut_off() -> Action:
+    """Deliver nothing between the client and the servers. The client is not told."""
+    return Action("is cut off", "cut_off")
+
+
+def loses_reply() -> Action:
+    """Break the connection after the servers have received the client's next change."""
+    return Action("loses the reply to its next change", "lose_reply")
 
 
 def disconnects(*, weak: bool = False) -> Action:
     """Take the mount offline. ``weak``: make it weakly connected instead, as on a slow link."""
-    return Action("has a slow link" if weak else "goes offline", "disconnect", (weak,))
+    return Action("has a slow link" if weak else "disconnects", "disconnect", (weak,))
 
 
 def reconnects() -> Action:
     """Reconnect the mount. The step ends when all its changes are reintegrated."""
-    return Action("reconnects, sends its changes", "reconnect")
+    return Action("reconnects", "reconnect")
 
 
 class Step(NamedTuple):
-    """Mount ``who`` executes ``action``. ``seen`` is the name of its observation."""
+    """Mount ``who`` executes ``action``. ``seen`` is the name of its observation. ``line``: in the
+    experiment file."""
 
     who: int
     action: Action
     seen: str = ""
+    line: int = 0
+
+    @property
+    def key(self) -> str:
+        """The name of its observation or error."""
+        return self.seen or f"line {self.line}"
+
+    @property
+    def statement(self) -> str:
+        """The step as a line of an experiment file."""
+        return f"{NAMES[self.who]} {self.action.description}"
+
+
+class ServerRead(NamedTuple):
+    """Read a file as the servers have it, past all caches."""
+
+    file: str
+    line: int = 0
+
+    @property
+    def action(self) -> Action:
+        return Action(self.statement, "peek", (self.file,))
+
+    @property
+    def key(self) -> str:
+        return f"line {self.line}"
+
+    @property
+    def statement(self) -> str:
+        return f"the server reads {self.file}"
 
 
 class Until(NamedTuple):
@@ -217,4 +304,4 @@ class KillLeader(NamedTuple):
     """Kill the leader with SIGKILL, and restart it in the background."""
 
 
-Part: TypeAlias = Step | Until | Race | KillLeader
+Part: TypeAlias = Step | ServerRead | Until | Race | KillLeader

@@ -11,7 +11,7 @@ LEGEND = (
     " omitted. A step without an arrow was served from the cache. With a coloured Recall, the"
     " servers end a lease or break a callback: the mount commits what it has changed under that"
     " lease, and answers Returned. A hollow bar polls until it sees the change, and a dashed bar is"
-    " blocked. A dotted line is a mount that is offline, or has a slow link."
+    " blocked. A dotted line is a mount that is down, offline or cut off, or has a slow link."
 )
 
 _FIRST_LINE = 9
@@ -101,6 +101,10 @@ def _arrow(arrow: Arrow) -> str:
 
 def _mark(mark: Mark) -> Iterator[str]:
     x, y = mark.x, mark.y
+    if mark.value:
+        label = f"{escaped(mark.description)}: {_value(mark.value)}"
+        yield _text(x, y + 4, "label", label, "middle")
+        return
     yield _segment("death", x - _CROSS, y - _CROSS, x + _CROSS, y + _CROSS)
     yield _segment("death", x - _CROSS, y + _CROSS, x + _CROSS, y - _CROSS)
     yield _text(x + 2 * _CROSS, y + 4, "label", escaped(mark.description))

@@ -70,9 +70,9 @@ def steps(result: Result) -> Iterator[str]:
     run = result.representative
     yield printable(f"{result.test.name}, {result.mode}: {result.skipped or (run and run.outcome)}")
     for event in run.events if run else ():
-        who = "servers" if event.who is None else NAMES[event.who]
+        who = "" if event.who is None else f"{NAMES[event.who]} "
         seen = f": {event.seen}" if event.seen else ""
-        line = f"  {time_of(event.began_us):>9} {who} {_raced(event)}{event.description}{seen}"
+        line = f"  {time_of(event.began_us):>9} {_raced(event)}{who}{event.description}{seen}"
         took = [time_of(event.ended_us - event.began_us), trips_of(event)]
         yield from textwrap.wrap(
             f"{printable(line)} ({', '.join(filter(None, took))})",

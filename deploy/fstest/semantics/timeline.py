@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from .formatting import TIMES, printable, time_of
 from .guarantees import AFS, CODA
-from .model import BLOCKED, RECALL, Event, Message, Run
-from .steps import NAMES, disconnects, reconnects
+from .model import BLOCKED, RECALL, Event, Message, Run, value_of
+from .steps import NAMES, disconnects, goes_down, is_cut_off, reconnects, restarts
 
 LABEL_WIDTH = 104
 LABEL_GAP = 8
@@ -35,8 +35,10 @@ ARROWS_MAX = 24
 CALLBACK = "callback break"
 SERVERS = "servers"
 TOGETHER = "at the same time"
-_LEAVES = frozenset(disconnects(weak=weak).description for weak in (False, True))
-_RETURNS = reconnects().description
+_LEAVES = {
+    one.description for one in (disconnects(), disconnects(weak=True), is_cut_off(), goes_down())
+}
+_RETURNS = {reconnects().description, restarts().description}
 
 
 class Line(NamedTuple):
@@ -79,15 +81,16 @@ class Arrow(NamedTuple):
 
 
 class Mark(NamedTuple):
-    """An event of the servers."""
+    """An event of the servers: a kill, or a read with the ``value`` that it has seen."""
 
     x: int
     y: int
     description: str
+    value: str = ""
 
 
 class Absence(NamedTuple):
-    """An interval in which a mount is offline or weakly connected."""
+    """An interval in which a mount is down, offline or weakly connected."""
 
     x: int
     top: int
@@ -131,7 +134,10 @@ def lay_out(run: Run, mounts: int, mode: str = "") -> Timeline:
     bars, marks = [], []
     for event, (top, bottom) in zip(run.events, rows, strict=True):
         if event.who is None:
-            marks.append(Mark(lanes.servers_x, (top + bottom) // 2, event.description))
+            y = bottom - LINE // 2 if event.seen else (top + bottom) // 2
+            marks.append(
+                Mark(lanes.servers_x, y, event.description, printable(value_of(event.seen)))
+            )
         else:
             bars.append(_bar(event, top, bottom, lanes))
     height = max([HEAD, *ys, *(bottom for _, bottom in rows)]) + GAP + FOOT
@@ -219,6 +225,8 @@ def _rows(
         if kind == _START:
             tops[index] = y
         else:
+            if events[index].who is None and events[index].seen:
+                y += LINE  # its label is below the recalls that it has caused
             y = max(y, tops[index] + LINE * len(_texts(events[index])))
             bottoms[index] = y
     return [(tops[index], bottoms[index]) for index in range(len(events))], ys
@@ -226,7 +234,7 @@ def _rows(
 
 def _texts(event: Event) -> tuple[Text, ...]:
     """The action, the observation, and the duration."""
-    seen = printable(event.seen)
+    seen = printable(value_of(event.seen))
     words = printable(event.description) + (f": {seen}" if seen else "")
     lines = textwrap.wrap(words, LABEL_CHARACTERS) or [""]
     texts = [Text(line) for line in lines]
@@ -262,7 +270,7 @@ def _absences(
             continue
         if event.description in _LEAVES:
             left[event.who] = bottom
-        elif event.description == _RETURNS and event.who in left:
+        elif event.description in _RETURNS and event.who in left:
             yield Absence(lanes.xs[event.who], left.pop(event.who), top)
     yield from (Absence(lanes.xs[who], top, height) for who, top in left.items())
 

@@ -9,7 +9,7 @@ import itertools
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 
 import msgspec
@@ -20,7 +20,7 @@ from ...exits import Exit, Failure
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_file import Member
 from .process import Process
-from .relay_process import Delays, Routes
+from .relay_process import Delays, Loss, Routes
 
 CUT = None
 """The delay of a link that delivers nothing."""
@@ -108,17 +108,25 @@ class Network(Process):
         self._delays.remove(delays)
         await self._send([*itertools.chain(*self._delays)])
 
+    def isolated(self, name: str) -> AbstractAsyncContextManager[None]:
+        """Cut the links of a process to all servers, for the duration of the block."""
+        return self.shaped(((name, to.name) for to in self._cluster.file.members), CUT)
+
+    async def lose_reply(self, loss: Loss) -> None:
+        """Order or cancel the loss of a reply."""
+        await self._send(loss)
+
     @asynccontextmanager
     async def starting(self, member: Member) -> AsyncIterator[None]:
         """The block starts a server, and waits until the server listens."""
         if member.role != CHUNKSERVER:
             yield
             return
-        async with self.shaped(((member.name, to.name) for to in self._cluster.file.members), CUT):
+        async with self.isolated(member.name):
             yield
             self._cluster.divert(member)
 
-    async def _send(self, order: Routes | Delays) -> None:
+    async def _send(self, order: Routes | Delays | Loss) -> None:
         relay = self._relay
         assert relay is not None
         assert relay.stdin is not None

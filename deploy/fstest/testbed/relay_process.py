@@ -1,9 +1,9 @@
 """The relay: forwards all connections to the servers, and delays or holds their bytes on request.
 
 The first line of standard input has the routes, and each further line replaces the delays of all
-links. The relay acknowledges each line with one byte. It identifies a caller by its working
-directory, so commands such as ``tidefs status`` are never affected. Like a network that drops
-packets, a cut link delivers nothing, not even the end of a connection, until it is repaired.
+links, or is a ``Loss``. The relay acknowledges each line with one byte. It identifies a caller by
+its working directory, so commands such as ``tidefs status`` are never affected. Like a network that
+drops packets, a cut link delivers nothing, not even the end of a connection, until it is repaired.
 """
 
 import math
@@ -19,6 +19,8 @@ from functools import partial
 
 import msgspec
 
+from ....fs.messages.meta import NoteReadings
+from ....fs.rpc.frames import MAGIC, PREFIX
 from .time_source import now_s
 
 READ_BYTES = 256 << 10
@@ -41,6 +43,17 @@ Delays = list[tuple[str, str, float | None]]
 """The two ends of a link, and its delay in seconds in each direction. None: the link is cut."""
 
 
+class Loss(msgspec.Struct):
+    """While this ``is_ordered``, the next change of ``caller`` reaches its server, and the
+    connection then breaks instead of delivering the reply."""
+
+    caller: str
+    is_ordered: bool
+
+
+_ORDERS: msgspec.json.Decoder[Delays | Loss] = msgspec.json.Decoder(Delays | Loss)
+
+
 class End:
     """One of the two sockets of a relayed connection. ``queue``: the data to send on the socket,
     with the time when it is due; empty data stands for the end of the connection."""
@@ -58,6 +71,10 @@ class End:
         self.events = 0
         self.is_drained = False
         self.is_blocked = False
+        self.caller = ""
+        """The name of the process at this socket, if it has opened the connection."""
+        self.is_doomed = False
+        """Whether the next data from this socket breaks the connection."""
 
 
 class Relay:
@@ -70,6 +87,7 @@ class Relay:
         self._handlers: dict[int, Callable[[], None]] = {}
         self._delays_s: dict[frozenset[str], float] = {}
         self._routes: Routes | None = None
+        self._losing: set[str] = set()
         self._input = b""
 
     def run(self) -> None:
@@ -101,8 +119,12 @@ class Relay:
         for line in lines:
             if self._routes is None:
                 self._listen(msgspec.json.decode(line, type=Routes))
+            elif not isinstance(order := _ORDERS.decode(line), Loss):
+                self._shape(order)
+            elif order.is_ordered:
+                self._losing.add(order.caller)
             else:
-                self._shape(msgspec.json.decode(line, type=Delays))
+                self._losing.discard(order.caller)
             os.write(sys.stdout.fileno(), b"\n")
 
     def _listen(self, routes: Routes) -> None:
@@ -126,13 +148,14 @@ class Relay:
 
     def _accept(self, listener: socket.socket, server: str, routes: Routes) -> None:
         incoming, _ = listener.accept()
-        link = frozenset((routes.callers.get(_directory_of_peer(incoming), ""), server))
+        name = routes.callers.get(_directory_of_peer(incoming), "")
+        link = frozenset((name, server))
         caller, callee = End(incoming, link), End(socket.socket(socket.AF_UNIX), link)
         if callee.socket.connect_ex(routes.servers[server][1]):
             caller.socket.close()
             callee.socket.close()
             return
-        caller.other, callee.other = callee, caller
+        caller.other, callee.other, caller.caller = callee, caller, name
         for end in (caller, callee):
             end.delay_s = self._delays_s.get(link, 0)
             self._ends[end.socket.fileno()] = end
@@ -145,6 +168,11 @@ class Relay:
             return
         except OSError:
             data = b""
+        if end.is_doomed:
+            data = b""
+        elif end.caller in self._losing and _has_change(data):
+            self._losing.remove(end.caller)
+            end.other.is_doomed = True
         end.is_drained = not data
         end.other.queue.append((now_s() + end.delay_s if end.delay_s else 0, data))
         end.other.queued_bytes += len(data)
@@ -191,6 +219,21 @@ class Relay:
             self._timed.discard(end)
             end.socket.close()
             end.queue.clear()
+
+
+def _has_change(data: bytes) -> bool:
+    """Whether data that begins with a frame has a mutation (fs/rpc/connection.py), other than the
+    update of access times."""
+    while data.startswith(MAGIC) and len(data) >= PREFIX.size:
+        _, header_bytes, payload_bytes, _ = PREFIX.unpack_from(data)
+        end = PREFIX.size + header_bytes
+        with suppress(msgspec.DecodeError):  # the rest of the header has not arrived
+            match msgspec.msgpack.decode(data[PREFIX.size : end]):
+                case [_, _, method, _, _, _session, _slot, _sequence]:
+                    if method != NoteReadings.METHOD:
+                        return True
+        data = data[end + payload_bytes :]
+    return False
 
 
 def _send_some(connection: socket.socket, data: bytes) -> int:

@@ -93,7 +93,7 @@ def test_a_local_disk_is_sequential(name, on_local_disk):
 def test_steps_are_recorded_in_order(on_local_disk):
     run = on_local_disk().run(CATALOGUE["read-after-close"], 0, measure=False)
     assert [event.description for event in run.events] == [
-        "opens, reads x",
+        "opens, reads and closes x",
         "opens x to write",
         "writes new to x",
         "closes x",
@@ -113,7 +113,7 @@ def test_a_mount_is_disconnected_and_reconnected(on_local_disk):
     assert link.log == ["weak", "join"]
     words = [event.description for event in run.events]
     assert words[0] == "has a slow link"
-    assert words[-2] == "reconnects, sends its changes"
+    assert words[-2] == "reconnects"
 
 
 def test_an_unmeasured_run_does_not_poll(on_local_disk):

@@ -103,7 +103,7 @@ def test_steps_are_formatted_as_text():
     first, *lines = tables.steps(ALL[1])
     assert first == "already-open, nfs: old"
     assert " ".join(lines[0].split()) == "0.0 ms B opens x (0.9 ms, 2 round trips)"
-    assert " ".join(lines[5].split()) == "9.1 ms servers the leader is killed (0.8 ms)"
+    assert " ".join(lines[5].split()) == "9.1 ms the leader is killed (0.8 ms)"
     assert "B reads x repeatedly: new (3,000 ms, 1 round trip)" in lines[-1]
 
 

@@ -154,7 +154,7 @@ def test_offline_litmus_tests_run_only_in_mode_coda(embedded, tidefs_command, no
     assert found["cut-off-both-write", "coda"]["observed"] == {"both": 1}
     assert found["slow-link", "coda"]["observed"] == {"later": 1}
     does = [step["does"] for step in found["cut-off-both-write", "coda"]["steps"]]
-    assert does.index("goes offline") < does.index("reconnects, sends its changes")
+    assert does.index("disconnects") < does.index("reconnects")
     assert report.read_text().count("waits for its servers") == len(OFFLINE)
     assert cluster.pids() == {}
     nothing_is_left(cluster)
@@ -337,7 +337,8 @@ def outcomes_of(texts, directory, tidefs_command, *options):
 @pytest.mark.full
 @pytest.mark.mount
 def test_the_experiments_of_the_guide_meet_their_expectations(tmp_path, tidefs_command):
-    texts = re.findall(r"```text\n(question:.*?)```", GUIDE.read_text(), re.S)
+    examples = GUIDE.read_text().partition("## Exercises")[0]
+    texts = re.findall(r"```text\n(question:.*?)```", examples, re.S)
     assert len(outcomes_of(texts, tmp_path, tidefs_command)) >= 3 * len(texts) > 0
 
 

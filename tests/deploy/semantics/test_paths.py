@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import json
+import re
 import shutil
 import threading
 from concurrent.futures import wait
@@ -100,6 +101,16 @@ def test_a_file_system_without_locks(on_disk, monkeypatch):
         ("file x is empty\nA opens x to write\nA maps x\nA unmaps x", FAILED),
         ("file x contains old\nA reads the number in x", FAILED),
         (
+            "file x is empty\nA deletes x\nB opens x\nB reads x\nB closes x\nB looks up x",
+            "ENOENT, absent",
+        ),
+        ("A creates x\nA looks up x\nB creates x\nB lists the top directory", "there, EEXIST, x"),
+        (
+            "directory d is empty\nA lists d\nA renames d to e\nB creates e/b\nB lists e",
+            "nothing, b",
+        ),
+        ("file d/x contains old\nA replaces d/x with D\nB opens d/x as f\nB reads f", "D"),
+        (
             "file x is empty\nA opens x to append\n"
             + "A appends 1 record to x\n" * 2
             + "B counts the records in x",
@@ -110,6 +121,58 @@ def test_a_file_system_without_locks(on_disk, monkeypatch):
 def test_outcomes_of_unusual_steps(on_disk, text, outcome):
     output = on_disk("--json", "--as-if=strict", texts=[f"{text}\nexpect all: {outcome}"])
     assert json.loads(output)["results"][0]["observed"] == {outcome: 1}
+
+
+def test_a_wrong_prediction_names_the_step_and_the_origin_of_its_value(on_disk):
+    text = "file x contains old\nB looks up x\nA creates x with new\nB opens, reads and closes x\n"
+    text += "expect all: absent, new or there, old"
+    output = " ".join(on_disk("--as-if=strict", texts=[text], exit_code=Exit.FAILURE).split())
+    assert (
+        'Line 4, "B opens, reads and closes x", sees new, not old. "new" comes from line 3'
+        in output
+    )
+
+
+@pytest.mark.parametrize(
+    ("lines", "reason"),
+    [
+        (
+            "B creates x\nB looks up x\nexpect all: there",
+            'Line 2, "B creates x", fails with EEXIST',
+        ),
+        ("B creates y\nB looks up x\nexpect all: EEXIST, there", "No step has failed with EEXIST"),
+        ("A deletes x\nB gets the size of x\noutcome any = *\nexpect all: any", "with ENOENT"),
+    ],
+)
+def test_an_error_refutes_a_prediction(on_disk, lines, reason):
+    output = on_disk("--as-if=strict", texts=[f"A creates x\n{lines}"], exit_code=Exit.FAILURE)
+    assert reason in " ".join(output.split())
+
+
+def test_failed_stands_for_every_error(on_disk):
+    text = "A creates x\nB creates x\nexpect nfs: failed\nexpect strict: EEXIST"
+    assert "every expectation is met" in on_disk("--as-if=nfs", texts=[text])
+
+
+def test_the_printed_table_is_an_experiment(on_disk):
+    files = "file x contains 2 blocks of old\n"
+    steps = """A opens x to write as f
+        A writes new to block 2 of f
+        A syncs f
+        together:
+        A reads f
+        B looks up y
+        end
+        B creates x
+        repeat: 1"""
+    table = on_disk(texts=[files + steps]).split("\n\n")[1].splitlines()
+    *rows, (_, outcome) = (re.split("   *", line.strip()) for line in table[1:])
+    text = files + "\n".join(row[0] for row in rows)
+    assert [line.strip() for line in steps.splitlines()[:-1]] == text.splitlines()[1:]
+    # One run may not overlap the steps of the race, which the row of the outcome then says.
+    assert outcome in ("old new, absent, EEXIST", "not exercised")
+    values = ", ".join(value for row in rows for value in row[1:])
+    assert "UNEXPECTED" not in on_disk("--as-if=strict", texts=[f"{text}\nexpect all: {values}"])
 
 
 def test_a_run_waits_until_its_files_have_reached_the_other_mount(tmp_path, monkeypatch):

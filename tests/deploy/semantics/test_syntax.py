@@ -7,7 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tidefs.deploy.fstest.semantics.catalogue import BUILT_IN, text_of
 from tidefs.deploy.fstest.semantics.orders import order_of, permuted
-from tidefs.deploy.fstest.semantics.phrases import ACTIONS, FILES, MistakeError
+from tidefs.deploy.fstest.semantics.phrases import (
+    ACTIONS,
+    FILES,
+    OF_SERVER,
+    MistakeError,
+    meaning_of,
+)
 from tidefs.deploy.fstest.semantics.syntax import parse
 from tidefs.tests.tidy.packages import ROOT
 
@@ -52,6 +58,13 @@ def test_the_form_of_the_text_does_not_matter(data):
     [
         ("A wirtes new to x", "not a known phrase", "writes WORD to FILE"),
         ("A $(true)", "not a known phrase", "begin with one of opens"),
+        ("A sleeps 5", "not a known phrase", 'write "waits N seconds"$'),
+        ("A unlinks x", "not a known phrase", 'write "deletes FILE"'),
+        ("A jumps x", "not a known phrase", "begin with one of"),
+        ("A restarts", "is running", "stays down"),
+        ("A opens x as x.1", "cannot name a descriptor", "fd1"),
+        ("file x/y is empty", "a directory", "remove"),
+        ("expect coda: ENOENT, old, old", "does not match", "line 4"),
         ("E opens x", "not a known line", "begin with A"),
         ("B reads x", "B does not have x open", "B opens x"),
         ("A opens x", "open already", "A closes x"),
@@ -77,9 +90,11 @@ def test_a_mistake_has_line_cause_and_remedy(line, cause, remedy):
         parsed(PLAIN + line)
 
 
-@pytest.mark.parametrize("name", ["../x", "/x", "d/x", "..", ".", ".trash"])
+@pytest.mark.parametrize(
+    "name", ["../x", "/x", "d/../x", "d//x", "d/", "a/b/c/d/e", "..", ".", ".trash"]
+)
 def test_no_phrase_accepts_a_name_outside_the_directory(name):
-    for phrase in (*FILES, *(f"A {action}" for action in ACTIONS)):
+    for phrase in (*FILES, *OF_SERVER, *(f"A {action}" for action in ACTIONS)):
         line = phrase.replace("WORD", "new").replace(" N ", " 2 ")
         for slot in re.finditer("FILE", line):
             with pytest.raises(MistakeError, match="not a name in the directory"):
@@ -102,7 +117,7 @@ def test_an_edited_file_is_read_or_refused_with_a_line(name, at, line):
 
 def test_the_reference_lists_every_phrase():
     page = (ROOT / "docs/reference/experiments.md").read_text()
-    assert not [phrase for phrase in (*FILES, *ACTIONS) if f"`{phrase}`" not in page]
+    assert not [phrase for phrase in (*FILES, *OF_SERVER, *ACTIONS) if f"`{phrase}`" not in page]
 
 
 def judged_orders(text):
@@ -120,6 +135,66 @@ def test_only_the_steps_of_a_race_move():
 
 def test_the_kill_of_the_leader_moves():
     assert [*judged_orders("A creates x\nthe leader is killed")] == ["AL", "LA"]
+
+
+LOCKED = "file x contains old\nsetup:\nA opens x\nB opens {}\nend\ntogether:\n{}\nend"
+SECTIONS = "A locks x\nA reads x\nA unlocks x\nB locks x\nB reads x\nB closes x"
+
+
+def test_no_order_passes_a_held_lock():
+    assert [*judged_orders(LOCKED.format("x", SECTIONS))] == ["AAABBB", "BBBAAA"]
+
+
+def test_the_locks_of_two_files_with_one_name_exclude_nothing():
+    text = LOCKED.replace("B opens", "B replaces x with new\nB opens")
+    assert len(judged_orders(text.format("x", SECTIONS))) == 20
+
+
+def test_a_deadlock_is_an_order():
+    steps = "A locks x\nA locks y\nA closes x\nA closes y\nB locks y\nB locks x"
+    text = "file y is empty\n" + LOCKED.format("x\nB opens y\nA opens y", steps)
+    assert "ABAAAB" in judged_orders(text)
+
+
+@pytest.mark.parametrize(
+    ("steps", "remedy"),
+    [
+        ("A crashes and stays down\nA looks up x", "A restarts"),
+        ("A is cut off\nA crashes", "A reconnects"),
+        ("A opens x as f\nA reads x", "A opens x"),
+        ("A opens x as f\nA writes new to f", "opens FILE to write as f"),
+        ("A opens x as f\nA deletes f", "file f contains"),
+        ("file y is empty\nA opens x as y", "another name"),
+    ],
+)
+def test_a_step_that_cannot_follow_is_refused(steps, remedy):
+    with pytest.raises(MistakeError, match=f"^line 3: .*; .*{remedy}"):
+        parsed(f"file x contains old\n{steps}")
+
+
+@pytest.mark.parametrize("count", ["1", "3"])
+@pytest.mark.parametrize("phrase", ACTIONS)
+def test_a_printed_step_is_read_as_the_same_step(phrase, count):
+    slots = {"FILE": "d/x", "WORD": "new", "N": count, "NAME": "fd"}
+    action = meaning_of(" ".join(slots.get(word, word) for word in phrase.split()), ACTIONS)
+    assert meaning_of(action.description, ACTIONS) == action
+
+
+@pytest.mark.parametrize(
+    ("line", "outcome"),
+    [
+        ("expect unix: old old, 1 record", "old, 1 record"),
+        ("expect UNIX semantics: 'old', \"1 records\"", "old, 1 record"),
+        ("expect strict: \u201cold\u201d, 2 record *", "old, 2 records"),
+        ("expect strict: old old A, torn", "old x2 A, torn"),
+        ("expect strict: old x2 a, enoent", "old x2 A, ENOENT"),
+        ("expect strict: error: EIO (Input/output error) (rule: read)", "EIO"),
+    ],
+)
+def test_the_spelling_of_a_prediction_does_not_matter(line, outcome):
+    steps = 'A creates x with "A"\nB opens, reads and closes x\nB counts the records in x'
+    test = parsed(f"file x contains 2 blocks of old\n{steps}\n{line}")
+    assert test.guarantees["strict"].allowed == {outcome}
 
 
 def test_too_many_orders_are_refused():

@@ -60,7 +60,7 @@ def test_a_blocked_lock_ends_with_its_run(without_fuse, monkeypatch):
     monkeypatch.setattr(run, "BLOCKED_S", 3)
     start = "file x contains old\nA opens x\nB opens x\nB locks x\n"
     texts = [start + "A locks x", start + "A tries to lock x"]
-    assert without_fuse.outcomes("--modes=sequential", texts=texts) == ["blocked", "refused"]
+    assert without_fuse.outcomes("--modes=unix", texts=texts) == ["blocked", "refused"]
 
 
 def test_a_given_cluster_is_tested_and_left_clean(without_fuse, make_cluster, tidefs_command):

@@ -1,0 +1,72 @@
+"""Reads the values of an outcome as a user writes them, and spells them as steps see them. Pure."""
+
+import re
+from collections.abc import Iterable
+
+from .contents import TORN, summarised
+from .model import ANY, is_error
+from .phrases import MistakeError, spelled, unquoted
+from .steps import Action, File, counted
+
+WRITING = ("write", "make", "publish", "store")
+"""The methods of the actions whose second argument is data."""
+_NOT_DATA = re.compile(
+    r"there|absent|got it|refused|not here|none|nothing|\d+( to \d+| records?)?|[\d.]+ blocks?"
+)
+"""The observations other than errors, the contents of blocks, and listings."""
+
+
+def without_error_texts(text: str) -> str:
+    """Reduce each ``error: ENOENT (No such file or directory)`` to its name."""
+    return re.sub(r"error: (e\w+)( \((?!rule)[^)]*\))?", r"\1", text, flags=re.I)
+
+
+class Vocabulary:
+    """The data and the names in one experiment."""
+
+    def __init__(self, files: Iterable[File], actions: Iterable[Action]) -> None:
+        files, actions = [*files], [*actions]
+        self._words = {file.word for file in files if not file.is_directory}
+        self._words |= {str(one.arguments[1]) for one in actions if one.method in WRITING}
+        self._names: set[str] = set()
+        if any(action.method == "list" for action in actions):
+            paths = [file.name for file in files]
+            paths += (str(argument) for action in actions for argument in action.arguments)
+            names = {name for path in paths for name in path.split("/")}
+            self._names = names | {f"{name}.conflict" for name in names}
+
+    def spelled(self, text: str) -> str:
+        """One value. The mark with which a table says that an outcome differs is dropped."""
+        value = unquoted(without_error_texts(text)).lower().strip().removesuffix(" *")
+        if found := re.fullmatch(r"(\d{1,9}) (record|block)s?", value):
+            return counted(int(found[1]), found[2])
+        parts = value.split()
+        if self._is_data(spelled(value)):
+            return summarised(self._blocks(spelled(value)))
+        if parts and {*parts} <= self._names:
+            return " ".join(sorted(parts))
+        return value.upper() if is_error(value.upper()) else value
+
+    def value(self, text: str) -> str:
+        """Like ``spelled``. MistakeError if no step can see the value."""
+        value = self.spelled(text)
+        is_listing = bool(value) and {*value.split()} <= self._names
+        is_other = value == ANY or is_error(value) or _NOT_DATA.fullmatch(value)
+        if not (self._is_data(value) or is_listing or is_other):
+            examples = ", ".join([*sorted(self._words), "nothing", "there", "absent", "ENOENT"])
+            raise MistakeError(f'no step can see "{value}"; give a value such as {examples}')
+        return value
+
+    def _is_data(self, value: str) -> bool:
+        words = {word for block in self._blocks(value) for word in block.split("/")}
+        return bool(words) and words <= self._words | {TORN, "zeros"}
+
+    def _blocks(self, value: str) -> list[str]:
+        """The word of each block: ``new x2 old`` has three."""
+        blocks: list[str] = []
+        for part in value.split():
+            if blocks and re.fullmatch(r"x[1-9]\d{0,3}", part) and part not in self._words:
+                blocks += blocks[-1:] * (int(part[1:]) - 1)
+            else:
+                blocks.append(part)
+        return blocks
