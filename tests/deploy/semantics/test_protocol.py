@@ -1,15 +1,15 @@
 """On a temporary cluster, the machines are equal, and sessions follow the protocol of AFS."""
 
+import json
 import re
 import tempfile
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.fstest.semantics import mounts, scratch_space
+from tidefs.deploy.fstest.semantics import scratch_space
 from tidefs.deploy.fstest.semantics.catalogue import BUILT_IN, text_of
 from tidefs.deploy.fstest.semantics.lesson import OPTIONS_NOTE
 from tidefs.deploy.fstest.semantics.steps import Race
-from tidefs.deploy.fstest.testbed.layout import Layout
 from tidefs.deploy.fstest.testbed.spare_space import Spare
 from tidefs.fs.limits import MIB
 
@@ -69,17 +69,19 @@ def test_the_letters_change_no_outcome_of_a_built_in_experiment(either_way):
         assert pair[0]["observed"] == pair[1]["observed"] or has_expired, pair
 
 
-def test_other_options_than_the_defaults_are_named(without_fuse, make_cluster):
-    options = "--only=own-write", "--modes=session", "--rounds=1"
-    assert OPTIONS_NOTE in without_fuse(*options).stdout
-    assert "writeback" not in without_fuse(make_cluster().directory, *options).stdout
+def test_each_close_is_published_only_on_the_temporary_cluster(either_way, make_cluster):
+    """With the default options, a mount buffers the later files under its write lease."""
+    names = "uvwxyz"
+    text = "\n".join(f"A creates {name} with new" for name in names)
 
+    def run(*source):
+        done = either_way(*source, "--json", "--modes=session", "--rounds=1", texts=[text])
+        document = json.loads(done.stdout)
+        sent = [message["name"] for message in document["results"][0]["messages"]]
+        return sent.count("Publish") == len(names), OPTIONS_NOTE in document["notes"]
 
-@pytest.mark.parametrize("is_temporary", [False, True])
-def test_only_a_temporary_cluster_has_other_options(is_temporary, tmp_path):
-    equipment = mounts.Equipment(is_temporary, has_mounts=True, disk_cache=False, is_recorded=True)
-    client = mounts._client("A", "afs", "cluster", Layout(tmp_path), equipment)
-    assert client._options == ["-owriteback=off"] * is_temporary
+    assert run() == (True, True)
+    assert run(make_cluster().directory) == (False, False)
 
 
 def test_a_small_temporary_directory_is_named_with_the_remedy(without_fuse, monkeypatch):
