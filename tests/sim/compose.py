@@ -13,6 +13,7 @@ from tidefs.client.client import Identity, open_client
 from tidefs.client.file_io.file import File
 from tidefs.client.modes import mode_named
 from tidefs.client.options import MountOptions
+from tidefs.client.salvage_store import SalvageStore
 from tidefs.client.servers.counters import DiskCacheCounters
 from tidefs.client.servers.disk_cache import DiskCache
 from tidefs.client.servers.leader_link import SessionOwner
@@ -177,6 +178,8 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
             if options.disk_cache:
                 disk_cache = DiskCache(cluster.cache_files, DiskCacheCounters())
                 await disk_cache.start(nursery)
+            # Only movers check what is saved. A scene may provide a store of its own.
+            stored = {"salvage": SalvageStore(ports, lambda: "/")} if options.movers else {}
             client = await open_client(
                 ports,
                 Identity(cluster.addresses(), host, pid=1),
@@ -184,6 +187,7 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
                 nursery,
                 disk_cache=disk_cache,
                 timeout_ms=TIMEOUT_MS,
+                **stored,
             )
             cluster.logs[host] = client.vfs.core.write_back._log
             if client.disconnection is not None:

@@ -5,6 +5,7 @@ from dataclasses import astuple, dataclass, field
 from math import inf
 
 import trio
+from tidefs.client.salvage import Outcome
 from tidefs.deploy.fstest.stress.checkers.excused import (
     EXPIRED,
     LATE_ERROR,
@@ -18,10 +19,12 @@ from tidefs.fs.errors import Code, TideError
 
 from .calls import call_of
 from .excused import LACK_OF_SPACE
-from .expiries import Expiries, Session
+from .expiries import Expiries, Loss, Session, Standing
 from .timeline import Timeline
 
 _NO_SPACE = (Code.NO_SPACE, Code.OVER_QUOTA)
+_FREEING = ("unlink", "rmdir")
+"""The changes that need no space."""
 
 
 class ViolationError(AssertionError):
@@ -102,52 +105,84 @@ class Conditions:
         return False
 
     def lost_session(self, error: TideError) -> bool:
-        """Whether the session expired during the call or while its file was open, and the leader
-        has recorded a revocation, or another client's change of a file that was being written."""
+        """Whether the session expired during the call or while its file was open, and that has
+        cost this very call or file something."""
         call = call_of(error)
-        since_s = min(call.unreported_s, call.opened_s)
-        now_s, contested = trio.current_time(), self.expiries.was_contested
-        revoked = any(contested(one, (), now_s) for one in self._expired(call.host, since_s))
-        interrupted = call.overwrites and any(
-            contested(one, [call.inode], now_s) for one in self._expired(call.host, call.began_s)
+        now_s, locks = trio.current_time(), self.expiries.locks_over[call.host, call.inode]
+        earlier = self._expired(call.host, min(call.unreported_s, call.opened_s))
+        during = self._expired(call.host, call.began_s)
+        is_unlocked = any(one.has_lost(locks, now_s) for one in earlier)
+        is_orphan = error.code is Code.STALE_HANDLE and any(one.ended_s < inf for one in earlier)
+        is_in_doubt = any(one.ended_s < inf for one in during)
+        is_overtaken = call.overwrites and any(
+            self.expiries.was_contested(one, [call.inode], now_s) for one in during
         )
-        return self._use(EXPIRED, error, revoked or interrupted)
+        return self._use(EXPIRED, error, is_unlocked or is_orphan or is_in_doubt or is_overtaken)
 
     def reports_loss(self, error: TideError) -> bool:
-        """Whether the error is that of a change which the mount has given to salvage, or that of
-        a removal or a lock holder after it. ``check_losses`` demands a cause for each loss."""
+        """Whether the mount has given a change of the call's file or name to salvage, or one under
+        the same lock. An unmount reports any. ``check_losses`` demands a cause for each loss."""
         call = call_of(error)
-        losses = (one for one in self.expiries.losses[call.host] if one.at_s >= call.unreported_s)
+        locks = self.expiries.locks_over[call.host, call.inode]
+
+        def concerns(loss: Loss) -> bool:
+            is_same = call.inode in loss.subjects | loss.directories or call.file in loss.paths
+            return is_same or bool(locks & loss.locks) or (call.file, call.inode) == ("/", 0)
+
         found = any(
-            error.code in (one.change.cause.code, Code.DEVICE_ERROR, Code.FENCED) for one in losses
+            error.code in (one.change.cause.code, Code.DEVICE_ERROR, Code.FENCED) and concerns(one)
+            for one in self.expiries.losses[call.host]
+            if one.at_s >= call.unreported_s and one.change.outcome is not Outcome.WAITING
         )
         return self._use(LOST_CHANGE, error, found and error.code not in _NO_SPACE)
 
     def check_losses(self) -> None:
-        """Raise a violation if a mount has lost a change without a revocation, a conflict, an
-        earlier loss in the same outage, or a fault of the disks."""
+        """Raise a violation if a mount has reported a change without a cause in that change's own
+        file, name or process (rule 1 of "Buffered changes" in ``docs/design/outages.md``)."""
         for host, losses in self.expiries.losses.items():
-            last_s = -inf
-            for at_s, change, subjects in losses:
-                is_contested = any(
-                    one.expired_s <= last_s or self.expiries.was_contested(one, subjects, at_s)
-                    for one in self._expired(host, at_s)
+            explained = [one for one in losses if self._has_cause(host, one)]
+            unexplained = [one for one in losses if one not in explained]
+            for cause in explained:  # the list grows
+                for one in [one for one in unexplained if self._follows(host, one, cause)]:
+                    unexplained.remove(one)
+                    explained.append(one)
+            for one in unexplained:
+                raise ViolationError(
+                    f"{host} has lost {one.change.what} of inode {one.change.inode}"
+                    f" {sorted(one.paths)} at {one.at_s:.3f} s without a revocation or a conflict:"
+                    f" {one.change.cause!r}"
                 )
-                if is_contested:
-                    last_s = at_s
-                elif not self._is_of_disks(change.cause, at_s):
-                    raise ViolationError(
-                        f"{host} has lost {change.what} of inode {change.inode} {change.entry} at"
-                        f" {at_s:.3f} s without a revocation or a conflict: {change.cause!r}"
-                    )
-                self.excuses.use(LOST_CHANGE, Scope(f"#{change.inode}", host, at_s, at_s))
+            for one in losses:
+                if one.change.outcome is not Outcome.WAITING:
+                    scope = Scope(f"#{one.change.inode}", host, one.at_s, one.at_s)
+                    self.excuses.use(LOST_CHANGE, scope)
 
-    def _is_of_disks(self, cause: TideError, at_s: float) -> bool:
-        if cause.code in _NO_SPACE:
-            return self.lacked_space(0, at_s)
-        return cause.code in (Code.DEVICE_ERROR, Code.BAD_CHECKSUM) and self.power_losses.meet(
-            0, at_s
+    def _has_cause(self, host: str, loss: Loss) -> bool:
+        """Whether a lock of its process was revoked, another client has changed its file, name or
+        directory, or the disks have failed it."""
+        at_s, change = loss.at_s, loss.change
+        subjects = [*loss.subjects, *map(Standing, loss.directories)]
+        is_orphan = change.cause.code is Code.STALE_HANDLE
+        if any(
+            one.has_lost(loss.locks, at_s)
+            or self.expiries.was_contested(one, subjects, at_s)
+            or (is_orphan and one.ended_s <= at_s)
+            for one in self._expired(host, at_s)
+        ):
+            return True
+        if change.cause.code in _NO_SPACE:
+            return change.what not in _FREEING and self.lacked_space(0, at_s)
+        is_damage = change.cause.code in (Code.DEVICE_ERROR, Code.BAD_CHECKSUM)
+        return is_damage and change.what == "write" and self.power_losses.meet(0, at_s)
+
+    def _follows(self, host: str, loss: Loss, cause: Loss) -> bool:
+        """Whether a loss follows from another in the same outage, or from lack of space."""
+        is_of_space = cause.change.cause.code in _NO_SPACE
+        is_together = any(
+            one.expired_s <= min(loss.at_s, cause.at_s)
+            for one in self._expired(host, max(loss.at_s, cause.at_s))
         )
+        return loss.follows(cause) and (is_together or is_of_space)
 
     def _expired(self, host: str, since_s: float) -> list[Session]:
         """The sessions that expired in an isolation of the host that lasted until this time."""

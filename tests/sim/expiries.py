@@ -5,12 +5,14 @@
 
 from collections import defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
 import trio
+from tidefs.client.cache.dentries import path_in
 from tidefs.client.salvage import LostChange
+from tidefs.fs.ids import ROOT
 from tidefs.metaserver.state.effects import (
     Effect,
     LocksRevoked,
@@ -19,28 +21,58 @@ from tidefs.metaserver.state.effects import (
     SilenceEnded,
 )
 
-Subject = int | tuple[int, bytes]
-"""An inode, or a name in a directory."""
+EntryKey = tuple[int, bytes]
+
+
+class Standing(NamedTuple):
+    """The existence and the permissions of a directory, as opposed to its entries."""
+
+    directory: int
+
+
+Subject = int | EntryKey | Standing
+"""An inode, a name in a directory, or the standing of a directory."""
 
 
 @dataclass
 class Session:
-    """``expired_s``: when its lease ended. ``revoked_s``: when it first lost a lock, or ended
-    without being reclaimed."""
+    """``expired_s``: when its lease ended. ``ended_s``: when it ended without being reclaimed.
+    ``revoked_s``: by file, when it lost its locks to another client."""
 
     host: str
     began_s: float
     expired_s: float = inf
-    revoked_s: float = inf
+    ended_s: float = inf
+    revoked_s: dict[int, float] = field(default_factory=dict)
     is_silent: bool = False
 
+    def has_lost(self, locks: Iterable[int], by_s: float) -> bool:
+        """Whether the locks on one of these files were lost by this time."""
+        return any(min(self.ended_s, self.revoked_s.get(one, inf)) <= by_s for one in locks)
 
-class Loss(NamedTuple):
-    """A change that a mount has given to salvage. ``subjects``: its files and names."""
+
+@dataclass(eq=False)
+class Loss:
+    """A change that a mount has reported as not applied, or as applied in another way.
+
+    ``subjects``: its files and names. ``directories``: those of the names. ``locks``: the files
+    that its process had locked. ``paths``: of the names, or else of the file. ``saved_s``: when the
+    salvage store had synced it.
+    """
 
     at_s: float
     change: LostChange
     subjects: frozenset[Subject]
+    directories: frozenset[int] = frozenset()
+    locks: frozenset[int] = frozenset()
+    paths: frozenset[str] = frozenset()
+    saved_s: float = inf
+
+    def follows(self, other: "Loss") -> bool:
+        """Whether another loss can explain this one: it concerns the same file or name, or the
+        directory, or it has cost the process its locks."""
+        needs = self.subjects | self.directories
+        return bool(needs & other.subjects or self.locks & other.locks)
 
 
 class Expiries:
@@ -49,8 +81,12 @@ class Expiries:
     def __init__(self) -> None:
         self.sessions: dict[int, Session] = {}
         self.losses: defaultdict[str, list[Loss]] = defaultdict(list)
+        self.locks_over: defaultdict[tuple[str, int], set[int]] = defaultdict(set)
+        """By host and file, the locked files of the processes that have locked or changed it."""
         self._expired: defaultdict[str, list[Session]] = defaultdict(list)
         self._changes: defaultdict[Subject, list[tuple[float, str]]] = defaultdict(list)
+        self._entries: defaultdict[int, set[EntryKey]] = defaultdict(set)
+        self._last_entries: dict[int, EntryKey] = {}
 
     def started(self, session: int, host: str) -> None:
         self.sessions[session] = Session(host, trio.current_time())
@@ -68,13 +104,32 @@ class Expiries:
             case SilenceEnded():
                 session.is_silent = False
         match effect:
-            case LocksRevoked() | SilenceEnded(heir=0) | SessionEnded(expired=True):
-                session.revoked_s = min(session.revoked_s, now_s)
+            case LocksRevoked():
+                session.revoked_s.setdefault(effect.inode, now_s)
+            case SilenceEnded(heir=0) | SessionEnded(expired=True):
+                session.ended_s = min(session.ended_s, now_s)
 
     def changed(self, session: int, subject: Subject) -> None:
         """Record a change. The leader's own changes are no client's."""
         if session in self.sessions:
             self._changes[subject].append((trio.current_time(), self.sessions[session].host))
+
+    def changes_by(self, host: str, subject: Subject) -> list[float]:
+        """When the servers have applied a host's changes of a subject."""
+        return [at_s for at_s, author in self._changes[subject] if author == host]
+
+    def named(self, inode: int, entry: EntryKey) -> None:
+        """Record a name, on the servers or in a write-back log."""
+        self._entries[inode].add(entry)
+        self._last_entries[inode] = entry
+
+    def paths_of(self, subjects: Iterable[Subject]) -> frozenset[str]:
+        """The paths of the names among these subjects; without names, all that the files had."""
+        entries = [one for one in subjects if type(one) is tuple] or [
+            entry for one in subjects if type(one) is int for entry in self._entries[one]
+        ]
+        paths = ([*path_in(self._last_entries, top, ROOT)[1], name] for top, name in entries)
+        return frozenset("/" + b"/".join(path).decode(errors="backslashreplace") for path in paths)
 
     def of(self, host: str) -> list[Session]:
         """The sessions of a host whose leases have ended."""
@@ -84,9 +139,9 @@ class Expiries:
         return {number: one for number, one in self.sessions.items() if one.is_silent}
 
     def was_contested(self, session: Session, subjects: Iterable[Subject], by_s: float) -> bool:
-        """Whether an expired session has suffered a revocation by this time, or another client has
-        changed one of the subjects since the expiry."""
-        return session.revoked_s <= by_s or any(
+        """Whether another client has changed one of the subjects between the expiry of a session
+        and this time."""
+        return any(
             host != session.host and session.expired_s <= at_s <= by_s
             for subject in subjects
             for at_s, host in self._changes[subject]

@@ -8,10 +8,6 @@ from contextlib import contextmanager
 from typing import Any
 from unittest import mock
 
-import trio
-from tidefs.client.modlog.log import Record
-from tidefs.client.salvage import LostChange, Outcome
-from tidefs.client.vfs.core import Core, Environment
 from tidefs.fs.codec import checksum, convert, pack
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.base import METHODS
@@ -38,9 +34,10 @@ from tidefs.metaserver.state.tables.inodes import Inodes
 from .cluster import Cluster
 from .conditions import ViolationError
 from .determinism import HOST
-from .expiries import Expiries, Loss, Subject
+from .expiries import Expiries, Standing, Subject
 from .group_watch import GroupWatch
 from .lock_ledger import Owner, Range
+from .loss_watch import losses_noted
 
 ABOUT_SESSIONS = (EndSession, SilenceSession, InheritSession, RevokeLocks, EndProtection)
 ABOUT_LOCKS = frozenset(
@@ -84,7 +81,7 @@ def observed(watch: GroupWatch) -> Iterator[None]:
     State.apply, Member.ready = seen_apply, seen_ready  # type: ignore[method-assign]
     Driver.__init__ = seen_begin  # type: ignore[method-assign, assignment]
     try:
-        with _changes_noted(changed), _losses_noted(watch.expiries):
+        with _changes_noted(changed, watch.expiries), losses_noted(watch.expiries):
             yield
     finally:
         State.apply, Member.ready = apply, ready  # type: ignore[method-assign]
@@ -92,53 +89,38 @@ def observed(watch: GroupWatch) -> Iterator[None]:
 
 
 @contextmanager
-def _changes_noted(changed: list[Subject]) -> Iterator[None]:
+def _changes_noted(changed: list[Subject], expiries: Expiries) -> Iterator[None]:
     """Collect the inodes and names that the state machine stores."""
-    put = Inodes.put
+    put, add, remove, replace = Inodes.put, Names.add, Names.remove, Names.replace
+    permissions: dict[int, tuple[int, int, int]] = {}
 
     def seen_put(self: Inodes, inode: Inode) -> None:
         changed.append(inode.number)
+        now = inode.mode, inode.uid, inode.gid
+        if permissions.setdefault(inode.number, now) != now:
+            permissions[inode.number] = now
+            changed.append(Standing(inode.number))
         put(self, inode)
 
-    def seen(method: Any) -> Any:
-        def change_name(self: Names, directory: Inode, name: bytes, *more: Any) -> None:
-            changed.append((directory.number, name))
-            method(self, directory, name, *more)
+    def seen_add(self: Names, directory: Inode, name: bytes, inode: Inode, *more: Any) -> None:
+        changed.append((directory.number, name))
+        expiries.named(inode.number, (directory.number, name))
+        add(self, directory, name, inode, *more)
 
-        return change_name
+    def seen_remove(self: Names, directory: Inode, name: bytes, old: Any, *more: Any) -> None:
+        changed.extend([(directory.number, name), old.inode, Standing(old.inode)])
+        remove(self, directory, name, old, *more)
 
-    names = {name: seen(getattr(Names, name)) for name in ("add", "remove", "replace")}
-    with mock.patch.object(Inodes, "put", seen_put), mock.patch.multiple(Names, **names):
-        yield
-
-
-@contextmanager
-def _losses_noted(expiries: Expiries) -> Iterator[None]:
-    """Record what each mount gives to salvage."""
-    begin, for_salvage = Core.__init__, Record.for_salvage
-    replaced: list[int] = []
-
-    def seen_for_salvage(self: Record, cause: TideError) -> LostChange:
-        replaced[:] = [self.deleted.inode] if self.deletes_in else []
-        return for_salvage(self, cause)
-
-    def seen_begin(self: Core, environment: Environment, *more: Any) -> None:
-        salvage, add = environment.salvage, environment.salvage.add
-
-        def seen_add(change: LostChange) -> None:
-            subjects = {change.inode, change.entry or change.inode, *replaced}
-            replaced.clear()
-            if change.outcome is not Outcome.WAITING:
-                loss = Loss(trio.current_time(), change, frozenset(subjects))
-                expiries.losses[environment.host].append(loss)
-            add(change)
-
-        salvage.add = seen_add
-        begin(self, environment, *more)
+    def seen_replace(
+        self: Names, directory: Inode, name: bytes, old: Any, inode: Inode, *more: Any
+    ) -> None:
+        changed.extend([(directory.number, name), old.inode, Standing(old.inode)])
+        expiries.named(inode.number, (directory.number, name))
+        replace(self, directory, name, old, inode, *more)
 
     with (
-        mock.patch.object(Core, "__init__", seen_begin),
-        mock.patch.object(Record, "for_salvage", seen_for_salvage),
+        mock.patch.object(Inodes, "put", seen_put),
+        mock.patch.multiple(Names, add=seen_add, remove=seen_remove, replace=seen_replace),
     ):
         yield
 

@@ -20,7 +20,7 @@ from .calls import Reports, calling
 from .conditions import Conditions, ViolationError
 from .determinism import HOST
 from .disconnection import check_agreement
-from .expiries import Loss
+from .expiries import Loss, Standing
 from .stage import play
 from .test_databases import lose_power
 
@@ -59,35 +59,100 @@ async def test_a_reclaimed_session_excuses_only_an_overwrite_of_a_changed_file(a
     assert not is_excused()
 
 
-async def test_a_lost_change_needs_a_conflict(autojump_clock):
-    conditions = outage(SessionSilenced(1), SilenceEnded(1, heir=3))
-    change = LostChange(7, "create", TideError(Code.EXISTS, ""))
-    conditions.expiries.losses["c0"].append(Loss(0, change, frozenset({7, (1, b"a")})))
-    conditions.expiries.changed(2, (1, b"b"))
-    with pytest.raises(ViolationError, match="without a revocation or a conflict"):
+def lose(conditions, inode, *, name=b"", directory=1, locks=(), what="write", code=Code.FENCED):
+    subjects = frozenset({inode, (directory, name)} if name else {inode})
+    change, paths = LostChange(inode, what, TideError(code, "")), frozenset({f"/{name.decode()}"})
+    directories = frozenset([directory] if name else [])
+    loss = Loss(0, change, subjects, directories, frozenset(locks), paths if name else frozenset())
+    conditions.expiries.losses["c0"].append(loss)
+
+
+def is_explained(conditions):
+    try:
         conditions.check_losses()
-    conditions.expiries.changed(2, (1, b"a"))
-    conditions.check_losses()
+    except ViolationError as error:
+        assert "without a revocation or a conflict" in str(error)  # noqa: PT017
+        return False
+    return True
 
 
 @pytest.mark.parametrize(
-    "effects",
+    ("subject", "explains"),
+    [((1, b"a"), True), (7, True), (Standing(1), True), ((1, b"b"), False), (1, False)],
+)
+async def test_a_lost_change_needs_a_conflict_of_its_own(autojump_clock, subject, explains):
+    conditions = outage(SessionSilenced(1), SilenceEnded(1, heir=3))
+    lose(conditions, 7, name=b"a")
+    conditions.expiries.changed(2, subject)
+    assert is_explained(conditions) is explains
+
+
+@pytest.mark.parametrize(
+    ("later", "explains"),
     [
-        [SessionEnded(1, expired=True)],
-        [SessionSilenced(1), SilenceEnded(1, heir=0)],
-        [SessionSilenced(1), LocksRevoked(1, 7), SilenceEnded(1, heir=3)],
+        ({"inode": 8, "name": b"b"}, False),
+        ({"inode": 8, "locks": [6]}, False),
+        ({"inode": 8, "locks": [5]}, True),
+        ({"inode": 8, "name": b"a"}, True),
+        ({"inode": 8, "name": b"b", "directory": 7}, True),
+        ({"inode": 7}, True),
     ],
 )
-async def test_a_revocation_excuses_one_mount_until_its_isolation_ends(autojump_clock, effects):
+async def test_a_loss_explains_only_those_that_depend_on_it(autojump_clock, later, explains):
+    conditions = outage(SessionSilenced(1), LocksRevoked(1, 5), SilenceEnded(1, heir=3))
+    lose(conditions, 7, name=b"a", locks=[5])
+    lose(conditions, **later)
+    assert is_explained(conditions) is explains
+
+
+async def test_full_disks_explain_no_lost_removal(autojump_clock):
+    conditions = Conditions()
+    conditions.full_disks.begin("s1")
+    lose(conditions, 7, code=Code.NO_SPACE)
+    assert is_explained(conditions)
+    lose(conditions, 8, name=b"b", what="unlink", code=Code.NO_SPACE)
+    assert not is_explained(conditions)
+
+
+async def test_a_reported_loss_excuses_only_calls_on_its_file_or_name(autojump_clock):
+    conditions = outage()
+    lose(conditions, 7, name=b"a")
+
+    def is_excused(path, inode):
+        return conditions.reports_loss(failure(Code.DEVICE_ERROR, calling(path, inode=inode)))
+
+    assert all(is_excused(*call) for call in [("/a", 0), ("/link", 7), ("/", 1)])
+    assert not any(is_excused(*call) for call in [("/b", 0), ("/b", 8), ("/d", 2)])
+
+
+async def test_a_revocation_excuses_only_the_files_of_the_holder(autojump_clock):
+    conditions = outage(SessionSilenced(1), LocksRevoked(1, 5), SilenceEnded(1, heir=3))
+    conditions.expiries.locks_over.update({("c0", 7): {5}, ("c1", 7): {5}, ("c0", 8): {6}})
+
+    def is_excused(inode, host="c0", **times):
+        call = calling("/a", inode=inode, **times)
+        return conditions.lost_session(failure(Code.DEVICE_ERROR, call, host))
+
+    assert is_excused(7)
+    assert not any([is_excused(7, "c1"), is_excused(8), is_excused(9)])
+    conditions.isolations.end("c0")
+    await trio.sleep(1)
+    assert not is_excused(7)
+    assert is_excused(7, opened_s=0)
+    (usage,) = conditions.excuses.usages()
+    assert (usage.count, usage.first.file, usage.first.mount) == (2, "/a", "c0")
+
+
+@pytest.mark.parametrize(
+    "effects", [[SessionEnded(1, expired=True)], [SessionSilenced(1), SilenceEnded(1, heir=0)]]
+)
+async def test_the_end_of_a_session_excuses_its_calls_in_progress(autojump_clock, effects):
     conditions = outage(*effects)
     assert conditions.unclear(failure(Code.SESSION_EXPIRED, calling("/a")))
     assert not conditions.unclear(failure(Code.SESSION_EXPIRED, calling("/a"), "c1"))
     conditions.isolations.end("c0")
     await trio.sleep(1)
-    assert not conditions.unclear(failure(Code.SESSION_EXPIRED, calling("/a")))
-    assert conditions.unclear(failure(Code.SESSION_EXPIRED, calling("/b", opened_s=0)))
-    (usage,) = conditions.excuses.usages()
-    assert (usage.count, usage.first.file, usage.first.mount) == (2, "/a", "c0")
+    assert not conditions.unclear(failure(Code.SESSION_EXPIRED, calling("/b", opened_s=0)))
 
 
 async def test_a_quota_excuses_only_its_error_in_its_volume():

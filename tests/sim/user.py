@@ -254,7 +254,7 @@ class User:
 
     async def link_inode(self, inode: int, new_path: Path) -> Attributes:
         """The second half of link(2), after the source has been looked up."""
-        with calling(self.name_of(new_path)):
+        with calling(self.name_of(new_path), inode=inode):
             parent = await self._parent(new_path)
             linked = await settled(self.vfs.link(inode, parent, new_path[-1]))
         return self._count(linked).attributes
