@@ -8,7 +8,7 @@ from tidefs.deploy.fstest.stress.checkers.register import EXISTS, NO_ATTRIBUTE, 
 from tidefs.fs.attributes import Attributes
 from tidefs.fs.messages.meta import XattrFlags
 
-from .attribute_objects import SetAttributes, Show, Shown
+from .attribute_objects import MODES_COUNT, SetAttributes, Show, Shown
 from .model import Path
 from .user import User
 from .witness import Witness, is_done, make
@@ -16,7 +16,6 @@ from .witness import Witness, is_done, make
 FILE = "x"
 PATH: Path = (FILE.encode(),)
 XATTR = b"user.value"
-MODES_COUNT = 0o1000
 S_IN_NS = 1_000_000_000
 
 FLAGS = {None: XattrFlags.NONE, EXISTS: XattrFlags.CREATE, NO_ATTRIBUTE: XattrFlags.REPLACE}

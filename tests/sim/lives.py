@@ -12,17 +12,21 @@ Data that needs chunks is outside that order: as on a local disk, only a sync or
 changes. Also as on a local disk, a close may report that there was no space for some of it.
 
 The changes that a running mount has buffered when its session expires take effect late, by the time
-its log is empty. They may be lost only if the mount gives a change to salvage meanwhile
-(``docs/design/outages.md``). Its reads in that period may reflect them, and are ignored.
+its log is empty. Each may be lost only if the mount reports its file or name meanwhile
+(``late_objects.py``). Its reads in that period may reflect them, and are ignored.
 """
 
 from collections import deque
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
+from tidefs.client.salvage import Outcome
 from tidefs.deploy.fstest.stress.checkers.linearizability import NEVER, PERHAPS, Operation, Verdict
+
+from .expiries import Loss
+from .late_objects import as_late, is_optional, names_of
 
 Judge = Callable[[Sequence[Operation]], Verdict]
 DONE = "ok"
@@ -30,13 +34,13 @@ DONE = "ok"
 
 
 class Backlog(NamedTuple):
-    """The counts of a mount: changes that have entered and left its write-back log, expired
-    sessions, and changes given to salvage."""
+    """The counts of a mount: changes that have entered and left its write-back log, and expired
+    sessions. ``losses``: all that it has given to salvage."""
 
     added: int = 0
     taken: int = 0
     expiries: int = 0
-    losses: int = 0
+    losses: Sequence[Loss] = ()
 
 
 @dataclass
@@ -45,7 +49,8 @@ class Delay:
 
     since: float
     until: float = inf
-    has_losses: bool = False
+    reported: dict[str, set[Outcome]] = field(default_factory=dict)
+    """By file or name, without the directory of the witnesses."""
 
 
 class Life:
@@ -58,6 +63,7 @@ class Life:
         self.delays: list[Delay] = []
         self._backlog = backlog
         self._last = backlog()
+        self._losses_seen = len(self._last.losses)
         self._unsent: deque[tuple[float, int]] = deque()
         """The moments before which a change is still buffered, each with ``added`` at that time."""
         self.synced = 0.0
@@ -67,17 +73,21 @@ class Life:
     def look(self, now: float) -> None:
         """Update ``delays``."""
         before, backlog = self._last, self._backlog()
-        self._last, has_lost = backlog, backlog.losses > before.losses
+        losses = backlog.losses[self._losses_seen :]
+        losses = [one for one in losses if one.change.outcome is not Outcome.WAITING]
+        self._last, self._losses_seen = backlog, len(backlog.losses)
         if backlog.added > backlog.taken:
             self._unsent.append((now, backlog.added))
         is_delayed = bool(self.delays) and self.delays[-1].until == inf
-        if not is_delayed and self._unsent and (has_lost or backlog.expiries > before.expiries):
+        if not is_delayed and self._unsent and (losses or backlog.expiries > before.expiries):
             self.delays.append(Delay(self._unsent[0][0]))
             is_delayed = True
         while self._unsent and self._unsent[0][1] <= backlog.taken:
             self._unsent.popleft()
         if is_delayed:
-            self.delays[-1].has_losses |= has_lost
+            for loss in losses:
+                for name in (path.split("/", 2)[-1] for path in loss.paths):
+                    self.delays[-1].reported.setdefault(name, set()).add(loss.change.outcome)
             if not self._unsent:
                 self.delays[-1].until = now
 
@@ -155,18 +165,38 @@ class Lives:
                 found |= {each.called - 0.5, each.returned or inf}
         return sorted((end for end in found if life.synced <= end <= life.died), reverse=True)
 
-    def _delayed(self, history: Iterable[Operation]) -> Iterator[Operation]:
+    def _delayed(self, history: Sequence[Operation]) -> Iterator[Operation]:
         for each in history:
             life = self._of.get(each.called)
             delays = () if life is None or each.returned is None else life.delays
             delay = next((one for one in delays if one.since <= each.returned < one.until), None)
             if delay is None:
                 yield each
-            elif self._changes(each) and delay.until == inf:
-                yield each._replace(returned=None, answer=NEVER)
             elif self._changes(each):
-                returned = delay.until - 1 / (2 + each.called)  # timestamps are distinct
-                yield each._replace(returned=returned, answer=PERHAPS if delay.has_losses else DONE)
+                contested = self._changed_by_others(history, life, delay)
+                late = each._replace(
+                    what=as_late(each.what, delay.reported, contested, delay.since)
+                )
+                if delay.until == inf:
+                    yield late._replace(returned=None, answer=NEVER)
+                else:
+                    returned = delay.until - 1 / (2 + each.called)  # timestamps are distinct
+                    answer = PERHAPS if is_optional(each.what, delay.reported) else DONE
+                    yield late._replace(returned=returned, answer=answer)
+
+    def _changed_by_others(
+        self, history: Sequence[Operation], life: Life | None, delay: Delay
+    ) -> set[str]:
+        """The files and names that other mounts may have changed during a delay."""
+        found: set[str] = set()
+        for each in history:
+            author, returned = self._of.get(each.called), each.returned or inf
+            if author is not life and self._changes(each) and each.called < delay.until:
+                own = () if author is None else author.delays
+                ends = [one.until for one in own if one.since <= returned < one.until]
+                if max([returned, *ends]) > delay.since:
+                    found.update(names_of(each.what))
+        return found
 
     def _as_told(self, each: Operation) -> Operation:
         """Make a write optional if a close has reported that it may be lost."""

@@ -7,6 +7,7 @@ from tidefs.fs.attributes import Attributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import DirectoryEntry, RenameFlags
 
+from .late_objects import COPY
 from .model import Path
 from .objects import NO_ENTRY, Create, Link, List, Rename, Stat, Unlink
 from .user import CALLER, OpenFile, User
@@ -138,4 +139,5 @@ def _tag_and_links(found: Attributes) -> tuple[int, int]:
 
 
 def _names_and_tags(directory: str, found: list[DirectoryEntry]) -> tuple[tuple[str, int], ...]:
-    return tuple(sorted((f"{directory}/{one.name.decode()}", one.attributes.uid) for one in found))
+    named = ((f"{directory}/{one.name.decode()}", one.attributes.uid) for one in found)
+    return tuple(sorted(each for each in named if COPY not in each[0]))

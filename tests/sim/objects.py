@@ -18,6 +18,7 @@ from tidefs.fs.errors import Code
 from . import attribute_objects, byte_objects, lock_objects
 from .attribute_objects import ON_ATTRIBUTES
 from .byte_objects import ON_BYTES
+from .late_objects import COPY, Late
 from .lock_objects import ON_LOCKS
 
 NO_ENTRY = Code.NO_ENTRY.name
@@ -90,6 +91,8 @@ def only_looks(what: object) -> bool:
 
 
 def _object_of(what: object) -> tuple[object, ...]:
+    if isinstance(what, Late):
+        return _object_of(what.what)
     if isinstance(what, ON_NAMES):
         name: str = getattr(what, "new_name", "") or getattr(what, "name", "") or what.directory  # type: ignore[union-attr]
         return "names", name.partition("/")[0][1:]
@@ -112,6 +115,10 @@ def _step(state: Any, what: object, answer: object) -> Any:
 
 def do(state: Any, what: object) -> tuple[Any, object]:
     """Return the next state and the result."""
+    if isinstance(what, Late) and isinstance(what.what, ON_NAMES):
+        return _do_late(dict(state), what), OK
+    if isinstance(what, Late):
+        return attribute_objects.do_late(state, what), OK
     if isinstance(what, ON_BYTES):
         return byte_objects.do(state, what)
     if isinstance(what, ON_ATTRIBUTES):
@@ -141,10 +148,31 @@ def _do_with_names(files: dict[str, int], what: object) -> tuple[Files, object]:
             names = [each for each, tag in files.items() if tag == files.get(name)]
             answer = (files[name], len(names)) if names else NO_ENTRY
         case List(directory):
-            answer = tuple(
-                sorted(each for each in files.items() if _directory(each[0]) == directory)
-            )
+            listed = (each for each in files.items() if _directory(each[0]) == directory)
+            answer = tuple(sorted(each for each in listed if COPY not in each[0]))
     return tuple(sorted(files.items())), answer
+
+
+def _do_late(files: dict[str, int], late: Late) -> Files:
+    """A taken name stays as it is, and the file becomes a conflict copy. The later changes of the
+    same outage find it there."""
+
+    def own(name: str) -> str:
+        return name + late.mark if name + late.mark in files else name
+
+    def give(name: str, tag: int, *, yields: bool = True) -> None:
+        files[name + late.mark if yields and name in files else name] = tag
+
+    match late.what:
+        case Create(name, tag):
+            give(name, tag)
+        case Link(tag, new_name) if tag in files.values():
+            give(new_name, tag)
+        case Unlink(name):
+            files.pop(own(name), None)
+        case Rename(name, new_name, noreplace) if own(name) in files:
+            give(new_name, files.pop(own(name)), yields=late.yields or noreplace)
+    return tuple(sorted(files.items()))
 
 
 def _directory(name: str) -> str:

@@ -1,9 +1,12 @@
 """A client that died may have lost a suffix of its changes, and nothing else."""
 
+from tidefs.client.salvage import LostChange, Outcome
 from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, Verdict, check
 from tidefs.deploy.fstest.stress.checkers.register import NO_ATTRIBUTE, OK, Read, Write
+from tidefs.tests.sim.attribute_objects import SetAttributes, Show, Shown
+from tidefs.tests.sim.expiries import Loss
 from tidefs.tests.sim.lives import Backlog, Lives
-from tidefs.tests.sim.objects import only_looks, tree
+from tidefs.tests.sim.objects import Create, Link, List, Stat, only_looks, tree
 
 DIED = 30
 
@@ -105,18 +108,52 @@ def test_a_close_may_report_lost_data():
     assert judge(later, "c") is Verdict.VIOLATION, "it was written afterwards"
 
 
-def test_an_expiry_delays_a_buffered_change_and_only_a_reported_loss_drops_it():
-    def may_miss(read_at, *, expiries, losses=0):
-        lives = Lives(only_looks)
-        counts = Backlog(), Backlog(1), Backlog(1, 0, expiries), Backlog(1, 1, expiries, losses)
-        lives.note(1, lives.of("mount", iter(counts).__next__))
-        for moment in 5, 10, 30:
-            lives.look(moment)
-        write = Operation("silent", Write("r", 1), 1, 5, OK)
-        read = Operation("other", Read("r"), read_at, read_at + 1, NO_ATTRIBUTE)
-        return lives.judge([write, read], lambda some: check(some, tree())) is Verdict.OK
+def is_possible(late, others, *, expiries=1, reported=()):
+    """A mount makes the changes ``late``, and its log is empty at the moment 30. ``others``: the
+    operations of another mount, each with its moment and its result."""
+    losses = [
+        Loss(0, LostChange(1, "", None, outcome=outcome), frozenset(), paths={f"/base/{name}"})
+        for name, outcome in reported
+    ]
+    lives = Lives(only_looks)
+    counts = Backlog(), Backlog(1), Backlog(1, 0, expiries), Backlog(1, 1, expiries, losses)
+    life = lives.of("mount", iter(counts).__next__)
+    history = [Operation("silent", what, at, 5 + at / 10, OK) for at, what in enumerate(late, 1)]
+    for each in history:
+        lives.note(each.called, life)
+    for moment in 5, 10, 30:
+        lives.look(moment)
+    history += [Operation("other", what, at, at + 1, answer) for at, what, answer in others]
+    return lives.judge(history, lambda some: check(some, tree())) is Verdict.OK
+
+
+def test_an_expiry_delays_a_buffered_change_and_only_its_own_reported_loss_drops_it():
+    def may_miss(read_at, **facts):
+        return is_possible([Write("r", 1)], [(read_at, Read("r"), NO_ATTRIBUTE)], **facts)
 
     assert not may_miss(20, expiries=0)
-    assert may_miss(20, expiries=1)
-    assert not may_miss(40, expiries=1)
-    assert may_miss(40, expiries=1, losses=1)
+    assert may_miss(20)
+    assert not may_miss(40)
+    assert not may_miss(40, reported=[("s", Outcome.LOST)])
+    assert may_miss(40, reported=[("r", Outcome.LOST)])
+
+
+def test_a_late_file_yields_its_name_and_stays_as_a_copy():
+    late, theirs = [Create("d/a", 1), Link(1, "d/b")], (12, Create("d/a", 2), OK)
+
+    def may_show(listing, links):
+        return is_possible(late, [theirs, (40, List("d"), listing), (50, Stat("d/b"), (1, links))])
+
+    assert may_show((("d/a", 2), ("d/b", 1)), links=2)
+    assert not may_show((("d/a", 1), ("d/b", 1)), links=2)
+    assert not may_show((("d/a", 2), ("d/b", 1)), links=1)
+
+
+def test_merged_permissions_have_no_readers_that_the_late_change_excludes():
+    def may_show(mode, **facts):
+        others = [(12, SetAttributes("x", 0o664, 7), OK), (40, Show("x"), Shown(mode, 7))]
+        return is_possible([SetAttributes("x", 0o740, None)], others, **facts)
+
+    assert not may_show(0o640)
+    assert may_show(0o640, reported=[("x", Outcome.RESTRICTED)])
+    assert not may_show(0o644, reported=[("x", Outcome.RESTRICTED)])

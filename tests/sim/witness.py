@@ -67,7 +67,7 @@ class Witness(Sharer):
         host, expiries = HOST.get(), self._cluster.conditions.expiries
         log, expired, losses = self._cluster.logs[host], expiries.of(host), expiries.losses[host]
         self._life = self._history.lives.of(
-            user.vfs, lambda: Backlog(log.end, log.taken, len(expired), len(losses))
+            user.vfs, lambda: Backlog(log.end, log.taken, len(expired), losses)
         )
 
     def client_died(self) -> None:
