@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+from tidefs.client.conflict_names import is_conflict_name
 from tidefs.client.modlog import write_back
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.acl import ACCESS
@@ -200,11 +201,18 @@ def test_own_changes_and_unchanged_acls_restrict_nothing(deletion):
 def test_a_late_deletion_leaves_a_file_that_was_opened_up_meanwhile(deletion):
     async def scene(stage: Stage) -> None:
         here, there = await private_project(stage)
+        keys, new = await here.look(KEYS), await here.look(NEW)
         await DELETIONS[deletion](here)
         async with expiry(stage):
             await there.change(KEYS, NewAttributes(mode=0o666))
-        with pytest.raises(TideError, match="another client has changed it"):
+        if deletion == "unlink":
+            with pytest.raises(TideError, match="another client has changed it"):
+                await here.sync_directory(PROJECT)
+        else:
             await here.sync_directory(PROJECT)
-        assert (await there.look(KEYS)).mode == 0o666
+            (copy,) = (one for one in await there.entries(PROJECT) if is_conflict_name(one.name))
+            assert copy.attributes.inode == new.inode
+        found = await there.look(KEYS)
+        assert (found.inode, found.mode) == (keys.inode, 0o666)
 
     play(scene)

@@ -9,6 +9,7 @@ import trio.testing
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
+from tidefs.client.conflict_names import is_conflict_name
 from tidefs.client.file_io.dirty_ranges import WRITE_RANGES_MAX
 from tidefs.client.vfs import takeover
 from tidefs.client.vfs.interface import Caller, LockRange, NewAttributes
@@ -588,7 +589,7 @@ async def test_concurrent_remote_changes_are_preserved(autojump_clock, cluster, 
     async with on_alone("strict", "uncached") as (mount, _):
         inode, handle = await make(mount, data=b"old")
         await mount.fsync(handle, False)
-        await mount.write(handle, 0, b"mine")
+        await mount.write(handle, 1, b"mine")
         mount.meta.expire_session()
         cluster.leases.clear()
         cluster.apply(meta.Commit(inode, 6, None, [meta.Patch(0, 6)], [], 0, False), b"theirs")
@@ -600,6 +601,23 @@ async def test_concurrent_remote_changes_are_preserved(autojump_clock, cluster, 
         assert bytes(await mount.read(opened.handle, 0, 100)) == b"theirs"
     assert "refused" in caplog.text
     caplog.clear()
+
+
+async def test_a_whole_version_is_kept_beside_a_remote_change(autojump_clock, cluster, on_alone):
+    async with on_alone("strict", "uncached") as (mount, _):
+        inode, handle = await make(mount, data=b"old")
+        await mount.fsync(handle, False)
+        await mount.write(handle, 0, b"mine")
+        mount.meta.expire_session()
+        cluster.leases.clear()
+        cluster.apply(meta.Commit(inode, 6, None, [meta.Patch(0, 6)], [], 0, False), b"theirs")
+        with pytest.raises(TideError, match="are in a copy"):
+            await mount.fsync(handle, False)
+        entries = cluster.state.listing(ROOT, 0, 10).entries
+        found = {
+            is_conflict_name(one.name): cluster.content(one.attributes.inode) for one in entries
+        }
+        assert found == {False: b"theirs", True: b"mine"}
 
 
 async def test_a_log_begins_once(autojump_clock, cluster, on_alone, caplog):
