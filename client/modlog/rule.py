@@ -77,6 +77,10 @@ class Rule:
         self._outlook = Outlook(log)
         self._conflict_names: dict[EntryKey, bytes] = {}
         """The disputed entries whose inode has another name on the servers."""
+        self._unlisted: dict[EntryKey, LostChange] = {}
+        """The notices of the conflict copies that a later change is expected to take away."""
+        self._spared: dict[EntryKey, int] = {}
+        """The files of other clients that stay under entries which the log has overwritten."""
         self._uncreated: set[int] = set()
         self._limited: set[int] = set()
         """The inodes that must not get more readers."""
@@ -277,8 +281,7 @@ class Rule:
         """None is needed for a name that the log frees again, such as that of a temporary file."""
         if name == entry[1] or self._outlook.next_use(record, entry):
             return ()
-        cause = f"{quoted(entry[1])} has the version of another client; this is the local version"
-        return (_notice(inode, Outcome.COPIED, cause, (entry[0], name)),)
+        return (_copy_notice(inode, entry, name),)
 
     def _concealed(self, record: Record, send: Send) -> Send:
         """Make an inode private that enters a directory with more readers than its author saw."""
@@ -394,21 +397,29 @@ class Rule:
         records: Sequence[Record],
         versions: Mapping[int, tuple[int, int]],
         decision: Send | Write | None,
-    ) -> None:
-        """``versions``: see ``Versions.applied``."""
+    ) -> list[LostChange]:
+        """``versions``: see ``Versions.applied``. Returns what the user must be told."""
         self.versions.applied(records, versions)
         if decision is not None:
             self.versions.outdate()
-        if isinstance(decision, Send):
-            self._settle(records[0].source)
-            if (target := records[0].target) is not None:
-                self._name(target, decision.name)
+        if not isinstance(decision, Send):
+            return []
+        record, notices = records[0], list(decision.notices)
+        if record.source in self._spared:
+            error = TideError(Code.STALE_VERSION, f"{CHANGED}, so that version keeps the name")
+            spared = self._spared[record.source]
+            notices.append(LostChange(spared, "unlink", error, entry=record.source))
+        self._settle(record.source)
+        if record.target is not None:
+            replaced = record.subjects[-1].inode if record.deletes_in else 0
+            self._name(record, record.target, decision.name, decision.inode, replaced)
+        return notices
 
     def copied(self, record: Record, decision: MakeCopy, copy: Attributes) -> None:
         inode = record.after[0].inode
         self.copies[inode] = copy.inode
         self.versions.adopt(copy, is_foreign=False)
-        self._name(decision.entry, decision.request.name)
+        self._name(record, decision.entry, decision.request.name, copy.inode, inode)
         if copy.mode != record.after[0].mode:
             self._limited.add(copy.inode)
 
@@ -422,11 +433,17 @@ class Rule:
         self._log.renumber({record.created_inode: theirs.inode})
         self.renumbered()
 
-    def dropped(self, record: Record, error: TideError | None) -> None:
+    def dropped(self, record: Record, error: TideError | None) -> list[LostChange]:
+        """Returns the notices of the conflict copies that stay because this change is lost."""
         if error is None:
             self._settle(record.source)
-            return
-        self.disputed.update(filter(None, (record.source, record.target)))
+            return []
+        entries = list(filter(None, (record.source, record.target)))
+        self.disputed.update(entries)
+        self._note_damage(record, error)
+        return [self._unlisted.pop(entry) for entry in entries if entry in self._unlisted]
+
+    def _note_damage(self, record: Record, error: TideError) -> None:
         inode = record.after[0].inode
         if record.before is None:
             self._uncreated.add(inode)
@@ -442,16 +459,28 @@ class Rule:
             if not after.links:  # later data was meant for a file without a name
                 self.damaged.setdefault(after.inode, error)
 
-    def _name(self, entry: EntryKey, name: bytes) -> None:
+    def _name(self, record: Record, entry: EntryKey, name: bytes, inode: int, old: int) -> None:
+        """Record the name that an inode has got. ``old``: the inode that it was to replace."""
+        old = self._spared.get(entry, old)
         self._settle(entry)
         if name != entry[1]:
             self._conflict_names[entry] = name
             self.disputed.add(entry)
+            if self._outlook.next_use(record, entry):
+                self._unlisted[entry] = _copy_notice(inode, entry, name)
+            if old:
+                self._spared[entry] = old
 
     def _settle(self, entry: EntryKey | None) -> None:
         if entry is not None:
-            self._conflict_names.pop(entry, None)
+            for table in (self._conflict_names, self._unlisted, self._spared):
+                table.pop(entry, None)
             self.disputed.discard(entry)
+
+
+def _copy_notice(inode: int, entry: EntryKey, name: bytes) -> LostChange:
+    cause = f"{quoted(entry[1])} has the version of another client; this is the local version"
+    return _notice(inode, Outcome.COPIED, cause, (entry[0], name))
 
 
 def _conflict(detail: str) -> Drop:

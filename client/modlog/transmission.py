@@ -389,10 +389,8 @@ class Transmission:
         refused = {one.at: TideError(Code(one.code), one.detail) for one in reply.refused}
         versions = {inode: (change, data) for inode, change, data in reply.versions}
         if self.replay is not None:
-            self.replay.rule.applied(records, versions, batch.decision)
+            self._notify(self.replay.rule.applied(records, versions, batch.decision))
             self.replay.note_batch(len(records), is_refused=False)
-        if isinstance(batch.decision, Send):
-            self._notify(batch.decision.notices)
         self._log.done(records)
         for at, one in batch.staged.items():
             one.done(None if at in refused else records[at].after[0])
@@ -434,7 +432,7 @@ class Transmission:
 
     def _lose(self, replay: Replay, record: Record, cause: TideError | None) -> None:
         """Report a change that has left the log without being applied."""
-        replay.rule.dropped(record, cause)
+        self._notify(replay.rule.dropped(record, cause))
         if cause is not None:
             self._users.lost(record, cause)
 

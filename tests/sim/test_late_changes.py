@@ -337,6 +337,34 @@ def test_appends_after_a_truncation_stay_in_the_shared_log(stores):
     play(scene)
 
 
+def test_a_copy_is_listed_if_the_change_that_would_remove_it_is_lost(stores):
+    async def scene(stage):
+        user, other = await two_mounts(stage)
+        async with outage(stage):
+            await rewrite(user, b"mine")
+            await user.rename(B, A, 0)
+            await other.rename(B, A, 0)
+        ((path, data),) = copies(await agreed(stage, user, other)).items()
+        listed = [one.entry[1] for one in stores[0].changes if one.outcome is Outcome.COPIED]
+        assert (data, listed) == (b"mine", [path[-1]])
+
+    play(scene)
+
+
+def test_a_file_that_outlives_the_removal_of_its_conflict_copy_is_listed(stores):
+    async def scene(stage):
+        user, other = await two_mounts(stage)
+        async with outage(stage):
+            await rewrite(user, b"mine")
+            await user.rename(A, (b"moved",), 0)
+            await rewrite(other, b"theirs")
+        tree = await agreed(stage, user, other)
+        assert (tree[A], tree[(b"moved",)]) == (b"theirs", b"mine")
+        assert stores[0].listed() == [(Outcome.LOST, "unlink")]
+
+    play(scene)
+
+
 def test_many_conflicts_take_a_linear_number_of_changes():
     names = [(b"%d.txt" % number,) for number in range(60)]
 
