@@ -82,6 +82,8 @@ class Rule:
         self._spared: dict[EntryKey, int] = {}
         """The files of other clients that stay under entries which the log has overwritten."""
         self._uncreated: set[int] = set()
+        self._unlinked: dict[int, TideError] = {}
+        """The files that lack a name, because a link is lost."""
         self._limited: set[int] = set()
         """The inodes that must not get more readers."""
         self._refusals: Counter[Record] = Counter()
@@ -116,6 +118,9 @@ class Rule:
         for needed in (inode, *(directory.inode for directory in record.directories)):
             if needed in self._uncreated:
                 return self.damaged[needed]
+        gone = record.subjects[-1] if record.deletes_in else None
+        if gone is not None and gone.links > 1 and gone.inode in self._unlinked:
+            return self._unlinked[gone.inode]  # ``ln a b; rm a`` would remove the last name
         if record.restricts:  # other data may rely on it
             return None
         is_named = isinstance(record.request, Rename | Link)
@@ -447,6 +452,8 @@ class Rule:
         inode = record.after[0].inode
         if record.before is None:
             self._uncreated.add(inode)
+        if isinstance(record.request, Link):
+            self._unlinked[inode] = error
         if record.changes_contents:
             is_unfit = error.code is not Code.STALE_VERSION or not self._only_empties(record)
         else:  # later data could be read in the old directory

@@ -411,6 +411,20 @@ def test_a_removal_waits_until_a_lost_copy_is_saved(stores):
     play(scene)
 
 
+def test_a_file_keeps_its_name_if_its_other_link_is_lost(stores):
+    async def scene(stage):
+        user, other = await with_directory(stage, 0o755)
+        async with outage(stage):
+            await user.link(A, (b"out", b"a"))
+            await user.unlink(A)
+            await other.unlink((b"out", b"file"))
+            await other.rmdir(OUT)
+        assert (await agreed(stage, user, other))[A] == OLD
+        assert stores[0].listed() == [(Outcome.LOST, "link"), (Outcome.LOST, "unlink")]
+
+    play(scene)
+
+
 def test_all_later_changes_are_given_up_if_a_loss_cannot_be_saved(stores):
     async def scene(stage):
         user, other = await two_mounts(stage)
