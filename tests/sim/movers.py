@@ -5,15 +5,21 @@ write the names that it has changed last. ``removals.py`` has the rules.
 """
 
 import os
+import re
 import struct
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
+from itertools import pairwise
+from math import inf
 from typing import TypeVar
 
 import trio
+from tidefs.client.salvage import Outcome
 from tidefs.client.servers.session import fenced
 from tidefs.client.vfs.interface import LockRange
+from tidefs.client.wholefile.cache_dir import LOST_PREFIX
+from tidefs.fs.attributes import Attributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import INLINE_MAX_BYTES, LOCK_END
 from tidefs.fs.messages.meta import RenameFlags
@@ -24,7 +30,7 @@ from .conditions import ViolationError
 from .expiries import Loss
 from .model import Path
 from .options import Options
-from .removals import EMPTY, Change, check
+from .removals import EMPTY, Change, Copy, check
 from .sharers import LostError, Sharer
 from .sharing import POWER_LOSSES
 from .user import OpenFile, User
@@ -39,6 +45,8 @@ CALL_S = 1e-4
 """The pause before a change, so that no two changes of a mount have the same time."""
 INTRUDES_IN = 0.7
 IN_A_ROW_MAX = 3
+HELPED_IN, HELD_MAX_S = 0.5, 1.0
+CONFLICT = re.compile(r" \(conflict, [^)]*\)")
 
 DOINGS = (*("move", "move_locked", "save", "overwrite") * 2, "move", "remove", "add")
 INTRUSIONS = ("write", "write", "lock")
@@ -55,7 +63,9 @@ class Mover(Sharer):
         self._size = size
         self._lives = 0
         self._serial = 0
-        self._locked_s = 0.0
+        self._locked, self._locked_s = 0, 0.0
+        self._is_holder = False
+        """Whether the process that takes locks makes the calls, or one that takes none."""
         self._present: list[str] = []
         self._unsent: list[Change] = []
 
@@ -79,23 +89,61 @@ class Mover(Sharer):
     async def check_all(self, user: User) -> None:
         if self._host != self._cluster.clients[0].host:
             return
-        found = {}
+        found, copies = {}, []
         for client in self._cluster.clients:
-            self._note_losses(client.host)
+            self._note_outcomes(client.host, await user.look(_path(client.host)))
             for entry in await user.entries(_path(client.host)):
                 name = f"{client.host}/{entry.name.decode()}"
                 _, data = await user.read_all(_path(name))
-                found[name] = VERSION.unpack_from(data)[0] if data else EMPTY
-                if data and data != self._data(found[name]):
+                version = VERSION.unpack_from(data)[0] if data else EMPTY
+                if data and data != self._data(version):
                     raise ViolationError(f"{name} mixes versions")
-        check([one for one in self._changes if not one.is_refused], found)
+                if CONFLICT.search(name):
+                    copies.append(
+                        Copy(CONFLICT.sub("", name), version, self._is_listed(entry.name))
+                    )
+                else:
+                    found[name] = version
+        changes = [one for one in self._changes if not one.is_refused]
+        check(changes, found, copies, await self._salvaged())
 
-    def _note_losses(self, host: str) -> None:
-        for loss in self._cluster.conditions.expiries.losses[host]:
-            for one in self._changes:
-                is_unsent = one.returned_s <= loss.at_s <= one.sent_s
-                if one.life.startswith(f"{host}#") and is_unsent and self._is_about(loss, one):
-                    one.lost_s = min(one.lost_s, loss.at_s)
+    def _is_listed(self, name: bytes) -> bool:
+        losses = self._cluster.conditions.expiries.losses.values()
+        notices = (one.change for some in losses for one in some)
+        return any(one.outcome is Outcome.COPIED and one.entry[1] == name for one in notices)
+
+    async def _salvaged(self) -> set[int]:
+        """The versions whose data is in the salvage store on the disk of their mount."""
+        found, directory = set(), os.path.dirname(LOST_PREFIX)
+        for client in self._cluster.clients:
+            own = [one for one in self._changes if one.version and _host_of(one) == client.host]
+            for name in client.disk.names(directory) if client.disk.exists(directory) else ():
+                with closing(client.disk.open(f"{directory}/{name}")) as file:
+                    saved = await file.read(0, file.size())
+                found |= {one.version for one in own if self._data(one.version) in saved}
+        return found
+
+    def _note_outcomes(self, home: str, directory: Attributes) -> None:
+        """Add what the servers and the salvage stores have seen of the changes in a directory."""
+        expiries = self._cluster.conditions.expiries
+        for one in (one for one in self._changes if one.name.startswith(f"{home}/")):
+            subject = one.inode or (directory.inode, _path(one.name)[-1])
+            times_s = [
+                at for at in expiries.changes_by(_host_of(one), subject) if at >= one.began_s
+            ]
+            # A name is removed last. A rename applies when its draft is removed.
+            one.applied_s = (max if one.version is None else min)(times_s, default=inf)
+            if one.is_synced:  # the first files come from another host
+                one.applied_s = min(one.applied_s, one.returned_s)
+            for loss in expiries.losses[_host_of(one)]:
+                is_lost = loss.change.outcome is Outcome.LOST and self._is_about(loss, one)
+                if is_lost and one.returned_s <= loss.at_s <= one.sent_s and one.lost_s == inf:
+                    one.lost_s, one.saved_s = loss.at_s, loss.saved_s
+        for given, taken in pairwise(self._changes):
+            if given.unlinks and given.version and given.name.startswith(f"{home}/"):
+                given.applied_s = taken.applied_s
+                written = self._changes[given.version - 1]
+                given.saved_s = written.saved_s
 
     def _is_about(self, loss: Loss, change: Change) -> bool:
         if change.version and not change.unlinks:
@@ -129,14 +177,27 @@ class Mover(Sharer):
         await self._remove()
 
     async def _move_locked(self) -> None:
-        """The same, with the copy under a lock."""
+        """The same, with the copy under a lock. The holder removes the original after its release,
+        or another process does so before."""
         file = await self._open(_path(f"lock-{self._host}"))
         # Under a write lease, the mount releases the lock without sending its log.
         await self._ask("write the lock file", partial(file.write, 0, b"1"))
         await self._lock(self._host)
-        await self._copy()
+        is_helped = self._random.random() < HELPED_IN
+        await self._by_holder(self._copy)
+        if is_helped:
+            await self._remove()
+            await self._wait(HELD_MAX_S)
         await self._ask("unlock", partial(file.unlock, PROCESS, 0, LOCK_END, flock=False))
-        await self._remove()
+        if not is_helped:
+            await self._by_holder(self._remove)
+
+    async def _by_holder(self, action: Callable[[], Awaitable[None]]) -> None:
+        self._is_holder = True
+        try:
+            await action()
+        finally:
+            self._is_holder = False
 
     async def _copy(self) -> None:
         name = self._new_name()
@@ -193,6 +254,7 @@ class Mover(Sharer):
         self._files[path] = file
         version = len(self._changes) + 1
         change = self._begin(name, version, began_s)
+        change.inode = file.inode
         write = partial(self._as_holder, file.inode, partial(file.write, 0, self._data(version)))
         await self._ask(f"write {name} #{file.inode} {version}", write)
         if syncs:
@@ -249,7 +311,7 @@ class Mover(Sharer):
         """Bind a call to the locks of this process, as ``client/fuse/fencing.py`` does."""
         processes = self.user.vfs.locking_processes
         process = processes.by_pid.get(PROCESS)
-        if process is None:
+        if process is None or not self._is_holder:
             return await ask()
         if not process.lost:
             with trio.CancelScope() as scope:
@@ -258,12 +320,12 @@ class Mover(Sharer):
                     return await ask()
                 finally:
                     processes.end_call(process, scope.cancel)
-        with calling(f"#{inode}", unreported_s=self._locked_s):
+        with calling(f"#{inode}", unreported_s=self._locked_s, inode=self._locked):
             raise fenced(f"a change of inode {inode}")
 
     async def _lock(self, host: str) -> None:
         file = await self._open(_path(f"lock-{host}"))
-        self._locked_s = trio.current_time()
+        self._locked, self._locked_s = file.inode, trio.current_time()
         lock = LockRange(True, 0, LOCK_END, PROCESS)
         await self._ask(f"lock {host}", partial(file.lock, PROCESS, lock, wait=True, flock=False))
 
@@ -280,6 +342,10 @@ class Mover(Sharer):
 
 def _path(name: str) -> Path:
     return tuple(name.encode().split(b"/"))
+
+
+def _host_of(change: Change) -> str:
+    return change.life.partition("#")[0]
 
 
 def make_movers(cluster: Cluster, options: Options) -> list[Mover]:

@@ -1,12 +1,18 @@
 """Mutations in which mounts lose data without reporting it: see ``mutations.py``."""
 
+from functools import partial
 from typing import Any
 
 import trio
 from tidefs.client.file_io.file import File
 from tidefs.client.modlog import write_back
+from tidefs.client.modlog.decisions import Drop, Facts, Send, Write
+from tidefs.client.modlog.log import Record
+from tidefs.client.modlog.replay import Replay
 from tidefs.client.modlog.rule import Rule
+from tidefs.client.modlog.transmission import Transmission
 from tidefs.client.modlog.write_back import WriteBack
+from tidefs.client.salvage_store import SalvageStore
 from tidefs.client.servers.maybe_awaitable import MaybeAwaitable
 from tidefs.client.vfs.append import Appender
 from tidefs.client.vfs.directories import Directories
@@ -17,10 +23,10 @@ from tidefs.fs.messages.meta import Open, SetAttributes
 from tidefs.metaserver.replication.upgrade import Upgrade
 from tidefs.metaserver.sessions.coherence import AppendHolders
 
-from . import mail, movers, nemesis_outages
+from . import client_host, mail, movers, nemesis_outages
 from .admin import Admin
 from .fault_scripts import expiring_before_the_sync
-from .mutation import Mutation, all_of, constants, nothing, nothing_soon, patching
+from .mutation import Mutation, Patched, all_of, constants, nothing, nothing_soon, patching
 from .mutations_locks import APPENDING, TWO
 
 
@@ -42,6 +48,35 @@ def _gives_up(_tell_anew: Any) -> Any:
         self._sender.abandon()
 
     return give_up
+
+
+def _waits_only_at_the_end(wait_saved: Any) -> Any:
+    async def wait(self: Transmission, replay: Replay) -> None:
+        if not self._log.count:
+            await wait_saved(self, replay)
+
+    return wait
+
+
+def _loses_the_rest(dropped: Any) -> Any:
+    def lose(self: Rule, record: Record, error: TideError | None) -> Any:
+        if error is not None:
+            self._log.give_up(error)
+        return dropped(self, record, error)
+
+    return lose
+
+
+def _saves_no_data(add: Any) -> Any:
+    return lambda self, tasks, change: add(self, tasks, change._replace(pieces=()))
+
+
+def _leaves_copies_empty(change_contents: Any) -> Any:
+    def change(self: Rule, record: Record, facts: Facts) -> Any:
+        decision = change_contents(self, record, facts)
+        return Drop() if isinstance(decision, Send | Write) else decision
+
+    return change
 
 
 def _closes_under_locks(flush: Any) -> Any:
@@ -104,17 +139,42 @@ MOVING = {**TWO, "mode": "strict", "movers": 2, "steps": 25, "think_max_s": 1.0}
     "faults": ("outage",),
     "pause_max_s": 4.0,
 }
-CONTESTED_MOVES = all_of(
-    constants(nemesis_outages, PACKETS_MAX=10_000, RELAPSES_IN=0),
-    constants(movers, DOINGS=("move",), INTRUSIONS=("write",), FIRST_FILES=20),
-)
+
+
+def _contested(doing: str, intrusion: str) -> Patched:
+    """Movers with one kind of step, whose clients have slow disks."""
+    return all_of(
+        constants(nemesis_outages, PACKETS_MAX=10_000, RELAPSES_IN=0),
+        constants(movers, DOINGS=(doing,), INTRUSIONS=(intrusion,), FIRST_FILES=20, HELPED_IN=1),
+        patching(client_host, "CrashDisk", lambda disk: partial(disk, latency_s=0.1)),
+    )
+
 
 BROKEN_SILENCE: dict[str, Mutation] = {
     "removes-after-a-loss": Mutation(
-        patched=patching(Rule, "_lacks", nothing), options=MOVING, set_up=CONTESTED_MOVES
+        patched=patching(Transmission, "wait_saved", _waits_only_at_the_end),
+        options=MOVING,
+        set_up=_contested("move_locked", "lock"),
+    ),
+    "loses-unrelated-changes": Mutation(
+        patched=patching(Rule, "dropped", _loses_the_rest),
+        options=MOVING,
+        set_up=_contested("move_locked", "lock"),
+    ),
+    "salvages-no-data": Mutation(
+        patched=patching(SalvageStore, "add", _saves_no_data),
+        options=MOVING,
+        set_up=_contested("move_locked", "lock"),
+    ),
+    "leaves-copies-empty": Mutation(
+        patched=patching(Rule, "_change_contents", _leaves_copies_empty),
+        options=MOVING,
+        set_up=_contested("overwrite", "write"),
     ),
     "removes-unseen-versions": Mutation(
-        patched=patching(Rule, "_conflicts", nothing), options=MOVING, set_up=CONTESTED_MOVES
+        patched=patching(Rule, "_conflicts", nothing),
+        options=MOVING,
+        set_up=_contested("move", "write"),
     ),
     "forgets-who-was-idle": Mutation(
         patched=patching(WriteBack, "_move_to_new_log", _gives_up),
