@@ -10,7 +10,14 @@ from ..cache.dentries import Places
 from ..salvage import LostChange
 from .log import EntryKey
 
-Question = GetAttributes | GetXattr | Lookup
+
+class DirectoriesOf(NamedTuple):
+    """The question of ``Facts.directories_of``."""
+
+    inode: int
+
+
+Question = GetAttributes | GetXattr | Lookup | DirectoriesOf
 
 
 class UnknownFactError(Exception):
@@ -34,6 +41,12 @@ class Facts:
 
     def entry(self, parent: int, name: bytes) -> Attributes | None:
         found: Attributes | None = self._answer(Lookup(parent, name))
+        return found
+
+    def directories_of(self, inode: int) -> list[int] | None:
+        """The directories in which a file has a name. None: the servers do not list them all, as
+        for a machine with limited access."""
+        found: list[int] | None = self._answer(DirectoriesOf(inode))
         return found
 
     def xattr(self, owner: Attributes, name: bytes) -> bytes | None:

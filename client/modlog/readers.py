@@ -5,6 +5,8 @@ Both sides are authors. This mount may have written under permissions that anoth
 widened. Another client may have written under permissions that this mount's log widens.
 """
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from ...fs import acl
@@ -25,6 +27,11 @@ def permissions_of(attributes: Attributes) -> Permissions:
 
 def has_more_readers(now: Attributes, before: Attributes) -> bool:
     return permissions_of(now).exceeds(permissions_of(before))
+
+
+def is_private(directory: Attributes) -> bool:
+    """Whether a directory may exclude some users."""
+    return directory.has_xattrs or not permissions_of(directory).is_public
 
 
 def sets_permissions(request: SetAttributes) -> bool:
@@ -97,7 +104,20 @@ def loses_protection(file: Attributes, directory: int, new_directory: int, facts
     return any(
         all(_admits_more(protection, above) for protection in remaining)
         for inode, above in old_path.items()
-        if inode not in new_path and not (permissions_of(above).is_public and not above.has_xattrs)
+        if inode not in new_path and is_private(above)
+    )
+
+
+def has_escaped(
+    file: Attributes, directory: int, enclosure: Sequence[Attributes], facts: Facts
+) -> bool:
+    """Whether a file in a directory has readers whom an earlier version of a private directory has
+    excluded: that one has more readers now, or is not above the file any more."""
+    path = _path_of(directory, facts)
+    return any(
+        all(_admits_more(protection, above) for protection in (file, *path.values()))
+        for above in filter(is_private, enclosure)
+        if above.inode not in path or has_more_readers(path[above.inode], above)
     )
 
 

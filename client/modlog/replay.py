@@ -18,19 +18,20 @@ from typing import Any, TypeVar
 import trio
 from msgspec.structs import replace
 
-from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
 from ...fs.limits import REINTEGRATED_AT_ONCE_MAX
 from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Claim, Claimed
 from ...fs.messages.meta import GetAttributes, GetContent, GetXattr
 from ...fs.messages.modlog import TRANSACTIONS_VERSION, Guard
+from ...fs.messages.names import GetNames
 from ..cache.dentries import Places
 from ..leases import LeaseTable
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.retry import request_until
-from .decisions import Decision, Facts, MakeCopy, Question, UnknownFactError, Write
+from .decisions import Decision, DirectoriesOf, Facts, MakeCopy, Question, UnknownFactError, Write
+from .enclosures import Enclosures, LastSeen
 from .log import Detached, Record, Staged, WriteBackLog
 from .rule import Rule
 
@@ -38,7 +39,7 @@ R = TypeVar("R", bound=Message)
 
 _GONE = frozenset({Code.STALE_HANDLE, Code.ACCESS_DENIED, Code.NOT_PERMITTED})
 """The inode was deleted, or is out of reach of this machine."""
-_ABSENT = _GONE | {Code.NO_ENTRY, Code.NO_ATTRIBUTE, Code.NOT_A_DIRECTORY}
+_ABSENT = _GONE | {Code.NO_ENTRY, Code.NO_ATTRIBUTE, Code.NOT_A_DIRECTORY, Code.NOT_SUPPORTED}
 _REFUSALS = _GONE | {Code.EXISTS, Code.NO_ENTRY, Code.NO_SPACE, Code.OVER_QUOTA, Code.READ_ONLY}
 """The errors that concern one change. After any other error, the attempt is repeated."""
 
@@ -53,8 +54,9 @@ class Replay:
         leases: LeaseTable,
         host: str,
         places: Callable[[], Places],
+        last_seen: LastSeen,
     ) -> None:
-        self.rule = Rule(log, host)
+        self.rule = Rule(log, host, Enclosures(log, last_seen))
         self.requests: list[Request[Any]] = []
         """The requests in progress, which must not wait for the log."""
         self.mispredicted: set[int] = set()
@@ -149,8 +151,11 @@ class Replay:
                 return decision
             await self._lease(decision.inode)
 
-    async def _ask(self, question: Question, session: int) -> Attributes | bytes | None:
+    async def _ask(self, question: Question, session: int) -> object:
         try:
+            if isinstance(question, DirectoriesOf):
+                names = await self._call(GetNames([question.inode]), session)
+                return [name.directory for name in names.found] if names.done else None
             if isinstance(question, GetXattr):
                 return (await self._call(question, session)).value
             if isinstance(question, GetAttributes):

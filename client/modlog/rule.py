@@ -4,16 +4,17 @@
 that nothing has touched `is_plain`, and is sent as it was made, in a batch. For any other change,
 `decide` returns what to do instead.
 
-A decision depends only on the inodes and the entries that the change names. That is why a conflict
-costs an unrelated program nothing. The caller makes each loss durable before it applies the next
-change, so no change has to be withheld for the sake of an unrelated one.
+A decision depends only on the inodes and the entries that the change names, and on the private
+directories above them. That is why a conflict costs an unrelated program nothing. The caller makes
+each loss durable before it applies the next change, so no change has to be withheld for the sake of
+an unrelated one.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from itertools import count
+from itertools import chain, count
 from typing import Any
 
 from msgspec.structs import replace
@@ -34,10 +35,12 @@ from ..cache.dentries import path_in
 from ..conflict_names import conflict_date, conflict_name
 from ..salvage import LostChange, Outcome, quoted
 from .decisions import Decision, Detach, Drop, Facts, MakeCopy, Merge, Send, Write
+from .enclosures import Enclosures
 from .log import EntryKey, Record, WriteBackLog
 from .outlook import Outlook
 from .readers import (
     OTHERS,
+    has_escaped,
     has_more_readers,
     loses_protection,
     may_merge,
@@ -61,9 +64,10 @@ OPENED = "another client has given it more readers meanwhile"
 class Rule:
     """The decisions of one replay."""
 
-    def __init__(self, log: WriteBackLog, host: str) -> None:
+    def __init__(self, log: WriteBackLog, host: str, enclosures: Enclosures) -> None:
         """``host``: the name of this machine, for conflict copies."""
-        self.versions = Versions(log, log.is_new)
+        self._enclosures = enclosures
+        self.versions = Versions(chain.from_iterable(map(self._seen_by, log)), log.is_new)
         self.disputed: set[EntryKey] = set()
         """The entries that are not as this mount has made them."""
         self.damaged: dict[int, TideError] = {}
@@ -94,8 +98,10 @@ class Rule:
 
     def inodes_of(self, record: Record) -> list[int]:
         """The inodes on whose versions the decision about a change depends."""
-        named = (*record.subjects, *record.directories)
-        return [self._number(before) for before in named]
+        return [self._number(before) for before in self._seen_by(record)]
+
+    def _seen_by(self, record: Record) -> list[Attributes]:
+        return [*record.subjects, *record.directories, *self._enclosures.after[record]]
 
     # --- decisions that need no further facts
 
@@ -147,6 +153,8 @@ class Rule:
             return False
         if any(one.inode in self.copies or self._is_removed(one) for one in record.subjects):
             return False
+        if self._may_have_escaped(record):
+            return False
         return record.before is None or not self._conflicts(record, record.before)
 
     def _conflicts(self, record: Record, before: Attributes) -> bool:
@@ -190,6 +198,33 @@ class Rule:
             return False
         return self._number(record.before) in self.versions.rewritten
 
+    def _may_have_escaped(self, record: Record) -> bool:
+        """Whether another client has changed a private directory above a change, or anything that
+        it may have moved out of one."""
+        enclosure = self._enclosures.after[record]
+        if not enclosure or (record.source is not None and record.target is None):
+            return False
+        movable = [*enclosure[:-1], *(record.subjects if record.target is None else ())]
+        is_moved = any(self._number(one) in self.versions.revised for one in movable)
+        return is_moved or self._is_opened(enclosure[-1])
+
+    def _has_escaped(self, record: Record, file: Attributes, facts: Facts) -> bool:
+        """Whether the inode of a change, with the permissions of ``file``, has readers whom its
+        enclosure excluded."""
+        if not self._may_have_escaped(record):
+            return False
+        enclosure, inode = self._enclosures.after[record], self._number(record.after[0])
+        home = self.merged.get(enclosure[0].inode, enclosure[0].inode)
+        directories: list[int] | None = [home]
+        if record.target is None and inode in self.versions.revised:
+            entry = self._entry_of(record, facts)
+            found = None if entry is None else facts.entry(*self._on_servers(entry))
+            if found is None or found.inode != inode or found.links > record.after[0].links:
+                directories = facts.directories_of(inode)
+        return directories is None or any(
+            has_escaped(file, directory, enclosure, facts) for directory in directories
+        )
+
     def _exposes(self, record: Record, facts: Facts) -> bool:
         now = self._now(record.after[0])
         if now is None or not self._moves_their_data(record):
@@ -208,7 +243,7 @@ class Rule:
         request = record.request
         assert request is not None
         if isinstance(request, SetAttributes):
-            return self._set_attributes(record, request)
+            return self._set_attributes(record, request, facts)
         if record.source is not None:
             return self._take_name(record, request, record.source, facts)
         if record.before is not None:  # a link
@@ -261,7 +296,8 @@ class Rule:
             request = replace(request, name=name)
         inode = self._number(record.after[0])
         send = Send((request,), inode, name, self._copy_notices(record, inode, target, name))
-        return self._concealed(record, send) if self._is_opened(directory) else send
+        is_opened = self._is_opened(directory) or self._has_escaped(record, record.after[0], facts)
+        return self._concealed(record, send) if is_opened else send
 
     def _may_merge(self, record: Record, theirs: Attributes, facts: Facts) -> bool:
         """A directory that the log later removes or renames is never merged, because it may be a
@@ -307,7 +343,7 @@ class Rule:
         notice = _notice(send.inode, Outcome.RESTRICTED, cause, entry)
         return send._replace(requests=requests, notices=(*send.notices, notice))
 
-    def _set_attributes(self, record: Record, request: SetAttributes) -> Decision:
+    def _set_attributes(self, record: Record, request: SetAttributes, facts: Facts) -> Decision:
         before, versions = record.subjects[0], self.versions
         inode, now = self._number(before), self._now(before)
         if now is None:
@@ -321,6 +357,7 @@ class Rule:
         if is_revised and (now.has_xattrs or permissions_of(now) != permissions_of(before)):
             self._limited.add(inode)
         is_limited = is_rewritten or inode in self._limited
+        is_limited = is_limited or self._has_escaped(record, record.after[0], facts)
         merged = merged_permissions(request, before, now, is_limited=is_limited)
         if merged == request:
             return Send((request,))
@@ -331,7 +368,7 @@ class Rule:
     def _change_contents(self, record: Record, facts: Facts) -> Decision | None:
         before, request = record.subjects[0], record.request
         inode = self._number(before)
-        obstacle = self._obstacle_to_writes(before)
+        obstacle = self._obstacle_to_writes(record, facts)
         if not obstacle and inode == before.inode and record.detached is None:
             return None
         if request is None and record.detached is None:
@@ -344,10 +381,11 @@ class Rule:
             return Write(inode, appends=bool(obstacle))
         return self._keep_both(record, facts) or _conflict(obstacle)
 
-    def _obstacle_to_writes(self, before: Attributes) -> str:
+    def _obstacle_to_writes(self, record: Record, facts: Facts) -> str:
+        before = record.subjects[0]
         if self._is_removed(before):
             return REMOVED
-        if self._is_opened(before):
+        if self._is_opened(before) or self._has_escaped(record, self._now(before) or before, facts):
             return OPENED
         return CHANGED if self._number(before) in self.versions.rewritten else ""
 
@@ -363,6 +401,8 @@ class Rule:
         is_free = facts.entry(*entry) is None
         name = entry[1] if is_free else self._free_name(record, entry, facts)
         mode = mode_of_copy(ours, directory)
+        if has_escaped(ours, entry[0], self._enclosures.after[record], facts):
+            mode &= ~OTHERS
         request = Create(entry[0], name, Kind.FILE, mode, ours.uid, ours.gid, 0, True, False)
         if is_free:
             cause = "another client has removed or renamed it; this is the local version"
@@ -450,6 +490,10 @@ class Rule:
 
     def _note_damage(self, record: Record, error: TideError) -> None:
         inode = record.after[0].inode
+        if record.changes_contents or record.source is not None:  # its data stays in the enclosure
+            self._limited.update(one.inode for one in self._enclosures.before[record])
+        if record.deletes_in:
+            self._limited.update(one.inode for one in self._enclosures.after[record])
         if record.before is None:
             self._uncreated.add(inode)
         if isinstance(record.request, Link):

@@ -13,6 +13,7 @@ from typing import NamedTuple, Protocol
 import trio
 from msgspec.structs import replace
 
+from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
 from ...fs.internal_errors import log_bug
 from ...fs.messages.base import to_wire
@@ -63,6 +64,9 @@ class WriteBackUsers(Protocol):
 
     def places(self) -> Places:
         """The last known entry of each inode."""
+
+    def last_seen(self, inode: int) -> tuple[Attributes, int] | None:
+        """See ``LastSeen``."""
 
     def diverted(self, inode: int) -> None:
         """Called when the changes of a file begin to go to a conflict copy."""
@@ -326,7 +330,9 @@ class Transmission:
     def begin_replay(self) -> Replay:
         if self.replay is None:
             users = self._users
-            self.replay = Replay(self._meta, self._log, self._leases, users.host, users.places)
+            self.replay = Replay(
+                self._meta, self._log, self._leases, users.host, users.places, users.last_seen
+            )
             self._unsaved_writes = users.salvage.unsaved_writes
         return self.replay
 

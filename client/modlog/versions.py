@@ -18,8 +18,9 @@ from .log import Record
 class Versions:
     """The versions of one replay. An inode never leaves ``revised`` or ``rewritten``."""
 
-    def __init__(self, records: Iterable[Record], is_new: Callable[[int], bool]) -> None:
-        """``is_new``: whether the log creates an inode."""
+    def __init__(self, seen: Iterable[Attributes], is_new: Callable[[int], bool]) -> None:
+        """``seen``: the versions on which the changes were made, the oldest first. ``is_new``:
+        whether the log creates an inode."""
         self.revised: set[int] = set()
         """The inodes whose attributes, extended attributes or names others have changed."""
         self.rewritten: set[int] = set()
@@ -30,10 +31,9 @@ class Versions:
         """None: the inode no longer exists."""
         self._observed: set[int] = set()
         """The inodes whose latest version is assumed to be the current one."""
-        for record in records:
-            for before in (*record.subjects, *record.directories):
-                if not is_new(before.inode):
-                    self._latest.setdefault(before.inode, before)
+        for before in seen:
+            if not is_new(before.inode):
+                self._latest.setdefault(before.inode, before)
 
     def unobserved(self, inodes: Iterable[int]) -> list[int]:
         """Those of these inodes that need a call of ``observe``."""

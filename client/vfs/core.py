@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import trio
 
+from ...fs.attributes import Attributes
 from ...fs.errors import TideError
 from ...fs.limits import CACHE_BYTES
 from ...fs.messages.meta import Link, Rename
@@ -310,6 +311,10 @@ class Core:
 
     def places(self) -> Places:
         return self.metadata.names.places()
+
+    def last_seen(self, inode: int) -> tuple[Attributes, int] | None:
+        cached = self.metadata.attributes.peek(inode)
+        return None if cached is None else (cached.attributes, cached.parent)
 
     async def store_parked(self, request: Rename | Link) -> None:
         await store_named(self.meta, self.files, request)

@@ -563,6 +563,65 @@ def test_a_new_file_stays_private_in_a_directory_that_another_mount_has_opened()
     play(scene)
 
 
+INNER = (b"out", b"inner")
+DISCLOSURES = {
+    "chmod": lambda other: other.change(OUT, NewAttributes(mode=0o755)),
+    "move the directory": lambda other: other.rename(INNER, (b"public",), 0),
+    "move": lambda other: other.rename((*INNER, b"file"), (b"public",), 0),
+    "link": lambda other: other.link((*INNER, b"file"), (b"public",)),
+}
+
+
+async def with_inner_file(stage):
+    user, other = await with_directory(stage, 0o700)
+    await user.mkdir(INNER, 0o755)
+    await save(user, (*INNER, b"file"), OLD)
+    await user.sync_directory(())
+    return user, other
+
+
+@pytest.mark.parametrize("disclosure", DISCLOSURES)
+def test_data_stays_private_if_another_mount_discloses_its_place(disclosure):
+    async def scene(stage):
+        user, other = await with_inner_file(stage)
+        async with outage(stage):
+            await write(user, (*INNER, b"file"), b"secret", REWRITE)
+            await save(user, (*INNER, b"new"), b"secret")
+            await DISCLOSURES[disclosure](other)
+        tree = await agreed(stage, user, other)
+        secrets = [path for path, data in tree.items() if data == b"secret"]
+        assert len(secrets) == 2
+        for path in secrets:
+            assert 0 in [await mode_of(other, path[:at]) & 0o044 for at in (1, len(path))]
+
+    play(scene)
+
+
+def test_an_append_follows_a_file_that_is_moved_within_its_private_directory(stores):
+    async def scene(stage):
+        user, other = await with_inner_file(stage)
+        async with outage(stage):
+            await write(user, (*INNER, b"file"), b"line", APPEND)
+            await other.rename((*INNER, b"file"), (b"out", b"rotated"), 0)
+        assert (await agreed(stage, user, other))[b"out", b"rotated"] == OLD + b"line"
+        assert not stores[0].changes
+
+    play(scene)
+
+
+def test_a_directory_stays_private_if_a_removal_below_it_is_lost():
+    async def scene(stage):
+        user, other = await with_inner_file(stage)
+        async with outage(stage):
+            await user.unlink((*INNER, b"file"))
+            await user.change(OUT, NewAttributes(mode=0o755))
+            await other.change((*INNER, b"file"), NewAttributes(mtime_ns=10**18))
+        assert (*INNER, b"file") in await agreed(stage, user, other)
+        assert await mode_of(other, OUT) == 0o700
+
+    play(scene)
+
+
 @pytest.mark.parametrize("mode", [0o700, 0o755])
 @pytest.mark.parametrize("call", ["chmod", "rename", "link"])
 def test_the_data_of_another_mount_gets_no_more_readers(call, mode):

@@ -1,0 +1,60 @@
+"""The private directories above each change of the write-back log, as its author saw them. Pure.
+
+A file of mode 644 in a directory of mode 700 is private. A change of such a file does not name that
+directory, nor those between, so the rule needs them in addition.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+
+from ...fs.attributes import Attributes
+from .log import Record
+from .readers import is_private
+
+LastSeen = Callable[[int], tuple[Attributes, int] | None]
+"""The cached attributes of an inode and its directory (0: unknown), after the whole log."""
+Enclosure = tuple[Attributes, ...]
+"""A directory and those above it, up to the highest private one; empty if none is private."""
+
+
+class Enclosures:
+    """The enclosures of one log. Create them before the caches learn of other clients' changes.
+    A change that had left the log by then has none."""
+
+    def __init__(self, records: Iterable[Record], last_seen: LastSeen) -> None:
+        self.before: defaultdict[Record, Enclosure] = defaultdict(tuple)
+        """Of the name that a change removes, or else of its inode."""
+        self.after: defaultdict[Record, Enclosure] = defaultdict(tuple)
+        """Of the name that a change gives, or else of its inode."""
+        self._last_seen = last_seen
+        self._attributes: dict[int, Attributes] = {}
+        self._parents: dict[int, int] = {}
+        for record in reversed(list(records)):  # each change is undone in turn
+            inode = record.after[0].inode
+            self._attributes.update((one.inode, one) for one in record.directories)
+            if record.source is not None:
+                self._parents[inode] = record.source[0]
+            elif record.linked_from:
+                self._parents[inode] = record.linked_from
+            if record.target is not None:
+                self._parents.update((one.inode, record.target[0]) for one in record.after[3:])
+            own = self.before[record] = self._enclosure(self._parent_of(inode))
+            self.after[record] = own if record.target is None else self._enclosure(record.target[0])
+            self._attributes.update((one.inode, one) for one in record.subjects)
+
+    def _parent_of(self, inode: int) -> int:
+        seen = self._last_seen(inode)
+        return self._parents.get(inode, 0 if seen is None else seen[1])
+
+    def _enclosure(self, directory: int) -> Enclosure:
+        path: dict[int, Attributes] = {}
+        while directory and directory not in path:  # the root is its own parent
+            seen = self._last_seen(directory)
+            found = self._attributes.get(directory) or (None if seen is None else seen[0])
+            if found is None:
+                break
+            path[directory], directory = found, self._parent_of(directory)
+        above = list(path.values())
+        while above and not is_private(above[-1]):
+            above.pop()
+        return tuple(above)
