@@ -49,7 +49,7 @@ from .readers import (
     permissions_of,
     sets_permissions,
 )
-from .versions import Versions
+from .versions import Versions, revision
 
 RACES = frozenset({Code.EXISTS, Code.NO_ENTRY, Code.STALE_HANDLE, Code.STALE_VERSION})
 """The refusals that another look at the servers can explain."""
@@ -423,10 +423,16 @@ class Rule:
         if entry is None:
             return None
         entry = self.merged.get(entry[0], entry[0]), entry[1]
-        if self._number(before) in self.versions.revised:
+        inode = self._number(before)
+        if inode in self.versions.revised:
             return entry
-        found = facts.entry(*self._on_servers(entry))  # the cache may have an outdated name
-        return entry if found is not None and found.inode == self._number(before) else None
+        found = facts.entry(*self._on_servers(entry))
+        if found is not None and found.inode == inode:
+            return entry
+        # Either the cache has an outdated name, or the file has lost it since it was observed.
+        now, observed = facts.inode(inode), self._now(before)
+        is_revised = now is None or observed is None or revision(now) != revision(observed)
+        return entry if is_revised else None
 
     # --- what has become of the first changes
 

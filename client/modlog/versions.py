@@ -45,7 +45,7 @@ class Versions:
         expected = self._latest.get(inode)
         if expected is None:
             return
-        if now is None or _revision(now) != _revision(expected):
+        if now is None or revision(now) != revision(expected):
             self.revised.add(inode)
         if now is None or was_rewritten(expected, now):
             self.rewritten.add(inode)
@@ -80,7 +80,7 @@ class Versions:
         """
         known = (self._latest[inode] for inode in sorted(self._observed.intersection(inodes)))
         return [
-            Guard(now.inode, _revision(now), self._guarded_version(now), [])
+            Guard(now.inode, revision(now), self._guarded_version(now), [])
             for now in known
             if now is not None and now.links
         ]
@@ -99,5 +99,6 @@ class Versions:
                 self._latest[inode] = replace(known, change=change, data_version=data_version)
 
 
-def _revision(attributes: Attributes) -> int:
+def revision(attributes: Attributes) -> int:
+    """Counts the changes of the attributes, the extended attributes and the names of an inode."""
     return attributes.change - attributes.data_version
