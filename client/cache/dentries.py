@@ -10,7 +10,7 @@ No call blocks.
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from enum import Enum
 from itertools import chain, islice
 
@@ -107,14 +107,16 @@ class DentryCache:
         names = {} if directory is None else directory.names
         return (found for found in names.values() if isinstance(found, int))
 
-    def places(self) -> Places:
-        """The last known entry of each inode. This scans the cache."""
+    def places(self, without: Container[tuple[int, bytes]] = ()) -> Places:
+        """Scan the cache for the last known entry of each inode that is not in ``without``."""
         current = ((inode, one.names) for inode, one in self._directories.items())
         return {
             found: (parent, name)
             for parent, names in chain(self._outdated, current)
             for name, found in names.items()
-            if isinstance(found, int) and name not in (b".", b"..")
+            if isinstance(found, int)
+            and name not in (b".", b"..")
+            and (parent, name) not in without
         }
 
     def paths(

@@ -30,9 +30,10 @@ class UnknownFactError(Exception):
 class Facts:
     """What the servers have said for one decision. None stands for whatever does not exist."""
 
-    def __init__(self, places: Callable[[], Places]) -> None:
+    def __init__(self, places: Callable[[frozenset[EntryKey]], Places]) -> None:
         self.places = places
-        """Returns the entries that this mount knows, with the effects of the whole log."""
+        """Returns the entries that this mount knows, with the effects of the whole log, apart
+        from the given ones."""
         self.answers: dict[Question, Any] = {}
 
     def inode(self, inode: int) -> Attributes | None:

@@ -1,14 +1,15 @@
 """Finds the changes that follow a change in the write-back log. Pure."""
 
 from bisect import bisect_right
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from itertools import islice
 
+from ..cache.dentries import Places
 from .log import EntryKey, Record
 
 
 class Outlook:
-    """An index of a log that does not grow. Changes that are already lost are not reported."""
+    """An index of a log that does not grow. Changes that are already lost do not follow."""
 
     def __init__(self, records: Iterable[Record]) -> None:
         self._positions: dict[Record, int] = {}
@@ -22,9 +23,12 @@ class Outlook:
     def after(self, record: Record, key: int | EntryKey) -> Iterator[Record]:
         """The later changes of an inode or of a directory entry. A change that had left the log
         when it was indexed precedes all."""
+        return (later for later in self._all_after(record, key) if later.loss is None)
+
+    def _all_after(self, record: Record, key: int | EntryKey) -> Iterator[Record]:
         uses, position_of = self._uses.get(key, []), self._positions.__getitem__
         first = bisect_right(uses, self._positions.get(record, -1), key=position_of)
-        return (later for later in islice(uses, first, None) if later.loss is None)
+        return islice(uses, first, None)
 
     def next_use(self, record: Record, entry: EntryKey) -> Record | None:
         """The next change that gives an entry to an inode, or takes it away."""
@@ -35,12 +39,18 @@ class Outlook:
         later = self.after(record, record.after[0].inode)
         return next((change for change in later if change.changes_contents), None)
 
-    def entry_of(self, record: Record) -> EntryKey | None:
-        """The entry that the file of a change has, if a later change takes that entry away."""
+    def entry_of(
+        self, record: Record, places: Callable[[frozenset[EntryKey]], Places]
+    ) -> EntryKey | None:
+        """An entry that the file of a change had at its time. ``places``: see ``Facts``. It shows
+        the effects of the later changes, also of those that are lost."""
         inode = record.after[0].inode
-        for later in self.after(record, inode):
-            if later.after[0].inode != inode:  # a rename replaces the file
-                return later.target
-            if later.source is not None:
-                return later.source
-        return None
+        given: set[EntryKey] = set()
+        for later in self._all_after(record, inode):
+            is_replaced = later.after[0].inode != inode
+            taken = later.target if is_replaced else later.source
+            if taken is not None and taken not in given:
+                return taken
+            if later.target is not None and not is_replaced:
+                given.add(later.target)
+        return places(frozenset(given)).get(inode)

@@ -32,7 +32,7 @@ from ..servers.interface import MetaServers
 from ..servers.retry import request_until
 from .decisions import Decision, DirectoriesOf, Facts, MakeCopy, Question, UnknownFactError, Write
 from .enclosures import Enclosures, LastSeen
-from .log import Detached, Record, Staged, WriteBackLog
+from .log import Detached, EntryKey, Record, Staged, WriteBackLog
 from .rule import Rule
 
 R = TypeVar("R", bound=Message)
@@ -53,7 +53,7 @@ class Replay:
         log: WriteBackLog,
         leases: LeaseTable,
         host: str,
-        places: Callable[[], Places],
+        places: Callable[[frozenset[EntryKey]], Places],
         last_seen: LastSeen,
     ) -> None:
         self.rule = Rule(log, host, Enclosures(log, last_seen))

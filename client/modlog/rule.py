@@ -311,7 +311,9 @@ class Rule:
 
     def _free_name(self, record: Record, entry: EntryKey, facts: Facts) -> bytes:
         parent, name = entry
-        is_ref = any(part.endswith(b".git") for part in path_in(facts.places(), parent, 0)[1])
+        is_ref = any(
+            part.endswith(b".git") for part in path_in(facts.places(frozenset()), parent, 0)[1]
+        )
         date = conflict_date(record.time_ns, is_ref=is_ref)
         names = (conflict_name(name, self._host, date, at, is_ref=is_ref) for at in count(1))
         return next(free for free in names if facts.entry(parent, free) is None)
@@ -419,7 +421,7 @@ class Rule:
 
     def _entry_of(self, record: Record, facts: Facts) -> EntryKey | None:
         before = record.subjects[0]
-        entry = self._outlook.entry_of(record) or facts.places().get(before.inode)
+        entry = self._outlook.entry_of(record, facts.places)
         if entry is None:
             return None
         entry = self.merged.get(entry[0], entry[0]), entry[1]

@@ -32,7 +32,7 @@ from ..servers.interface import LockOwner, MetaServers
 from .aftermath import Aftermath
 from .decisions import Detach, Drop, MakeCopy, Merge, Send, Write
 from .in_place_sync import InPlaceSyncs
-from .log import Detached, LoggedCloses, Record, Stage, Staged, WriteBackLog
+from .log import Detached, EntryKey, LoggedCloses, Record, Stage, Staged, WriteBackLog
 from .replay import Replay
 from .sender import BatchSender
 from .single_flight import end_if_stopped
@@ -62,8 +62,8 @@ class WriteBackUsers(Protocol):
     @property
     def host(self) -> str: ...
 
-    def places(self) -> Places:
-        """The last known entry of each inode."""
+    def places(self, without: Container[EntryKey]) -> Places:
+        """See ``DentryCache.places``."""
 
     def last_seen(self, inode: int) -> tuple[Attributes, int] | None:
         """See ``LastSeen``."""

@@ -7,7 +7,7 @@ File data is cached differently in each mode, by a layer on top (`file_contents.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from functools import partial
 from typing import NamedTuple
 
@@ -309,8 +309,8 @@ class Core:
     def diverted(self, inode: int) -> None:
         self.lost_changes.diverted(inode)
 
-    def places(self) -> Places:
-        return self.metadata.names.places()
+    def places(self, without: Container[tuple[int, bytes]]) -> Places:
+        return self.metadata.names.places(without)
 
     def last_seen(self, inode: int) -> tuple[Attributes, int] | None:
         cached = self.metadata.attributes.peek(inode)

@@ -365,6 +365,21 @@ def test_a_file_that_outlives_the_removal_of_its_conflict_copy_is_listed(stores)
     play(scene)
 
 
+def test_a_copy_is_named_after_the_name_that_the_file_had_when_it_was_written():
+    async def scene(stage):
+        user, other = await two_mounts(stage)
+        async with outage(stage):
+            await rewrite(user, b"mine")
+            await user.link(A, (b"backup",))
+            await rewrite(other, b"theirs")
+        tree = await agreed(stage, user, other)
+        (((name,), data),) = copies(tree).items()
+        assert name.startswith(b"a (conflict")
+        assert (data, tree[(b"backup",)], tree[A]) == (b"mine", b"mine", b"theirs")
+
+    play(scene)
+
+
 def test_many_conflicts_take_a_linear_number_of_changes():
     names = [(b"%d.txt" % number,) for number in range(60)]
 
