@@ -1,6 +1,5 @@
 """After real conflicts, each step of the salvage guide and each remedy works on the same mount."""
 
-import os
 import re
 import shlex
 import subprocess
@@ -15,7 +14,7 @@ from tidefs.tests.waiting import wait_until
 pytestmark = [
     pytest.mark.mount,
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0, reason="makes machines of its own, as root"),
+    pytest.mark.requires("root", "networks", "tun"),
 ]
 
 GUIDE = (ROOT / "docs/guides/salvage.md").read_text()
