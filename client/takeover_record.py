@@ -109,6 +109,7 @@ class FileRecord(Struct):
     cached: Attributes | None
     unsynced_chunks: list[tuple[ChunkLocation, int]]
     unsynced_ranges: Ranges
+    is_linkable: bool = False
 
 
 class OpenFileRecord(Struct):

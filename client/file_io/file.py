@@ -65,6 +65,8 @@ class File:
     """Counts the lost locks under which the file was being changed."""
     has_other_writers = False
     """Whether another client was seen to change the file, or to hold its append lock."""
+    is_linkable = False
+    """Whether the file was created without a name, and may get one (O_TMPFILE without O_EXCL)."""
     changes_in_parts = False
     """Whether another client has extended the file, or written it in place. Each recall drops
     the kernel's pages, so reads then fill the block cache too."""

@@ -202,6 +202,7 @@ class FileOperations:
         def learn(reply: Node) -> MaybeAwaitable[tuple[Known, Opened]]:
             self._metadata.absorb(reply.attributes, own=True)
             file = self._open_files.open_created(reply.attributes)
+            file.is_linkable = request.linkable
             opening = self._contents.open(file, _flags_for_created(reply.attributes, flags))
             return then(opening, lambda opened: (self._metadata.known(reply.attributes), opened))
 

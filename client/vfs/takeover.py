@@ -95,6 +95,7 @@ def _export_file(core: Core, file: File) -> FileRecord:
         None if cached is None else cached.attributes,
         [(chunk.location, chunk.since) for chunk in unsynced.chunks.values()],
         list(unsynced.ranges),
+        file.is_linkable,
     )
 
 
@@ -142,7 +143,7 @@ def _inherit_file(core: Core, record: FileRecord) -> File:
         )
     )
     file.kernel_version, file.inline = record.kernel_version, record.inline
-    file.is_removed_locally = record.is_removed_locally
+    file.is_removed_locally, file.is_linkable = record.is_removed_locally, record.is_linkable
     file.locks = LockState(record.lock_session, record.fence)
     if record.unsynced_chunks:
         chunks = [UnsyncedChunk(*one) for one in record.unsynced_chunks]

@@ -196,7 +196,9 @@ class ConnectedPublisher:
     async def secure(self, opened: Session, publisher: Publisher) -> None:
         """Sync the changes of a handle to the local disk, or have them published. Unless the
         container is then ``kept``, another task may have published it first, without a sync."""
-        if self._fsync_publishes or self.has_tail(opened.container):
+        # A restart recovers no copy of a file without a name, and linkat(2) may follow at once.
+        awaits_name = opened.file.is_linkable and self._metadata.is_unlinked(opened.file.inode)
+        if self._fsync_publishes or awaits_name or self.has_tail(opened.container):
             with reporting(opened, sync=True):
                 await publisher.publish(opened.file, opened.container, sync=True, is_paced=False)
         else:

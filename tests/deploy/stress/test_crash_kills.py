@@ -97,14 +97,9 @@ os.link(f"/proc/self/fd/{file}", "linked", dst_dir_fd=directory)
 os.fsync(file if sys.argv[2] == "file" else directory)
 print(flush=True)
 sys.stdin.read()"""
-LOSES_DATA = pytest.mark.xfail(
-    strict=True,
-    raises=pytest.RaisesGroup(AssertionError),
-    reason="fsync(2) skips a file without a name",
-)
 
 
-@pytest.mark.parametrize("synced_last", ["file", pytest.param("directory", marks=LOSES_DATA)])
+@pytest.mark.parametrize("synced_last", ["file", "directory"])
 @pytest.mark.parametrize("mode", ["afs", "coda"])
 async def test_a_temporary_file_that_is_synced_and_linked_survives(mode, synced_last):
     async with testbeds.open_testbed(plan_in(mode), print) as testbed:

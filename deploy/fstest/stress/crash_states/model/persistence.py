@@ -365,9 +365,11 @@ class _Sessions:
         self._synced_copies.discard(inode)
 
     def _sync(self, at: int, call: Call, record: trace.Synced) -> None:
-        """The client retains no copy of a file without a name (`client/wholefile/connected.py`)."""
+        """The client publishes a file that may yet get a name (`client/wholefile/connected.py`)."""
         inode = record.inode
-        if self._unpublished[inode] and call.is_named:
+        if not call.is_named:
+            self._publish(at, inode)
+        elif self._unpublished[inode]:
             edits = self._unpublished.pop(inode)
             self._earlier[inode] = [self._ledger.add(at, inode, edits, self._earlier[inode])]
             self._synced_copies.add(inode)
