@@ -121,6 +121,14 @@ def _among(listed: list[Volume], options: MountOptions, own: int) -> VolumeRoot:
         available = ", ".join(volumes)
         raise Failure(Exit.FAILURE, f"there is no volume {options.volume}; there are: {available}")
     volume = volumes.get(options.volume or ROOT_VOLUME)
+    is_retained = volume is not None and volume.state is VolumeState.MOVED
+    if is_retained and options.volume and not options.snapshot:
+        raise Failure(
+            Exit.FAILURE,
+            f"volume {options.volume} is the retained copy of a moved volume, so only its snapshots"
+            " can be mounted: add --snapshot 'PATH@NAME', as `tidefs snapshot list SOURCE` shows"
+            " them",
+        )
     if own and not options.volume:
         volume = next((one for one in listed if one.root == own), None)
     if volume is None and own:

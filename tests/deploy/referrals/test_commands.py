@@ -11,6 +11,7 @@ from dataclasses import replace
 import pytest
 import tidefs
 from tidefs import admin
+from tidefs.deploy import probes
 from tidefs.deploy.referrals import switch
 from tidefs.fs.attributes import MIRROR_XATTR
 from tidefs.fs.messages.referrals import Contact
@@ -143,7 +144,7 @@ def test_bad_input_changes_nothing(sites):
 # --- migrate -------------------------------------------------------------------------------------
 
 
-def test_files_and_settings_move_away_on_and_back(sites):
+def test_files_and_settings_move_away_on_and_back(sites, monkeypatch):
     home, one, two = sites
     configure(home)
     wanted = everything(home)
@@ -159,6 +160,9 @@ def test_files_and_settings_move_away_on_and_back(sites):
     command(*shlex.split(re.search("`tidefs (.*?)`", said)[1]))
     assert states(home) == {"v": "referral", "v.moved-1": "retained"}
     volume("link", home, "w", "--to", two, "--member-volume=v.moved-1", code=1, says="retained")
+    (point := two.parent / "retained").mkdir()
+    monkeypatch.setattr(probes, "fuse_prerequisites", lambda: None)  # nothing is mounted
+    command("mount", two, point, "--volume=v.moved-1", code=1, says="only its snapshots")
     volume("reopen", two, "v.moved-1", "--writable", says="can write to it again")
     with files(two, "v.moved-1") as fs:
         assert look(fs, "") == wanted[0]
