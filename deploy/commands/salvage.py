@@ -191,10 +191,11 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
         fields = {"files": export.files, "bytes": export.size_bytes, "problems": export.problems}
         print_json({"cache": str(cache.directory), **fields, "fragments": export.fragments})
     else:
+        whole = f"{FILES.decode()}/, and " if (destination / FILES.decode()).is_dir() else ""
         click.echo(
             f"exported {count(export.files, 'file')} ({format_size(export.size_bytes)}) to"
-            f" {click.format_filename(destination)}: see {FILES.decode()}/, and {LIST.decode()} for"
-            " all changes. The cache is unchanged"
+            f" {click.format_filename(destination)}: see {whole}{LIST.decode()} for all changes."
+            " The cache is unchanged"
         )
         if export.fragments:
             click.echo(
