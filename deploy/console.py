@@ -1,5 +1,7 @@
 """The dialogue with the user: formatted output, and confirmation of irreversible steps."""
 
+import os
+import shlex
 import sys
 from collections.abc import Sequence
 
@@ -13,6 +15,11 @@ ERASE_LINE = "\r\x1b[K"
 def echo(text: str) -> None:
     """Print a progress message on standard error."""
     click.echo(text, err=True)
+
+
+def shell_word(argument: str | os.PathLike[str]) -> str:
+    """An argument of a suggested command, which the user can paste into a shell."""
+    return shlex.quote(os.fspath(argument))
 
 
 def count(number: int, one: str, many: str = "") -> str:

@@ -34,7 +34,7 @@ from ..admin.leader.rpc_client import run_with_client
 from ..admin.leader.session import Session
 from ..admin.leader.target import Target, connection_settings_of, observer_of
 from ..admin.volumes import named
-from ..console import confirm, count, echo, on_one_line, table
+from ..console import confirm, count, echo, on_one_line, shell_word, table
 from ..exits import Exit, Failure
 from ..local_cluster import access as files
 from ..local_cluster.cluster import Cluster, free_ports, open_cluster
@@ -194,10 +194,11 @@ def enable(directory: Path, address: str) -> None:
             _start_again(cluster, Cluster(directory, changed))
             click.echo(f"{directory}: secured; only enrolled machines can connect")
     if wanted:
-        click.echo(f"enrol a machine:  tidefs access add {directory} NAME")
+        click.echo(f"enrol a machine:  tidefs access add {shell_word(directory)} NAME")
     else:
         click.echo(
-            f"make it reachable from other machines:  tidefs access enable {directory} --address"
+            f"make it reachable from other machines:  tidefs access enable {shell_word(directory)}"
+            " --address"
             " HOST"
         )
 
@@ -386,7 +387,7 @@ def list_all(source: str) -> None:
     if target.cluster is not None and not target.cluster.file.secured:
         click.echo(
             f"anyone who can reach the ports of {target.name} has access; secure the cluster with"
-            f" `tidefs access enable {target.name}`"
+            f" `tidefs access enable {shell_word(target.name)}`"
         )
         return
     check_secured(target)
@@ -452,7 +453,7 @@ def remove(source: str, names: tuple[str, ...]) -> None:
     for name in sorted(set(owners).intersection(names)):
         click.echo(
             f"{name} had a metaserver, so it still knows the key of the certificate authority: run"
-            f" `tidefs access replace-authority {target.name}`"
+            f" `tidefs access replace-authority {shell_word(target.name)}`"
         )
     if missing:
         available = ", ".join(access.name for access in _all(target)) or "none"

@@ -10,7 +10,7 @@ from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.group_status import GroupReport, MemberReport, fetch_report
 from ..admin.servers import membership, readdressing
-from ..console import confirm, count, echo, table
+from ..console import confirm, count, echo, shell_word, table
 from ..exits import Exit, Failure
 from .common import as_duration, json_option, print_json, print_lines, source_argument
 from .recover import recover, reinvite, rejoin
@@ -53,7 +53,9 @@ def set_(source: str, replicas: int, yes: bool) -> None:
         f" {count(plan.volumes, 'existing volume')}"
     )
     work = "created" if replicas > plan.before else "deleted"
-    click.echo(f"replicas are {work} in the background: see `tidefs status {target.name}`")
+    click.echo(
+        f"replicas are {work} in the background: see `tidefs status {shell_word(target.name)}`"
+    )
 
 
 def _confirm_lowering(plan: ReplicaCountSet, replicas: int, *, yes: bool) -> None:

@@ -23,7 +23,7 @@ from ..admin.offline.conflict_list import all_conflicts, changed_at, conflict_li
 from ..admin.offline.conflict_resolution import BOTH, OURS, THEIRS, Resolution
 from ..admin.offline.connection_format import describe_pause
 from ..admin.offline.reintegration import retry_paused, send_unpaused
-from ..console import on_one_line
+from ..console import on_one_line, shell_word
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 from .mount_argument import mount_argument
@@ -61,7 +61,10 @@ def list_all(mount_point: str, as_json: bool) -> None:
         click.echo("no conflicts")
     else:
         print_lines(conflict_lines(found))
-        click.echo(f"resolve one with: tidefs conflicts resolve {mount_point} NUMBER ours|theirs")
+        click.echo(
+            f"resolve one with: tidefs conflicts resolve {shell_word(mount_point)} NUMBER"
+            " ours|theirs"
+        )
     status = ask_mount(mount_point, GetConnection())
     if status.paused:
         click.echo(describe_pause(status))

@@ -25,7 +25,7 @@ from ..admin.offline import unsent_work
 from ..admin.offline.conflict_list import all_conflicts, conflict_lines
 from ..admin.offline.connection_format import describe_backlog, describe_connection, describe_pause
 from ..admin.offline.reintegration import send_unpaused
-from ..console import count, echo, on_one_line
+from ..console import count, echo, on_one_line, shell_word
 from ..exits import Exit, Failure
 from .common import json_option, print_json
 from .mount_argument import mount_argument
@@ -57,7 +57,7 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
         print_json(asdict(status))
         return
     click.echo(f"{mount_point}: {describe_connection(status)}")
-    click.echo(f"connect it again with: tidefs reconnect {mount_point}")
+    click.echo(f"connect it again with: tidefs reconnect {shell_word(mount_point)}")
 
 
 @click.command()
@@ -168,9 +168,9 @@ def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:
     if refused:
         lines += [f"{count(len(refused), 'refused or damaged change')}:", *_table(point, refused)]
     if refused or outcome.status.only_paused:
-        lines += [f"export the files with: tidefs salvage {point} DESTINATION"]
+        lines += [f"export the files with: tidefs salvage {shell_word(point)} DESTINATION"]
     if outcome.listed:
-        lines += [f"resolve them with: tidefs conflicts resolve {point} NUMBER ..."]
+        lines += [f"resolve them with: tidefs conflicts resolve {shell_word(point)} NUMBER ..."]
     return lines
 
 
@@ -178,7 +178,10 @@ def _table(point: str, listed: list[ConflictEntry]) -> list[str]:
     """Format the newest ROWS_SHOWN conflicts as a table."""
     lines = conflict_lines(listed[-ROWS_SHOWN:])
     if len(listed) > ROWS_SHOWN:
-        lines.append(f"and {len(listed) - ROWS_SHOWN:,} older ones: tidefs conflicts list {point}")
+        lines.append(
+            f"and {len(listed) - ROWS_SHOWN:,} older ones: tidefs conflicts list"
+            f" {shell_word(point)}"
+        )
     return lines
 
 
@@ -202,5 +205,6 @@ def _print_plan(mount_point: str, planned: list[PlannedChange], *, as_json: bool
     size = format_size(sum(one.bytes for one in planned))
     click.echo(
         f"{count(len(planned), 'change')} would be sent ({size}), with"
-        f" {count(conflicts, 'conflict')} expected; send them with: tidefs reconnect {mount_point}"
+        f" {count(conflicts, 'conflict')} expected; send them with: tidefs reconnect"
+        f" {shell_word(mount_point)}"
     )

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from ..console import echo
+from ..console import echo, shell_word
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import open_cluster
 from ..local_cluster.cluster_directory import locked
@@ -39,6 +39,7 @@ def down(directory: Path, force: bool) -> None:
     click.echo(f"stopped {', '.join(stopped)}" if stopped else "nothing was running")
     if supervisor := supervisor_of(cluster.directory):
         click.echo(
-            f"the supervisor (pid {supervisor.pid}) is idle until `tidefs up {cluster.directory}`;"
+            f"the supervisor (pid {supervisor.pid}) is idle until `tidefs up"
+            f" {shell_word(cluster.directory)}`;"
             " SIGTERM or `systemctl stop` ends it"
         )

@@ -21,7 +21,7 @@ from ...fs.process.quantities import format_size
 from ..admin.mounts.call import mount_of
 from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline.connection_format import duration
-from ..console import count, echo, on_one_line, table
+from ..console import count, echo, on_one_line, shell_word, table
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 from .mount_argument import mount_argument
@@ -67,7 +67,7 @@ def add(path: str, recursive: bool, priority: int) -> None:
     ask_mount(point, AddToHoard(inside, priority, recursive))
     what = "everything below it" if recursive else "nothing below it"
     click.echo(f"{path} is hoarded, with {what} (priority {priority})")
-    click.echo(f"fetch it now with: tidefs hoard walk {point}")
+    click.echo(f"fetch it now with: tidefs hoard walk {shell_word(point)}")
 
 
 @hoard.command("remove", short_help="Remove a file or directory from the hoard")
@@ -111,7 +111,9 @@ def list_all(mount_point: str, as_json: bool) -> None:
     if as_json:
         print_json({"hoard": [asdict(one) for one in lines]})
     elif not lines:
-        click.echo(f"the hoard is empty; add a path with: tidefs hoard add {mount_point}/PATH")
+        click.echo(
+            f"the hoard is empty; add a path with: tidefs hoard add {shell_word(mount_point)}/PATH"
+        )
     else:
         rows = [[str(one.priority), "yes" if one.recursive else "no", one.path] for one in lines]
         print_lines(table([["PRIORITY", "RECURSIVE", "PATH"], *rows]))
@@ -164,7 +166,7 @@ def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
         print_lines([*_lines(found, missing), *left_out])
         click.echo(_freshness(found, mount_point))
         if missing and not fetch:
-            click.echo(f"fetch them with: tidefs hoard walk {mount_point}")
+            click.echo(f"fetch them with: tidefs hoard walk {shell_word(mount_point)}")
     click.get_current_context().exit(Exit.FAILURE if missing else Exit.OK)
 
 

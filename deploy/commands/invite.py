@@ -19,7 +19,7 @@ from ..admin.leader.session import Session
 from ..admin.leader.sources import parse_directory, parse_source
 from ..admin.leader.target import Target
 from ..admin.servers.membership import how_to_add
-from ..console import count, echo
+from ..console import count, echo, shell_word
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address
 from ..local_cluster.cluster import make_directory
@@ -106,7 +106,8 @@ def join(source_text: str, directory: Path, address: str) -> None:
         raise Failure(Exit.USAGE, "SOURCE must begin with a token: `tidefs invite` prints it")
     if is_cluster(directory):
         raise Failure(
-            Exit.USAGE, f"{directory} has servers already: `tidefs up {directory}` starts them"
+            Exit.USAGE,
+            f"{directory} has servers already: `tidefs up {shell_word(directory)}` starts them",
         )
     if address:
         check_own_address(address)
@@ -120,4 +121,4 @@ def join(source_text: str, directory: Path, address: str) -> None:
     click.echo(f"{directory}: {count(len(servers), 'server runs', 'servers run')} for the cluster")
     for member in cluster.file.of(METASERVER):
         click.echo(how_to_add(cluster, member))
-    click.echo(f"mount it:  tidefs mount {directory} MOUNTPOINT")
+    click.echo(f"mount it:  tidefs mount {shell_word(directory)} MOUNTPOINT")

@@ -8,7 +8,7 @@ from ...fs.process.quantities import format_clock
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers import maintenance as admin
-from ..console import on_one_line, table
+from ..console import on_one_line, shell_word, table
 from .common import as_duration, json_option, print_json, source_argument
 
 HEADING = ["ROLE", "NAME", "ID", "HOST", "STATE", "REMAINING"]
@@ -62,7 +62,10 @@ def start(source: str, servers: tuple[str, ...], duration_ms: int, force: bool) 
     target = Target(source)
     admin.start(target, servers, duration_ms, force=force)
     _show(target, admin.in_maintenance(target))
-    click.echo(f"these servers can be stopped; afterwards: tidefs maintenance stop {target.name}")
+    click.echo(
+        "these servers can be stopped; afterwards: tidefs maintenance stop"
+        f" {shell_word(target.name)}"
+    )
 
 
 @maintenance.command("stop", short_help="End maintenance before its time limit")

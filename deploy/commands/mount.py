@@ -41,6 +41,7 @@ from ..admin.mounts.routes import Routes
 from ..admin.mounts.volume import VolumeRoot, choose_volume, mode_in_member
 from ..admin.offline.connection_format import describe_backlog, unresolved
 from ..admin.offline.unsent_work import caches, notices
+from ..console import shell_word
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import os_failures
@@ -324,7 +325,7 @@ def _report_mounted(name: str, point: str, options: MountOptions, *, is_limited:
         _report_offline_state(point)
     for line in notices(caches(), except_mounted=[point]):
         say(line)
-    say(f"unmount with: tidefs umount {point}")
+    say(f"unmount with: tidefs umount {shell_word(point)}")
 
 
 def _checked(source: Source, *, must_exist: bool) -> Source:
@@ -383,15 +384,19 @@ def _report_offline_state(point: str) -> None:
     if status.order != Order.NONE.value:
         say(
             f"{status.order}, as requested with `tidefs disconnect`; {describe_backlog(status)}."
-            f" Connect it with: tidefs reconnect {point}"
+            f" Connect it with: tidefs reconnect {shell_word(point)}"
         )
     elif status.state == State.DISCONNECTED.value:
         say(f"no server answers: cached files are available offline; {describe_backlog(status)}")
     elif status.changes:
-        say(f"{describe_backlog(status)}; `tidefs reconnect {point}` shows how they are sent")
+        say(
+            f"{describe_backlog(status)}; `tidefs reconnect {shell_word(point)}` shows how they"
+            " are sent"
+        )
     if status.conflicts:
         say(
-            f"{unresolved(status.conflicts, status.refused)}: `tidefs conflicts list {point}` shows"
+            f"{unresolved(status.conflicts, status.refused)}: `tidefs conflicts list"
+            f" {shell_word(point)}` shows"
             " what happened"
         )
 

@@ -17,7 +17,7 @@ from ..admin.snapshots import mounted
 from ..admin.snapshots.lists import schedule_of, snapshot_of
 from ..admin.snapshots.requests import new_name
 from ..admin.snapshots.uncovered import warn_of_omissions
-from ..console import count, echo, on_one_line, table
+from ..console import count, echo, on_one_line, shell_word, table
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 
@@ -95,7 +95,9 @@ def _list_directory(
     if listed:
         print_lines(table([_HEADING, *map(_cells, listed)]))
     else:
-        click.echo(f"{path} has no snapshots; create one:  tidefs snapshot create {path}")
+        click.echo(
+            f"{path} has no snapshots; create one:  tidefs snapshot create {shell_word(path)}"
+        )
     if schedules:
         click.echo(_schedule(schedule))
     if schedule.problem:
@@ -172,7 +174,10 @@ def keep(path: Path, hourly: int | None, daily: int | None) -> None:
     if done.deleted:
         click.echo(f"this deletes {count(done.deleted, 'older scheduled snapshot')}")
     if done.pending:
-        echo(f"the schedule has not run yet: `tidefs snapshot list {path}` shows the outcome")
+        echo(
+            f"the schedule has not run yet: `tidefs snapshot list {shell_word(path)}` shows the"
+            " outcome"
+        )
     elif done.schedule.problem:
         raise Failure(
             Exit.FAILURE,

@@ -18,7 +18,7 @@ from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.activity import ActivityWatch, Interval
-from ..console import echo, on_one_line, table
+from ..console import echo, on_one_line, shell_word, table
 from ..exits import Exit, Failure
 from .common import print_lines, source_argument
 
@@ -62,7 +62,8 @@ def top(source: str, interval: str, reports: int | None, once: bool, as_json: bo
         target.cluster.running() or target.cluster.file.elsewhere
     ):
         raise Failure(
-            Exit.UNREACHABLE, f"{target.name} does not run: `tidefs up {target.name}` starts it"
+            Exit.UNREACHABLE,
+            f"{target.name} does not run: `tidefs up {shell_word(target.name)}` starts it",
         )
 
     def show(measured: Interval) -> None:

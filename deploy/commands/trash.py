@@ -15,7 +15,7 @@ from ..admin.restores.mount_files import MOUNT
 from ..admin.restores.trash import Found, listing, purge, resolved, search
 from ..admin.restores.trash_restore import Selection, plan, some
 from ..admin.results import TrashEntry
-from ..console import count, echo, on_one_line, table
+from ..console import count, echo, on_one_line, shell_word, table
 from ..exits import Exit, Failure
 from .common import as_duration, print_json, print_lines
 
@@ -98,7 +98,7 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
     if others := work.earlier:
         click.echo(
             f"{count(others, 'earlier deletion stays', 'earlier deletions stay')} in the trash:"
-            f" see `tidefs trash list {path}`, and the option --within"
+            f" see `tidefs trash list {shell_word(path)}`, and the option --within"
         )
     if work.refused:
         echo(f"permission denied: {some(work.refused)}")

@@ -13,7 +13,7 @@ from ...client.mount.unmount import unmount
 from ...fs.errors import Code, TideError
 from ..admin.offline.connection_format import unresolved
 from ..admin.offline.unsent_work import caches, notices
-from ..console import count, echo
+from ..console import count, echo, shell_word
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_directory import is_cluster, locked
@@ -51,12 +51,12 @@ def umount(mount_point: str, lazy: bool) -> None:
                 f"{count(changes, 'change')} that no server has yet"
                 f" {'is' if changes == 1 else 'are'} safe on this machine, and will be sent when"
                 f" the same file system is mounted on {point} again with --mode coda;"
-                f" `tidefs salvage {point} DESTINATION` exports the files"
+                f" `tidefs salvage {shell_word(point)} DESTINATION` exports the files"
             )
         if status.conflicts:
             echo(
                 f"{unresolved(status.conflicts, status.refused)}: mount it again with --mode coda,"
-                f" and see `tidefs conflicts list {point}`"
+                f" and see `tidefs conflicts list {shell_word(point)}`"
             )
 
     try:

@@ -17,7 +17,7 @@ from ..admin.leader.target import Target, connection_settings_of, observer_of
 from ..admin.reports.overview import summary
 from ..admin.servers.chunkserver_commands import wait_detected
 from ..admin.servers.supervision import supervise, waiting_for
-from ..console import echo
+from ..console import echo, shell_word
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address, secure
 from ..local_cluster.cluster import Cluster, Started, make_directory, open_or_create
@@ -183,7 +183,8 @@ def _check_same(
         " cluster runs",
         "--chunkservers": f"`tidefs chunkserver add|remove {cluster.directory}` changes that while"
         " the cluster runs",
-        "--replicas": f"omit the option; `tidefs cluster set {cluster.directory} --replicas N`"
+        "--replicas": "omit the option;"
+        f" `tidefs cluster set {shell_word(cluster.directory)} --replicas N`"
         " changes the count",
     }
     for option, (wanted, actual) in found.items():
@@ -209,10 +210,10 @@ def _print_summary(cluster: Cluster, started: Started) -> None:
     for member in metaservers:
         if member.joining:
             echo(cluster.joining_message(member))
-    click.echo(f"mount it:  tidefs mount {cluster.directory} MOUNTPOINT")
+    click.echo(f"mount it:  tidefs mount {shell_word(cluster.directory)} MOUNTPOINT")
     if cluster.file.secured:
-        click.echo(f"share it:  tidefs access add {cluster.directory} NAME")
-    click.echo(f"stop it:   tidefs down {cluster.directory}")
+        click.echo(f"share it:  tidefs access add {shell_word(cluster.directory)} NAME")
+    click.echo(f"stop it:   tidefs down {shell_word(cluster.directory)}")
 
 
 def _leader(cluster: Cluster) -> str:

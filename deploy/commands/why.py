@@ -7,7 +7,7 @@ import click
 
 from ...client.modes import mode_named
 from ..admin.mounts.attributes import WHY, read_json
-from ..console import count
+from ..console import count, shell_word
 from .common import json_option
 
 
@@ -44,7 +44,7 @@ def _offline_lines(path: str, values: dict[str, Any] | None) -> list[str]:
         return ["  offline     available"]
     return [
         f"  offline     not available: this machine lacks {values['missing']};",
-        f"              `tidefs hoard add {path}` caches it for offline use",
+        f"              `tidefs hoard add {shell_word(path)}` caches it for offline use",
     ]
 
 

@@ -41,6 +41,7 @@ from ...fs.tls.certificates import (
     public_key_of,
 )
 from ...fs.tls.network import Credentials
+from ..console import shell_word
 from ..exits import Exit, Failure
 from .cluster_file import ClusterFile, Member, write
 
@@ -171,7 +172,7 @@ def fetch_identity(directory: Path, cluster: str, member: Member, addresses: Seq
         raise Failure(
             Exit.UNREACHABLE,
             f"{member.name} has no certificate, and the metaservers gave it none ({error}): start a"
-            f" majority of them, then repeat `tidefs up {directory}`",
+            f" majority of them, then repeat `tidefs up {shell_word(directory)}`",
         ) from None
     store_identity(directory / member.name, *made)
 

@@ -24,6 +24,7 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.ports import ballast
 from ...fs.ports.network_real import UNIX_PATH_MAX_BYTES
 from ...fs.ports.randomness import RealRandomness
+from ..console import shell_word
 from ..exits import Exit, Failure
 from . import access, data_directories
 from .cluster_directory import (
@@ -217,7 +218,8 @@ class Cluster:
             raise Failure(
                 Exit.USAGE,
                 f"--format {name}: only a chunkserver whose disks are all empty can be formatted"
-                f" (now: {', '.join(blank) or 'none'}); `tidefs status {self.directory}` shows what"
+                f" (now: {', '.join(blank) or 'none'}); `tidefs status"
+                f" {shell_word(self.directory)}` shows what"
                 " each server needs",
             )
         former = {}
@@ -330,7 +332,7 @@ class Cluster:
                 Exit.CONFIG,
                 f"this machine does not have the address {self.file.address}, on which the servers"
                 f" in {self.directory} listen. If its network is up and the address has changed:"
-                f" `tidefs cluster readdress {self.directory} NEW_ADDRESS`",
+                f" `tidefs cluster readdress {shell_word(self.directory)} NEW_ADDRESS`",
             )
 
     def loss_message(self, member: Member) -> str:
@@ -346,7 +348,7 @@ class Cluster:
             " return with its old id:"
         )
         if len(self.file.of(METASERVER)) > 1 or self.has_remote():
-            return f"{lost} `tidefs cluster replace {self.directory} {member.name}`"
+            return f"{lost} `tidefs cluster replace {shell_word(self.directory)} {member.name}`"
         return (
             f"{lost} restore the directory from a backup with `tidefs backup restore FILE"
             f" {self.directory}`; no other metaserver has the metadata"
@@ -356,7 +358,8 @@ class Cluster:
         """Return the error and remedy for a metaserver whose group was replaced."""
         return (
             f"{member.name} is fenced and must not run again, because a recovery has replaced its"
-            f" group: `tidefs cluster rejoin {self.directory} HOST:PORT` attaches this directory to"
+            f" group: `tidefs cluster rejoin {shell_word(self.directory)} HOST:PORT` attaches this"
+            " directory to"
             " the new group"
         )
 
@@ -520,8 +523,9 @@ def open_cluster(directory: Path) -> Cluster:
     if not find_cluster(directory):
         raise Failure(
             Exit.FOREIGN,
-            f"there is no cluster in {directory}; create one with `tidefs up {directory}` or"
-            f" `tidefs mount {directory} MOUNTPOINT`",
+            f"there is no cluster in {directory}; create one with `tidefs up"
+            f" {shell_word(directory)}` or"
+            f" `tidefs mount {shell_word(directory)} MOUNTPOINT`",
             code=Code.NO_ENTRY,
         )
     return Cluster(directory, read(directory))

@@ -29,6 +29,7 @@ from ...fs.limits import START_TIMEOUT_MS
 from ...fs.messages.health import WARNING, Alert
 from ...fs.ports.clock import Clock
 from ...fs.process.start_progress import StartProgress
+from ..console import shell_word
 from ..exits import Exit, Failure
 from . import data_directories
 from .cluster import Cluster, open_cluster
@@ -198,7 +199,10 @@ class Supervisor:
     def summary(self) -> str:
         """The state of the servers in a few words."""
         if self.is_idle:
-            return f"stopped by `tidefs down`; `tidefs up {self._directory}` starts the servers"
+            return (
+                f"stopped by `tidefs down`; `tidefs up {shell_word(self._directory)}` starts the"
+                " servers"
+            )
         servers = {member.name: self._server(member) for member in self.cluster.file.members}
         ready = sum(one.ready_ms is not None for one in servers.values())
         failing = [name for name, one in servers.items() if one.failures and one.ready_ms is None]
@@ -376,6 +380,6 @@ def sole_supervisor(directory: Path) -> Iterator[SupervisorLock]:
                 Exit.BUSY,
                 f"{directory} has a supervisor already"
                 + ("" if other is None else f" (pid {other.pid})")
-                + f": stop that one first, or use `tidefs up {directory}`",
+                + f": stop that one first, or use `tidefs up {shell_word(directory)}`",
             )
         yield SupervisorLock(directory)

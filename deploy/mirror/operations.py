@@ -15,7 +15,7 @@ from ...fs.errors import TideError
 from ...fs.messages.volumes import Settings, SetVolume
 from ..admin.snapshots.requests import some
 from ..api.files.errors import os_errors
-from ..console import count, echo
+from ..console import count, echo, shell_word
 from ..exits import Exit, Failure, failure_of
 from ..recovery.file_backup import has_moved, remove_xattr
 from ..recovery.volume_settings import ClusterSettings, SettingsRestore, read_settings
@@ -150,7 +150,7 @@ async def _note_removed(
             await remove_xattr(target.site, volume.root, MIRROR_XATTR)
             echo(
                 f"volume {name} {fate}. Its mirror stays until you run"
-                f" `tidefs volume remove {target.site.name} {name} --force`"
+                f" `tidefs volume remove {shell_word(target.site.name)} {name} --force`"
             )
         elif names and name not in source.volumes:
             message = f"only the target has a volume {name}: check the order of SOURCE and TARGET"

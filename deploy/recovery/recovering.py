@@ -17,7 +17,7 @@ from ...metaserver.config import MetaserverConfig
 from ...metaserver.state.new_history import FIRST_TERM
 from ...metaserver.storage import fence_mark
 from ..admin.leader.target import connection_settings_of
-from ..console import confirm, echo
+from ..console import confirm, echo, shell_word
 from ..exits import Exit, Failure
 from ..local_cluster import data_directories
 from ..local_cluster.cluster import Cluster, free_ports, make_directory, open_cluster, resolved
@@ -94,7 +94,7 @@ def configured_steps(config: MetaserverConfig, path: str) -> list[str]:
     address = config.own_address.addresses[-1]
     return [
         "next:",
-        f"  start the metaserver:       tidefs metaserver --config {path}",
+        f"  start the metaserver:       tidefs metaserver --config {shell_word(path)}",
         f"  update the chunkservers:    `metaservers` in their files must have {address}",
         f"  find damaged files:         tidefs fsck {address} --read",
         f"  resume garbage collection:  tidefs backup accept {address}",
@@ -353,7 +353,7 @@ def _check_directory(backup: Backup, cluster: Cluster, address: str) -> None:
                 Exit.BUSY,
                 f"{member.name} in {directory} still has its data, which may be newer than the"
                 " backup: use `tidefs up` or `tidefs cluster recover`. If the data is unusable, or"
-                f" is from an older backup: run `tidefs down {directory} --force`, move"
+                f" is from an older backup: run `tidefs down {shell_word(directory)} --force`, move"
                 f" the contents of {local_members.data_of(cluster, member)} away, and"
                 " repeat this command",
             )

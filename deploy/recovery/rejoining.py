@@ -21,7 +21,7 @@ from ...metaserver.state.new_history import FIRST_TERM
 from ..admin.leader.group_view import GroupObserver
 from ..admin.leader.rpc_client import ConnectionSettings, RpcClient, run_with_client
 from ..admin.leader.target import connection_settings_of
-from ..console import confirm, count, echo
+from ..console import confirm, count, echo, shell_word
 from ..exits import Exit, Failure
 from ..local_cluster import access
 from ..local_cluster.cluster import Cluster, open_cluster
@@ -62,7 +62,9 @@ def rejoin(
     running = count(len(chunkservers), "chunkserver runs", "chunkservers run")
     lines = [*retired, f"{directory}: {running} for the group at {', '.join(addresses)}"]
     if cluster.file.address and retired:
-        lines.append(f"to have a metaserver here again:  tidefs cluster prepare {directory}")
+        lines.append(
+            f"to have a metaserver here again:  tidefs cluster prepare {shell_word(directory)}"
+        )
     return lines
 
 

@@ -19,7 +19,7 @@ from ...fs.replicated_limits import VOLUME_NAME_MAX
 from ..admin.leader.paths import Directories, attributes_of
 from ..admin.reports.client_sessions import evict_sessions
 from ..admin.snapshots.lists import all_schedules
-from ..console import echo
+from ..console import echo, shell_word
 from ..exits import Exit, Failure
 from ..mirror.sites import Site, View
 from ..mirror.state import Origin, SnapshotId, State, States
@@ -77,7 +77,7 @@ async def admit(source: View, states: States, name: str) -> State:
             Exit.FAILURE,
             f"{target.name} has a volume {copy.name} that is not a detached copy of this volume:"
             " save its files if you need them, and run"
-            f" `tidefs volume remove {target.name} {copy.name} --force`",
+            f" `tidefs volume remove {shell_word(target.name)} {copy.name} --force`",
         )
     return state or fresh
 

@@ -19,7 +19,7 @@ from ..admin import volumes
 from ..admin.leader.member_clusters import contact_of, granting, reach_limit
 from ..admin.leader.paths import attributes_of
 from ..admin.leader.target import authority_of
-from ..console import echo
+from ..console import echo, shell_word
 from ..exits import Exit, Failure
 from ..mirror.sites import Site, open_site
 from ..recovery.file_backup import living_volumes
@@ -102,7 +102,7 @@ async def _same_location(
     raise Failure(
         Exit.FAILURE,
         f"volume {name} leads to another volume, {location.volume} of {location.contact.name}:"
-        f" first run `tidefs volume unlink {home.name} {name}`",
+        f" first run `tidefs volume unlink {shell_word(home.name)} {name}`",
     )
 
 

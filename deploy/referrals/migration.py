@@ -10,7 +10,7 @@ from ...fs.errors import TideError
 from ...fs.messages.referrals import Contact, Location
 from ...fs.messages.volumes import VolumeState
 from ..admin.leader.member_clusters import member_target, reach_limit
-from ..console import echo
+from ..console import echo, shell_word
 from ..exits import Exit, Failure, failure_of
 from ..mirror.operations import failures
 from ..mirror.sites import Site, View, open_site
@@ -134,7 +134,8 @@ async def _release_retained(old: View, own: list[SnapshotId]) -> list[str]:
             await incoming.remove_snapshots(old, own)
             return [
                 f"The old copy is retained as volume {one.name}:"
-                f" `tidefs volume remove {old.site.name} {one.name} --force` frees its space"
+                f" `tidefs volume remove {shell_word(old.site.name)} {one.name} --force` frees its"
+                " space"
             ]
     return []
 

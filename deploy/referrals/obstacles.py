@@ -14,7 +14,7 @@ from ..admin.leader.paths import Directories, entries_of, shown
 from ..admin.results import Snapshot
 from ..admin.snapshots.lists import all_snapshots
 from ..admin.snapshots.requests import some
-from ..console import count, echo, on_one_line
+from ..console import count, echo, on_one_line, shell_word
 from ..exits import Exit, Failure
 from ..mirror.sites import Site, View
 from ..mirror.state import Phase, SnapshotId, States, has_states
@@ -59,7 +59,10 @@ async def check_source(site: Site, volume: Volume) -> None:
         raise Failure(Exit.FAILURE, message)
     state = await (await States(site).refresh()).read(volume)
     if state is not None and state.phase is not Phase.PROMOTED:
-        message = f"{what} is the target of a mirror: first run `tidefs mirror promote {site.name}`"
+        message = (
+            f"{what} is the target of a mirror: first run `tidefs mirror promote"
+            f" {shell_word(site.name)}`"
+        )
         raise Failure(Exit.FAILURE, message)
 
 
@@ -73,7 +76,7 @@ async def check_replicas(source: Site, volume: Volume, target: Site) -> None:
     """Failure if the target has too few chunkservers. A lower default is only reported."""
     ours, theirs = await source.call(GetStatus()), await target.call(GetStatus())
     servers = sum(one.role == CHUNKSERVER for one in theirs.servers)
-    remedy = f"`tidefs volume set {source.name} {volume.name} --replicas N`"
+    remedy = f"`tidefs volume set {shell_word(source.name)} {volume.name} --replicas N`"
     if volume.copies > servers:
         raise Failure(
             Exit.FAILURE,

@@ -23,7 +23,7 @@ from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.raft import ChangeMembers, GetMember, MemberStatus
 from ....fs.messages.volumes import ListVolumes
 from ....fs.ports.randomness import RealRandomness
-from ...console import echo, on_one_line
+from ...console import echo, on_one_line, shell_word
 from ...exits import Exit, Failure
 from ...local_cluster import access
 from ...local_cluster.cluster_file import Member
@@ -126,7 +126,8 @@ def public_source(target: Target) -> str:
     if not found:
         raise Failure(
             Exit.FAILURE,
-            f"{target.name} has no ports: run `tidefs access enable {target.name} --address HOST`",
+            f"{target.name} has no ports: run `tidefs access enable {shell_word(target.name)}"
+            " --address HOST`",
         )
     return ",".join(address.removeprefix(_TCP) for address in found)
 

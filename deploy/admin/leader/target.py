@@ -18,6 +18,7 @@ from ....fs.messages.known_members import known_members_of
 from ....fs.messages.locations import ServerAddress
 from ....fs.messages.meta import Status
 from ....fs.ports.disk_real import RealDisk
+from ...console import shell_word
 from ...exits import Exit, Failure
 from ...local_cluster import access
 from ...local_cluster.cluster import Cluster, open_cluster, resolved
@@ -70,7 +71,8 @@ class Target:
         """Failure(UNREACHABLE) when the cluster in a directory does not run."""
         if self.cluster is not None and not (self.cluster.running() or self.cluster.has_remote()):
             raise Failure(
-                Exit.UNREACHABLE, f"{self.name} does not run: `tidefs up {self.name}` starts it"
+                Exit.UNREACHABLE,
+                f"{self.name} does not run: `tidefs up {shell_word(self.name)}` starts it",
             )
 
     @property

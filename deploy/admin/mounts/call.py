@@ -19,6 +19,7 @@ from ....fs.messages.hello import ANY_CLUSTER, CLIENT
 from ....fs.rpc.connection import Connection, State
 from ....fs.rpc.frames import FrameReader
 from ....fs.rpc.handshake import Identity
+from ...console import shell_word
 from ...exits import Exit, Failure
 from .attributes import STATS
 
@@ -68,7 +69,7 @@ def check_connected(path: Path) -> None:
         raise Failure(
             Exit.UNREACHABLE,
             f"{point} is disconnected, and only the servers have the trash and the snapshots:"
-            f" run `tidefs reconnect {point}`, and repeat the command",
+            f" run `tidefs reconnect {shell_word(point)}`, and repeat the command",
         )
 
 

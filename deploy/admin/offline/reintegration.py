@@ -17,7 +17,7 @@ from ....fs.messages.mount import (
 )
 from ....fs.process.quantities import format_size
 from ....fs.round_trip import LINK_ROUND_TRIPS
-from ...console import count, echo, on_one_line
+from ...console import count, echo, on_one_line, shell_word
 from ...exits import Exit, Failure
 from ..mounts.client import MountClient
 from ..progress import ProgressLines
@@ -161,6 +161,7 @@ async def send_for_snapshot(mount: MountClient, directory: int) -> None:
         raise Failure(
             Exit.FAILURE,
             f"the snapshot would lack {count(refused, 'change')} that the servers have just"
-            f" refused: see `tidefs conflicts list {mount.point}`, or repeat the command to take"
+            f" refused: see `tidefs conflicts list {shell_word(mount.point)}`, or repeat the"
+            " command to take"
             " the snapshot without them",
         )

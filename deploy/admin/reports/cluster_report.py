@@ -17,6 +17,7 @@ from ....fs.imports import on_demand
 from ....fs.messages.health import ERROR, FREE_INODES, NOTICE, WARNING, Alert, from_sentence
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.meta import ServerStatus, Status
+from ...console import shell_word
 from ...exits import Failure, failure_of
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_file import Member
@@ -285,7 +286,7 @@ def add_dead_mounts(report: Report, target: Target) -> None:
         may_probe = status_file.last_status_of(mount) or (is_named and report.totals.reachable)
         if may_probe and trio.from_thread.run(is_stale, mount):
             cause = f"the mount on {mount.point} is dead, because its process has ended"
-            remedy = f"mount it again, or run `tidefs umount {mount.point}`"
+            remedy = f"mount it again, or run `tidefs umount {shell_word(mount.point)}`"
             report.add(Alert("MOUNT_DEAD", WARNING if is_named else NOTICE, cause, remedy))
 
 
@@ -297,7 +298,8 @@ def add_mount_findings(report: Report) -> None:
         status = None if mount is None else status_file.status_of(mount)
         if status is not None and status.has_missed_events:
             report.notes.append(
-                f"inotify on {point} has missed changes from other machines: `tidefs stats {point}`"
+                f"inotify on {point} has missed changes from other machines: `tidefs stats"
+                f" {shell_word(point)}`"
                 " says why"
             )
         if status is not None and status.earlier_loss:
@@ -341,17 +343,21 @@ def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert
         return None
     if member.server in group.removed and not is_fenced(cluster.member_directory(member)):
         cause = f"{member.name} was removed from the group, or replaced"
-        remedy = f"`tidefs cluster remove {cluster.directory} {member.name}` retires it"
+        remedy = f"`tidefs cluster remove {shell_word(cluster.directory)} {member.name}` retires it"
         return Alert("METASERVER_REMOVED", WARNING, cause, remedy)
     if seen is None or seen.status is None or seen.status.role != JOINING:
         return None
     if member.joining:
         return from_sentence("MEMBER_NOT_VOTING", WARNING, cluster.joining_message(member))
-    remedy = f"`tidefs cluster replace {cluster.directory} {member.name}` replaces the lost one"
+    remedy = (
+        f"`tidefs cluster replace {shell_word(cluster.directory)} {member.name}` replaces the lost"
+        " one"
+    )
     if not member.replaces:
         where = cluster.addresses(member)[-1].removeprefix("tcp:")
         remedy = (
-            f"add two at once with `tidefs cluster add {cluster.directory} --address {where}"
+            f"add two at once with `tidefs cluster add {shell_word(cluster.directory)} --address"
+            f" {where}"
             " --address OTHER:PORT`, or replace a member with `tidefs cluster replace"
             f" {cluster.directory} HOST`"
         )
@@ -374,7 +380,7 @@ def _assess_server(report: Report, cluster: Cluster, member: Member, server: Ser
         else:
             cause, remedy = (
                 f"{server.name} does not run",
-                f"`tidefs up {cluster.directory}` starts it",
+                f"`tidefs up {shell_word(cluster.directory)}` starts it",
             )
             report.add(Alert("SERVER_NOT_RUNNING", severity, cause, remedy))
     elif state == "down":

@@ -8,6 +8,7 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.hello import METASERVER
 from ....fs.messages.meta import GetStatus, Status
 from ....fs.ports.clock import RealClock
+from ...console import shell_word
 from ...local_cluster.cluster_file import Member
 from ...local_cluster.data_directories import is_fenced, is_lost
 from ..leader.group_view import (
@@ -216,9 +217,12 @@ def _local_problems(target: Target, view: GroupView, one: MemberView) -> list[st
         log = local.directory_of(member.name) / "log"
         return [
             f"{member.name} runs (pid {pid}), but does not answer ({one.why}): see {log}; if it"
-            f" hangs, kill it, and start it again with `tidefs up {local.directory}`"
+            f" hangs, kill it, and start it again with `tidefs up {shell_word(local.directory)}`"
         ]
-    return [f"{member.name} does not answer ({one.why}): `tidefs up {local.directory}` starts it"]
+    return [
+        f"{member.name} does not answer ({one.why}): `tidefs up {shell_word(local.directory)}`"
+        " starts it"
+    ]
 
 
 def _problem_of(target: Target, view: GroupView, one: MemberView) -> list[str]:

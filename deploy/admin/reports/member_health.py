@@ -14,7 +14,7 @@ from ....fs.messages.health import NOTICE, WARNING, Alert, from_sentence
 from ....fs.messages.locks import ListLocks
 from ....fs.messages.referrals import Contact
 from ....fs.messages.volumes import ListVolumes, VolumeState
-from ...console import on_one_line
+from ...console import on_one_line, shell_word
 from ...exits import Failure, failure_of
 from ..leader.batching import RequestSender
 from ..leader.group_view import ACCESS_REFUSALS, GroupObserver, GroupView, leader_status
@@ -157,6 +157,7 @@ def alerts_of(home: Target, cluster: MemberCluster) -> Iterator[Alert]:
                 WARNING,
                 f"the referral {on_one_line(one.path) or one.volume} leads to volume"
                 f" {one.member_volume} of {name}, which was removed or has moved",
-                f"run `tidefs volume unlink {home.source} {one.volume}`, and link the volume where"
+                f"run `tidefs volume unlink {shell_word(home.source)} {one.volume}`, and link the"
+                " volume where"
                 " it is now",
             )

@@ -14,7 +14,7 @@ from ....fs.errors import Code, TideError
 from ....fs.permissions import READ, SEARCH, SUPERUSER, WRITE
 from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import NAME
-from ...console import count, on_one_line
+from ...console import count, on_one_line, shell_word
 from ...exits import Exit, Failure
 from ..snapshots.requests import new_name, some
 from .file_operations import Status
@@ -237,7 +237,10 @@ def _incomplete(cause: str, number: int, code: Code | None, saved: SavedState | 
     state, undo = "the restore is incomplete", ""
     if saved is not None:
         state += f", and the previous state is in {saved.path}"
-        undo = f", or undo it with `tidefs snapshot restore {saved.directory} {saved.name}`"
+        undo = (
+            f", or undo it with `tidefs snapshot restore {shell_word(saved.directory)}"
+            f" {saved.name}`"
+        )
     start = f"{cause}; {state}: {_REMEDIES.get(number, 'remove the cause')} and repeat the"
     return Failure(
         Exit.FAILURE,

@@ -25,7 +25,7 @@ from ....fs.messages.chunkservers import (
 )
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.meta import GetStatus
-from ...console import count, echo
+from ...console import count, echo, shell_word
 from ...exits import Exit, Failure
 from ...local_cluster import member_slots
 from ...local_cluster.cluster import Cluster
@@ -190,7 +190,8 @@ def drain(target: Target, selectors: Sequence[str]) -> list[str]:
             for one in servers
         ]
     return [
-        f"{names}: empty; `tidefs chunkserver remove {target.name} {' '.join(selectors)}` stops and"
+        f"{names}: empty; `tidefs chunkserver remove {shell_word(target.name)}"
+        f" {' '.join(selectors)}` stops and"
         " forgets it"
     ]
 
@@ -202,7 +203,7 @@ def _remote(target: Target, servers: Sequence[int]) -> list[int]:
 
 
 def _how_to_remove(target: Target, server: int, is_remote: bool) -> str:
-    command = f"`tidefs chunkserver remove {target.name} {name_of(target, server)}`"
+    command = f"`tidefs chunkserver remove {shell_word(target.name)} {name_of(target, server)}`"
     if not is_remote:
         return f"{command} stops and forgets it"
     server_address = target.servers(CHUNKSERVER).places.get(server)

@@ -24,7 +24,7 @@ from ....fs.messages.raft import (
     MemberStatus,
     TransferLeadership,
 )
-from ...console import count, echo
+from ...console import count, echo, shell_word
 from ...exits import Exit, Failure
 from ...local_cluster import data_directories, member_slots
 from ...local_cluster.cluster import Cluster
@@ -467,7 +467,8 @@ def _create_replacement(
         raise Failure(
             Exit.FAILURE,
             f"{new.name} was not a member yet, so there is nothing to replace. Its directory was"
-            f" recreated: `tidefs cluster add {cluster.directory}` completes its addition",
+            f" recreated: `tidefs cluster add {shell_word(cluster.directory)}` completes its"
+            " addition",
         )
     return new, [f"the old directory of {new.name} is kept as {retired}"] if retired else []
 

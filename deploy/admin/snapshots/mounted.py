@@ -19,7 +19,7 @@ from ....fs.messages.snapshots import Schedule, Snapshots
 from ....fs.messages.volumes import ListVolumes
 from ....fs.permissions import SUPERUSER
 from ....fs.snapshot_inodes import FIRST, NAME, is_in_snapshot
-from ...console import count, echo
+from ...console import count, echo, shell_word
 from ...exits import Exit, Failure
 from ..leader.batching import RequestSender
 from ..leader.paths import ROOT
@@ -128,7 +128,7 @@ def _send_local_work(subject: SnapshotDirectory, point: str) -> None:
         if changes:
             echo(
                 f"warning: {count(changes, 'unsent change')} of {point} will not be included: user"
-                f" {subject.mount.owner} can send them with `tidefs reconnect {point}`"
+                f" {subject.mount.owner} can send them with `tidefs reconnect {shell_word(point)}`"
             )
         return
     if not (changes or stats["open_files"]):

@@ -23,6 +23,7 @@ from ....client.options import MountOptions, parse_options
 from ....fs.errors import TideError
 from ...admin.mounts.client import connection_of
 from ...admin.offline.connection_format import describe_backlog, describe_pause, unresolved
+from ...console import shell_word
 from .errors import CallError
 from .jobs import Job, Jobs
 
@@ -85,7 +86,7 @@ def _offline_problem(mount: Mount) -> str:
         return describe_pause(connection)
     if connection is not None and connection.conflicts:
         conflicts = unresolved(connection.conflicts, connection.refused)
-        return f"{conflicts}: see `tidefs conflicts list {mount.point}`"
+        return f"{conflicts}: see `tidefs conflicts list {shell_word(mount.point)}`"
     return ""
 
 
