@@ -161,7 +161,8 @@ async def test_permanently_refused_changes_are_logged(autojump_clock, cluster, o
         cluster.weather.call_failures[Reintegrate] = [refused] * 2
         with pytest.raises(TideError) as caught:
             await mount.fsync(handle, False)
-        assert caught.value.code is Code.INVALID
+        assert caught.value.code is Code.DEVICE_ERROR
+        assert "there is no such log" in caught.value.detail
     assert "lost: Create of 'precious' in directory 1" in caplog.text
     caplog.clear()
 

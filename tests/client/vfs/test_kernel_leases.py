@@ -82,7 +82,7 @@ def lease_ms(mount):
 
 async def test_the_driver_learns_of_a_lost_change(mount):
     mount.vfs.core.metadata.mispredicted([ROOT], TideError(Code.EXISTS, "refused"))
-    assert mount.kernel.leases.losses == [(ROOT, Code.EXISTS)]
+    assert mount.kernel.leases.losses == [(ROOT, Code.DEVICE_ERROR)]
     with pytest.raises(TideError, match="refused"):
         await mount.sync_directory(ROOT)
     await mount.sync_directory(ROOT)
