@@ -1,0 +1,222 @@
+"""The calls of the check, and their results on a local disk. Pure.
+
+A tree is a dict: the inode under each ``Name``, and the ``Mode`` and the ``Data`` of each inode. An
+inode of the initial tree is identified by its path, and a new one by its call. The data of a file
+is a sequence of *tokens*, each of which one call has written.
+"""
+
+from typing import NamedTuple
+
+WORD = 8
+"""The length of a short token. A long one repeats its word, and needs a chunk."""
+LONG = 2_100
+ROOT = ""
+
+TREE = (
+    *("write a", "write b", "chmod b 600", "fill g", "mkdir d 700", "write d/c", "mkdir e 755"),
+    *("mkdir z 755", "write z/old", "write z/lock"),
+)
+BYSTANDER = "write z/new", "rm z/old"
+"""The calls of an unrelated program, which follow each local history."""
+
+CALLS = (
+    *("write a", "patch a", "append a", "empty a", "rm a", "chmod a 600", "chmod b 644"),
+    *("mv a n", "mv a b", "mv n a", "mv d/c a", "ln a n"),
+    *("write n", "fill n", "mkdir n 755", "write n/c", "chmod n 700", "rmdir n"),
+    *("write d/c", "chmod d 755", "rmdir e", "mv a e/a"),
+    *("patch g", "cover g", "extend g"),
+)
+"""``write`` and ``fill`` create or rewrite a file, with little data or with a chunk. ``append`` and
+``extend`` do the same with O_APPEND. ``patch`` overwrites the first token, and ``cover`` all."""
+APPENDS = "append", "extend"
+WHOLE = "write", "fill", "cover"
+WITH_CHUNKS = "fill", "cover", "extend"
+
+
+class Name(NamedTuple):
+    directory: object
+    name: str
+
+
+class Mode(NamedTuple):
+    inode: object
+    kind: str = "mode"
+
+
+class Data(NamedTuple):
+    inode: object
+    kind: str = "data"
+
+
+class Below(NamedTuple):
+    """All that is below a directory."""
+
+    inode: object
+    kind: str = "below"
+
+
+class ImpossibleError(Exception):
+    """A call would fail, or change nothing."""
+
+
+class Step(NamedTuple):
+    """A call between two trees. ``subjects``: the names and the inodes that it changes. ``above``:
+    the directories on its paths. ``name`` and ``inode`` are those of its first path."""
+
+    call: str
+    author: str
+    before: dict
+    after: dict
+    subjects: frozenset
+    above: frozenset
+    name: Name
+    inode: object
+
+    @property
+    def verb(self):
+        return self.call.split()[0]
+
+    @property
+    def tokens(self):
+        return tokens_of(self.verb, self.author)
+
+    @property
+    def writes(self):
+        return self.verb in (*WHOLE, *APPENDS, "patch", "empty")
+
+    @property
+    def changed(self):
+        return differences(self.before, self.after)
+
+    @property
+    def affects(self):
+        return self.subjects | set(map(Below, self.above))
+
+    @property
+    def depends_on(self):
+        """A call that removes a directory, or gives it more readers, concerns all below it."""
+        is_wide = self.verb == "rmdir" or (self.verb == "chmod" and not self.restricts)
+        return self.subjects | self.above | ({Below(self.inode)} if is_wide else set())
+
+    @property
+    def restricts(self):
+        return self.verb == "chmod" and not self.after[Mode(self.inode)] & 0o077
+
+
+def tokens_of(verb, author):
+    """The tokens of a call. The last character states the length."""
+    ends = {"write": "hs", "fill": "hL", "cover": "hL", "patch": "h", "append": "s", "extend": "L"}
+    return tuple(f"{author:_<{WORD - 2}}:{end}" for end in ends.get(verb, ""))
+
+
+def bytes_of(tokens):
+    return b"".join(token.encode() * (LONG if token[-1] == "L" else 1) for token in tokens)
+
+
+def differences(before, after):
+    return {key for key, _ in before.items() ^ after.items()}
+
+
+def holders(tree):
+    """By token, the files that have it, each as often as it does."""
+    found = {}
+    for key, tokens in tree.items():
+        if type(key) is Data:
+            for token in tokens:
+                found.setdefault(token, []).append(key.inode)
+    return found
+
+
+def public_tokens(tree):
+    """The tokens that other users can read under some path."""
+    names = [(key.directory, inode) for key, inode in tree.items() if type(key) is Name]
+    reachable = [ROOT]
+    for directory in reachable:  # the list grows
+        reachable += (
+            inode for parent, inode in names if parent == directory and tree[Mode(inode)] & 0o004
+        )
+    return {token for inode in reachable for token in tree.get(Data(inode), ())}
+
+
+def resolve(tree, path):
+    """The last name of a path, and the directories above it."""
+    *parents, name = path.split("/")
+    above = [ROOT]
+    for parent in parents:
+        above.append(tree.get(Name(above[-1], parent)))
+        _require(above[-1] is not None and Data(above[-1]) not in tree)
+    return Name(above[-1], name), above[1:]
+
+
+def step(tree, call, author):
+    """Make a call, or raise ImpossibleError."""
+    verb, path, argument = [*call.split(), ""][:3]
+    (name, above), after = resolve(tree, path), dict(tree)
+    inode, subjects = tree.get(name), set()
+    if inode is None:
+        _require(verb in ("write", "fill", "mkdir"))
+        inode = after[name] = author
+        after[Mode(inode)] = int(argument or "644", 8)
+        after |= {} if verb == "mkdir" else {Data(inode): tokens_of(verb, author)}
+        subjects.add(name)
+    elif verb in ("rm", "rmdir", "mv", "ln"):
+        _require((Data(inode) not in tree) == (verb == "rmdir"))
+        _require(all(key.directory != inode for key in tree if type(key) is Name))
+        if verb != "ln":
+            subjects.add(name)
+            del after[name]
+        if argument:
+            target, more = resolve(tree, argument)
+            replaced = tree.get(target)
+            _require(replaced is None or (verb == "mv" and Data(replaced) in tree))
+            _require(replaced != inode)
+            after[target], above = inode, above + more
+            subjects.update(filter(None, (target, replaced)))
+    elif verb == "chmod":
+        _require(tree[Mode(inode)] != int(argument, 8))
+        after[Mode(inode)] = int(argument, 8)
+    else:
+        _require(verb != "mkdir" and Data(inode) in tree)
+        after[Data(inode)] = _written(tree[Data(inode)], verb, tokens_of(verb, author))
+    for gone in {one for one in subjects | {inode} if Mode(one) in after} - set(after.values()):
+        del after[Mode(gone)]
+        after.pop(Data(gone), None)
+    return Step(
+        call, author, tree, after, frozenset({*subjects, inode}), frozenset(above), name, inode
+    )
+
+
+def _written(old, verb, new):
+    if verb in APPENDS:
+        return old + new
+    if verb == "patch":
+        _require(len(old) > 1 and old[0][-1] != "L")
+        return new + old[1:]
+    if verb == "cover":
+        _require([token[-1] for token in old[:2]] == ["h", "L"])
+        return new + old[2:]
+    _require(old or new)
+    return new
+
+
+def _require(is_possible):
+    if not is_possible:
+        raise ImpossibleError
+
+
+def play(tree, calls, side):
+    """The steps of a history. The authors are ``side`` with a number."""
+    steps = []
+    for at, call in enumerate(calls):
+        steps.append(step(steps[-1].after if steps else tree, call, f"{side}{at}"))
+    return steps
+
+
+def _initial():
+    tree = {}
+    for call in TREE:
+        tree = step(tree, call, call.split()[1]).after
+    return tree
+
+
+INITIAL = _initial()

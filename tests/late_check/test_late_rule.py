@@ -1,0 +1,176 @@
+"""The rule for late changes on pairs of histories: see `cases.py` and `oracle.py`."""
+
+from random import Random
+
+import pytest
+from tidefs.client.modlog import enclosures
+from tidefs.client.modlog.decisions import Drop
+from tidefs.client.modlog.log import Record, WriteBackLog
+from tidefs.client.modlog.rule import Rule
+from tidefs.client.modlog.transmission import Transmission
+from tidefs.metaserver.state.operations import reintegrate
+from tidefs.tests.tiers import exhaustive, full, seeds
+
+from .cases import FULL_CLUSTER, FULL_SALVAGE, Case, all_cases, random_case
+from .check import check
+from .local_disk import CALLS
+from .oracle import UnseenFileError, judge
+from .world import run
+
+PARTS = 457
+SAMPLE = 10
+UNSEEN = pytest.RaisesGroup(UnseenFileError)
+
+
+def case_of(local, remote="", **faults):
+    return Case(*(tuple(filter(None, one.split("; "))) for one in (local, remote)), **faults)
+
+
+@pytest.mark.parametrize("part", [(exhaustive if at % 200 else full)(at) for at in range(PARTS)])
+async def test_all_cases(autojump_clock, part):
+    assert sum([await check(case) for case in all_cases(part, PARTS)])
+
+
+@pytest.mark.parametrize("seed", seeds(40, quick=2))
+async def test_random_cases(autojump_clock, seed):
+    random = Random(seed)
+    assert sum([await check(random_case(random)) for _ in range(SAMPLE)])
+
+
+@pytest.mark.full
+async def test_each_call_is_buffered(autojump_clock):
+    """The enumeration skips a history whose calls wait for the servers."""
+    for call in CALLS:
+        first = {"mv n a": "write n"}.get(call, "mkdir n 755")
+        needs_first = call in ("mv n a", "write n/c", "chmod n 700", "rmdir n")
+        assert await check(Case((first, call) if needs_first else (call,))), call
+
+
+def loses_the_rest(dropped):
+    def lose(self, record, error):
+        self._log.give_up(error)
+        return dropped(self, record, error)
+
+    return lose
+
+
+def goes_on_unsaved(wait_saved):
+    async def wait(self, replay):
+        if not self._log.count:
+            await wait_saved(self, replay)
+
+    return wait
+
+
+def forgets_the_batch(_probe):
+    async def forget(self, batch):
+        self.end_doubt()
+        await self._sender.probe(self._sender.log, self._sender.batch)
+
+    return forget
+
+
+def returns(value):
+    return lambda _original: lambda *_: value
+
+
+DEFECTS = {
+    "one lost lock drops unrelated changes": (
+        [(Rule, "dropped", loses_the_rest)],
+        case_of("write a", locked=(0,)),
+        "an unrelated call suffers",
+    ),
+    "an append is a write at an offset": (
+        [(WriteBackLog, "note_append", returns(None))],
+        case_of("append a", "append a"),
+        "no merge of appends",
+    ),
+    "directories do not merge": (
+        [(Rule, "_may_merge", returns(False))],
+        case_of("mkdir n 755; write n/c", "mkdir n 755"),
+        "an unrelated call suffers",
+    ),
+    "data arrives without the chmod before it": (
+        [(Rule, "_set_attributes", returns(Drop())), (Rule, "_is_opened", returns(False))],
+        case_of("chmod a 600; append a", "ln a n"),
+        "access widens",
+    ),
+    "a lost lock drops a restriction": (
+        [(Record, "restricts", lambda _: False)],
+        case_of("mkdir n 755; chmod n 700; write n/c", locked=(1,)),
+        "access widens",
+    ),
+    "a save on full disks leaves no file": (
+        [(Rule, "_replacement_lacks", returns(None))],
+        case_of("fill n; mv a b; mv n a", full=FULL_CLUSTER),
+        "no file is left",
+    ),
+    "a change does not wait for salvage": (
+        [(Transmission, "wait_saved", goes_on_unsaved)],
+        case_of("patch a", "write a"),
+        "overtakes patch a",
+    ),
+    "changes go on without a salvage disk": (
+        [(WriteBackLog, "give_up", returns(None))],
+        case_of("patch a", "write a", full=FULL_SALVAGE),
+        "overtakes patch a",
+    ),
+    "no conflict copy": (
+        [(Rule, "_keep_both", returns(None))],
+        case_of("write a", "write a"),
+        "has no conflict copy",
+    ),
+    "a lost lock voids nothing": (
+        [(WriteBackLog, "void", returns([]))],
+        case_of("rm a", locked=(0,)),
+        "a crashed process changes",
+    ),
+    "no private directory is known": (
+        [(enclosures, "is_private", returns(False))],
+        case_of("write d/c", "mv d/c a"),
+        "access widens",
+    ),
+    "no guards": (
+        [(reintegrate, "_holds", returns(True))],
+        case_of("rm a", "append a"),
+        "a version vanishes",
+    ),
+    "a batch in doubt is sent again": (
+        [(Transmission, "_probe", forgets_the_batch)],
+        case_of("append a"),
+        "is repeated",
+    ),
+}
+
+
+@pytest.mark.parametrize("defect", DEFECTS)
+async def test_a_seeded_defect_is_found(autojump_clock, monkeypatch, defect):
+    patches, case, message = DEFECTS[defect]
+    assert await check(case)
+    for owner, name, broken in patches:
+        monkeypatch.setattr(owner, name, broken(getattr(owner, name)))
+    with pytest.raises(AssertionError, match=message):
+        await check(case)
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        case_of("write a; chmod a 600; mv d/c a", "chmod a 600; mv d/c a"),
+        case_of("write a; mv a n", "append a"),
+        case_of("write a", "append a; rm a"),
+        case_of("write a; ln a n", "mv d/c a; ln a n"),
+        case_of("write a; mv a b", "rm a", locked=(1,)),
+        case_of("ln a n; rm a", locked=(0,)),
+        case_of("write d/c", "chmod d 755"),
+        case_of("write d/c; chmod d 755", locked=(0,)),
+    ],
+)
+async def test_rare_cases(autojump_clock, case):
+    assert await check(case)
+
+
+@pytest.mark.xfail(strict=True, raises=UNSEEN, reason="only its entries are compared")
+async def test_a_late_chmod_of_a_directory_hides_a_remote_write(autojump_clock):
+    case = case_of("chmod d 755", "write d/c")
+    judge(case, await run(case))
