@@ -275,6 +275,13 @@ class Record(msgspec.Struct, eq=False):
         return None
 
     @property
+    def claims_name(self) -> bool:
+        """Whether the call would have failed if its name had existed."""
+        if isinstance(self.request, Rename):
+            return bool(self.request.flags & RenameFlags.NOREPLACE)
+        return self.target is not None
+
+    @property
     def old_directory(self) -> int:
         """The directory of the name that a rename or a link starts from; 0: unknown."""
         return self.request.parent if isinstance(self.request, Rename) else self.linked_from

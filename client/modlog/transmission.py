@@ -27,7 +27,7 @@ from ...fs.messages.modlog import (
 )
 from ..cache.dentries import Places
 from ..leases import LeaseTable
-from ..salvage import LostChange, Salvage
+from ..salvage import LostChange, Outcome, Salvage
 from ..servers.interface import LockOwner, MetaServers
 from .aftermath import Aftermath
 from .decisions import Detach, Drop, MakeCopy, Merge, Send, Write
@@ -70,6 +70,9 @@ class WriteBackUsers(Protocol):
 
     def diverted(self, inode: int) -> None:
         """Called when the changes of a file begin to go to a conflict copy."""
+
+    def yielded(self, record: Record) -> None:
+        """Called when a change has made a conflict copy instead of the name that it creates."""
 
     def accepted(self, records: Iterable[Record]) -> None:
         """Called when the servers have applied changes as predicted."""
@@ -397,6 +400,9 @@ class Transmission:
         if self.replay is not None:
             self._notify(self.replay.rule.applied(records, versions, batch.decision))
             self.replay.note_batch(len(records), is_refused=False)
+        notices = batch.decision.notices if isinstance(batch.decision, Send) else ()
+        if any(one.outcome is Outcome.COPIED for one in notices) and records[0].claims_name:
+            self._users.yielded(records[0])
         self._log.done(records)
         for at, one in batch.staged.items():
             one.done(None if at in refused else records[at].after[0])

@@ -309,6 +309,9 @@ class Core:
     def diverted(self, inode: int) -> None:
         self.lost_changes.diverted(inode)
 
+    def yielded(self, record: Record) -> None:
+        self.lost_changes.yielded(record)
+
     def places(self, without: Container[tuple[int, bytes]]) -> Places:
         return self.metadata.names.places(without)
 

@@ -508,6 +508,18 @@ def test_a_lost_change_of_a_name_is_reported_as_eio():
     play(scene)
 
 
+def test_the_sync_of_a_directory_fails_if_another_mount_has_taken_a_new_name():
+    async def scene(stage):
+        user, other = await two_mounts(stage)
+        async with outage(stage):
+            await create_anew(user, b"mine")
+            await create_anew(other, b"theirs")
+        assert await error_of(user.sync_directory(())) is Code.DEVICE_ERROR
+        await user.sync_directory(())
+
+    play(scene)
+
+
 # --- nothing gets more readers
 
 
