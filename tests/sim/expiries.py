@@ -123,6 +123,10 @@ class Expiries:
         self._entries[inode].add(entry)
         self._last_entries[inode] = entry
 
+    def inodes_under(self, entry: EntryKey) -> list[int]:
+        """The inodes that have had a name."""
+        return [inode for inode, entries in self._entries.items() if entry in entries]
+
     def paths_of(self, subjects: Iterable[Subject]) -> frozenset[str]:
         """The paths of the names among these subjects; without names, all that the files had."""
         entries = [one for one in subjects if type(one) is tuple] or [

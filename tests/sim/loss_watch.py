@@ -11,8 +11,9 @@ from tidefs.client.locks.processes import Acquired, LockingProcesses, Process
 from tidefs.client.modlog.log import Record, WriteBackLog
 from tidefs.client.modlog.rule import Rule
 from tidefs.client.salvage import LostChange, Outcome, Salvage
+from tidefs.client.salvage_store import SalvageStore
 from tidefs.client.vfs.core import Core, Environment
-from tidefs.fs.errors import TideError
+from tidefs.fs.errors import Code, TideError
 
 from .determinism import HOST
 from .expiries import Expiries, Loss, Subject
@@ -39,6 +40,9 @@ class _Watch:
         if record is not None:
             subjects.update(one.inode for one in (record.after[0], *record.subjects))
             subjects.update(filter(None, (record.source, record.target)))
+            if change.outcome is Outcome.COPIED and record.target is not None:
+                # After several saves, the changed file is not the one that the last replaces.
+                subjects.update(self._expiries.inodes_under(record.target))
             directories.update(one.inode for one in record.directories)
             locks.update(*(self.locked[owner] for owner in record.owners))
         facts = map(frozenset, (subjects, directories, locks, self._expiries.paths_of(subjects)))
@@ -60,7 +64,7 @@ def losses_noted(expiries: Expiries) -> Iterator[None]:
     watch = _Watch(expiries)
     begin, for_salvage, decide = Core.__init__, Record.for_salvage, Rule.decide
     log, acquired = WriteBackLog.add, LockingProcesses.acquired
-    begin_call = LockingProcesses.begin_call
+    begin_call, add_container = LockingProcesses.begin_call, SalvageStore.add_container
 
     def seen_begin(self: Core, environment: Environment, *more: Any) -> None:
         salvage, add = environment.salvage, environment.salvage.add
@@ -73,6 +77,12 @@ def losses_noted(expiries: Expiries) -> Iterator[None]:
 
         salvage.add = seen_add
         begin(self, environment, *more)
+
+    def seen_container(self: SalvageStore, tasks: trio.Nursery, inode: int, *more: Any) -> None:
+        """The working copy of a file is quarantined. That of a lock's holder is a loss."""
+        if expiries.locks_over[HOST.get(), inode]:
+            watch.reported(HOST.get(), LostChange(inode, "write", TideError(Code.FENCED)))
+        add_container(self, tasks, inode, *more)
 
     def seen_for_salvage(self: Record, cause: TideError) -> LostChange:
         watch.dropped = self
@@ -98,6 +108,7 @@ def losses_noted(expiries: Expiries) -> Iterator[None]:
 
     with (
         mock.patch.object(Core, "__init__", seen_begin),
+        mock.patch.object(SalvageStore, "add_container", seen_container),
         mock.patch.object(Record, "for_salvage", seen_for_salvage),
         mock.patch.object(Rule, "decide", seen_decide),
         mock.patch.object(WriteBackLog, "add", seen_log),
