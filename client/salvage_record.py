@@ -30,7 +30,10 @@ REMEDIES = {
     Outcome.MERGED: "check that the entries of both machines belong together",
     Outcome.RESTRICTED: "check the permissions, and widen them with chmod if they are too strict",
 }
-REMEDY_WITH_DATA = "export the data, compare it with the current file, and copy back what you need"
+REMEDY_WITH_DATA = (
+    "export the data, compare it with the current file, and copy back what you need. For a database"
+    " or a repository, run its program again instead"
+)
 
 
 class RecordedChange(NamedTuple):

@@ -69,11 +69,11 @@ def insert_sqlite():
 def check_sqlite(steps, notes):
     """The database is intact, and has each committed row. The interrupted step may have one."""
     with closing(sqlite3.connect("data.db")) as database:
-        assert database.execute("pragma integrity_check").fetchall() == [("ok",)]
+        assert database.execute("pragma integrity_check").fetchall() == [("ok",)], "damaged"
         rows = database.execute("select * from rows").fetchall()
-        assert rows == [(step, block(step)) for step in range(len(rows))]
+        assert rows == [(step, block(step)) for step in range(len(rows))], "wrong rows"
         assert len(rows) - int(steps) in (0, 1), len(rows)
-        assert len(database.execute("select * from notes").fetchall()) == int(notes)
+        assert len(database.execute("select * from notes").fetchall()) == int(notes), "notes"
 
 
 def write_memmap():
@@ -117,4 +117,5 @@ def write_temporary():
 
 
 if __name__ == "__main__":
+    sys.tracebacklimit = 0  # a traceback is the sign of a bug in TideFS
     globals()[sys.argv[1]](*sys.argv[2:])

@@ -5,7 +5,7 @@ import os
 import subprocess
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 
 import pytest
@@ -43,7 +43,18 @@ COMMANDS = {
     },
 }
 """What the colleague runs in the directory of a program. ``n``: the step of that program."""
-LOCKS_TAKEN = {"reads": (), "works": (*DATABASES, "flock")}
+LOCKS_TAKEN = {"reads": ("wal",), "works": (*DATABASES, "flock")}
+MAY_OUTWAIT = "works", "journal"
+"""The exclusive lock of a silent writer refuses the shared lock with which an insert begins."""
+
+
+class EndedByReaderError(Exception):
+    """A program has failed beside a colleague who only reads."""
+
+
+WAL_IS_ENDED = pytest.mark.xfail(
+    raises=EndedByReaderError, strict=True, reason="in mode wal, a select takes the writer's locks"
+)
 
 
 def shell(machine, directory, command, text=""):
@@ -119,7 +130,7 @@ def run_through_outage(pair, kind, colleague):
                     )
                     for name, command in COMMANDS[colleague].items()
                 }
-                results = {name: command.result() for name, command in commands.items()}
+                wait(commands[name] for name in commands if (colleague, name) != MAY_OUTWAIT)
                 wait_until(
                     lambda: all(run.is_in_step or run.ending.done() for run in runs.values())
                 )
@@ -130,7 +141,7 @@ def run_through_outage(pair, kind, colleague):
             )
         finally:
             over.set()
-    return runs, results
+    return runs, {name: command.result() for name, command in commands.items()}
 
 
 def difference(pair, name, run):
@@ -150,7 +161,7 @@ def difference(pair, name, run):
 
 
 @pytest.mark.parametrize("kind", ["dropped", "stopped"])
-@pytest.mark.parametrize("colleague", COMMANDS)
+@pytest.mark.parametrize("colleague", [pytest.param("reads", marks=WAL_IS_ENDED), "works"])
 def test_only_a_program_whose_lock_is_taken_fails(kind, colleague):
     pytest.importorskip("h5py")
     with open_colleagues() as pair:
@@ -165,7 +176,10 @@ def test_only_a_program_whose_lock_is_taken_fails(kind, colleague):
             for machine in pair.office, pair.laptop:
                 assert shell(machine, f"files/{name}", check) == (0, ""), name
         if colleague == "reads":  # a lock of the silent writer may refuse the other readers
-            assert (results["commit"][0], results["push"][0], pair.record()) == (0, 0, [])
+            assert (results["commit"][0], results["push"][0]) == (0, 0)
+            assert all("/files/wal/" in change["path"] for change in pair.record())
+            if failed:
+                raise EndedByReaderError(failed)
         else:
             assert results == dict.fromkeys(results, (0, ""))
             added = f"cat jobs/log logrotate/app.log* | grep -c {COLLEAGUE}"
