@@ -88,32 +88,53 @@ async def test_a_real_kill_leaves_one_of_the_enumerated_states(mode):
         await testbed.unmount()
 
 
-LINK_SYNCED_FILE = """import os, sys
-directory = os.open(sys.argv[1], os.O_RDONLY)
-file = os.open(sys.argv[1], os.O_TMPFILE | os.O_WRONLY)
-os.write(file, b"synced")
-os.fsync(file)
-os.link(f"/proc/self/fd/{file}", "linked", dst_dir_fd=directory)
-os.fsync(file if sys.argv[2] == "file" else directory)
-print(flush=True)
-sys.stdin.read()"""
+async def file_after_kill(mode, script):
+    """Kill the client at the end of a script, and read the file ``f`` on a new mount."""
+    async with testbeds.open_testbed(plan_in(mode), print) as testbed:
+        client = Client("killed", mode, testbed.source, Layout(testbed.scratch))
+        await client.start()
+        source = f"import os, sys\n{script}\nprint(flush=True)\nsys.stdin.read()"
+        line = ["env", "-C", client.point, sys.executable, "-ISc", source]
+        pipes = dict.fromkeys(("stdin", "stdout"), subprocess.PIPE)
+        program = await trio.lowlevel.open_process(line, **pipes)
+        async with program.stdin, program.stdout:
+            if not await program.stdout.receive_some():
+                raise RuntimeError("the script has failed")
+            await client.kill()
+        await program.wait()
+        await client.start()
+        data = await trio.Path(client.point, "f").read_bytes()
+        await client.stop()
+        await testbed.unmount()
+    return data
+
+
+def known_bug(value, reason):
+    mark = pytest.mark.xfail(strict=True, raises=pytest.RaisesGroup(AssertionError), reason=reason)
+    return pytest.param(value, marks=mark)
 
 
 @pytest.mark.parametrize("synced_last", ["file", "directory"])
 @pytest.mark.parametrize("mode", ["afs", "coda"])
 async def test_a_temporary_file_that_is_synced_and_linked_survives(mode, synced_last):
-    async with testbeds.open_testbed(plan_in(mode), print) as testbed:
-        client = Client("killed", mode, testbed.source, Layout(testbed.scratch))
-        await client.start()
-        line = [sys.executable, "-ISc", LINK_SYNCED_FILE, client.point, synced_last]
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        program = await trio.lowlevel.open_process(line, **pipes)
-        async with program.stdin, program.stdout:
-            await program.stdout.receive_some()
-            await client.kill()
-        await program.wait()
-        await client.start()
-        data = await trio.Path(client.point, "linked").read_bytes()
-        await client.stop()
-        await testbed.unmount()
-    assert data == b"synced"
+    script = f"""directory = os.open(".", os.O_RDONLY)
+file = os.open(".", os.O_TMPFILE | os.O_WRONLY)
+os.write(file, b"synced")
+os.fsync(file)
+os.link("/proc/self/fd/%d" % file, "f", dst_dir_fd=directory)
+os.fsync({synced_last})"""
+    assert await file_after_kill(mode, script) == b"synced"
+
+
+@pytest.mark.parametrize("mode", ["coda", known_bug("afs", "the data version rises at the kill")])
+async def test_a_synced_change_of_a_file_that_was_just_published_survives(mode):
+    """The directories give the mount a write lease, so that it publishes through write-back."""
+    script = """for name in "abc":
+    os.mkdir(name)
+with open("f", "wb") as first:
+    first.write(bytes(100_000))
+file = os.open("f", os.O_WRONLY)
+os.fsync(file)
+os.write(file, b"synced")
+os.fsync(file)"""
+    assert (await file_after_kill(mode, script))[:6] == b"synced"

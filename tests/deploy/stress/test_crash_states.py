@@ -20,6 +20,7 @@ from tidefs.tests.deploy.stress.runs import TIDEFS, stress
 from tidefs.tests.waiting import wait_until
 
 PASSED, VIOLATED = "passed", "violated"
+NEEDS_GIT = pytest.mark.requires(programs=["git"])
 
 
 def mounts(test):
@@ -74,7 +75,7 @@ def test_a_classic_bug_is_caught_and_its_correction_passes(name, crash_test):
         pytest.param(programs.lmdb(), [PASSED] * 2, id="LMDB"),
         pytest.param(programs.lmdb("writemap=True"), [PASSED] * 2, id="LMDB, mapped"),
         pytest.param(programs.lmdb("sync=False"), [VIOLATED] * 2, id="LMDB, no sync"),
-        pytest.param(programs.git(), [PASSED, VIOLATED], id="Git"),
+        pytest.param(programs.git(), [PASSED, VIOLATED], id="Git", marks=NEEDS_GIT),
         pytest.param(programs.SED, [PASSED, VIOLATED], id="sed"),
     ],
 )
