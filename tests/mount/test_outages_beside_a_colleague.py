@@ -19,7 +19,13 @@ pytestmark = [
     pytest.mark.mount,
     pytest.mark.slow,
     pytest.mark.timeout(900),
-    pytest.mark.requires("root", "networks", "tun"),
+    pytest.mark.requires(
+        "root",
+        "networks",
+        "tun",
+        programs=["git", "logrotate", "ninja", "rsync", "vim"],
+        modules=["h5py"],
+    ),
 ]
 
 OUTAGE_S = 25
@@ -163,7 +169,6 @@ def difference(pair, name, run):
 @pytest.mark.parametrize("kind", ["dropped", "stopped"])
 @pytest.mark.parametrize("colleague", [pytest.param("reads", marks=WAL_IS_ENDED), "works"])
 def test_only_a_program_whose_lock_is_taken_fails(kind, colleague):
-    pytest.importorskip("h5py")
     with open_colleagues() as pair:
         runs, results = run_through_outage(pair, kind, colleague)
         differences = {name: difference(pair, name, run) for name, run in runs.items()}
