@@ -56,12 +56,13 @@ class WritebackErrors:
         self.inodes: Collection[int] = self._last.keys()
         """The inodes that have an error."""
 
-    def add(self, inodes: Collection[int], error: TideError) -> None:
-        """Record that a change to these inodes was lost."""
+    def add(self, inodes: Collection[int], error: TideError, recorded_for: int = 0) -> None:
+        """Record that a change to these inodes was lost. ``recorded_for``: the inode under which
+        the salvage store has the change, if that is none of them."""
         for earlier in {self._last[inode] for inode in inodes if inode in self._last}:
             self._is_unreported(earlier)  # while the store still knows what was discarded
         self._salvage.forget_discarded(inodes)
-        loss = _Loss(inodes, error, self._open_on(inodes))
+        loss = _Loss([recorded_for] if recorded_for else inodes, error, self._open_on(inodes))
         for inode in inodes:
             self._last[inode] = loss
 

@@ -69,7 +69,7 @@ class LostChanges:
         """Fail the next fsync(2) of the directory. Its success would tell a program that has used
         O_EXCL or link(2) that the name is its own."""
         error = TideError(Code.DEVICE_ERROR, f"{record}: another client has taken the name")
-        self._metadata.report_loss([record.directories[-1].inode], error)
+        self._metadata.report_loss([record.directories[-1].inode], error, record.after[0].inode)
 
     def save_unsent(self, cause: TideError) -> list[int]:
         """Save what the mount still buffers when it ends, and return the inodes. The servers may

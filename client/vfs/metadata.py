@@ -444,10 +444,10 @@ class Metadata:
         if lost is not None:
             self.report_loss(inodes, lost)
 
-    def report_loss(self, inodes: Sequence[int], error: TideError) -> None:
+    def report_loss(self, inodes: Sequence[int], error: TideError, recorded_for: int = 0) -> None:
         """Report a lost change to the files and directories that are open on its inodes."""
         error = as_write_error(error)
-        self._files.errors.add(inodes, error)
+        self._files.errors.add(inodes, error, recorded_for)
         if self._kernel.leased is not None:
             self._kernel.leased.lost(inodes, error)
 

@@ -272,6 +272,7 @@ def test_a_conflict_keeps_both_versions(mode, mine, theirs, size, stores):
         assert (b"a.new",) not in tree
         assert stores[0].listed() == [(Outcome.COPIED, "conflict copy")]
         assert stores[0].changes[0].entry[1] == next(iter(copies(tree)))[-1]
+        await user.vfs.close()  # a conflict copy is no loss
 
     play(scene)
 
