@@ -87,7 +87,7 @@ class Rule:
         """The files of other clients that stay under entries which the log has overwritten."""
         self._uncreated: set[int] = set()
         self._unlinked: dict[int, TideError] = {}
-        """The files that lack a name, because a link is lost."""
+        """The files that lack a name: a link is lost, or a conflict copy has only one of them."""
         self._limited: set[int] = set()
         """The inodes that must not get more readers."""
         self._refusals: Counter[Record] = Counter()
@@ -473,6 +473,8 @@ class Rule:
         self.copies[inode] = copy.inode
         self.versions.adopt(copy, is_foreign=False)
         self._name(record, decision.entry, decision.request.name, copy.inode, inode)
+        if record.after[0].links > 1:
+            self._unlinked[inode] = TideError(Code.STALE_VERSION, CHANGED)
         if copy.mode != record.after[0].mode:
             self._limited.add(copy.inode)
 

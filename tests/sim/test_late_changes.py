@@ -381,6 +381,19 @@ def test_a_copy_is_named_after_the_name_that_the_file_had_when_it_was_written():
     play(scene)
 
 
+def test_a_copy_stays_if_the_log_expects_another_name_to_keep_its_data():
+    async def scene(stage):
+        user, other = await two_mounts(stage)
+        async with outage(stage):
+            await user.link(A, (b"backup",))
+            await rewrite(user, b"mine")
+            await user.unlink(A)
+            await rewrite(other, b"theirs")
+        assert list(copies(await agreed(stage, user, other)).values()) == [b"mine"]
+
+    play(scene)
+
+
 def test_many_conflicts_take_a_linear_number_of_changes():
     names = [(b"%d.txt" % number,) for number in range(60)]
 
