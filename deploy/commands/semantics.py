@@ -171,7 +171,8 @@ def semantics(
         )
     is_temporary = source is None and not paths
     named = _named_tests(only, files, permute)
-    no_fuse = None if paths else probes.fuse()
+    with interruption.caught(), interruption.held():  # a signal would leave the trial mount behind
+        no_fuse = None if paths else probes.fuse()
     tests = named or _default_tests(source, paths)
     wanted = _checked(
         Selection(
