@@ -35,6 +35,7 @@ from ..fstest.stress.report.page import page
 from ..fstest.stress.report.text import lines
 from ..fstest.stress.workloads import catalogue
 from ..fstest.stress.workloads.reference import syntax
+from ..interruption import interruption
 from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import os_failures, write_safely
 from ..report_file import check_writable
@@ -252,7 +253,8 @@ def stress(
     _check_temporary_directory()  # the probes of the machine use it
     plan, omitted = _completed(plan, workloads, (NONE,) if crash_states else kinds)
     if not paths:
-        probes.refuse_mounts(probes.fuse())
+        with interruption.caught(), interruption.held():  # a signal would leave the trial mount
+            probes.refuse_mounts(probes.fuse())
     if report is not None:
         check_writable(report)
     if logs is not None:
