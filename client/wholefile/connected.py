@@ -197,12 +197,18 @@ class ConnectedPublisher:
         """Sync the changes of a handle to the local disk, or have them published. Unless the
         container is then ``kept``, another task may have published it first, without a sync."""
         # A restart recovers no copy of a file without a name, and linkat(2) may follow at once.
-        awaits_name = opened.file.is_linkable and self._metadata.is_unlinked(opened.file.inode)
-        if self._fsync_publishes or awaits_name or self.has_tail(opened.container):
+        if (
+            self._fsync_publishes
+            or self.awaits_name(opened.file)
+            or self.has_tail(opened.container)
+        ):
             with reporting(opened, sync=True):
                 await publisher.publish(opened.file, opened.container, sync=True, is_paced=False)
         else:
             await self._keep(opened)
+
+    def awaits_name(self, file: File) -> bool:
+        return file.is_linkable and self._metadata.is_unlinked(file.inode)
 
     async def _keep(self, opened: Session) -> None:
         container = opened.container

@@ -13,28 +13,39 @@ from .user import CALLER, OpenFile, settled
 NAME = (b"linked",)
 
 
-async def sync_and_link(user, data):
+async def write_unnamed(user, data):
     known, opened = await settled(user.vfs.tmpfile(ROOT, 0o644, os.O_WRONLY, CALLER))
     file = OpenFile(user.vfs, known.attributes.inode, opened.handle, "unnamed")
     await file.write(0, data)
+    return file
+
+
+async def sync_and_link(user, file):
     await file.fsync()
-    await user.link_inode(known.attributes.inode, NAME)
+    await user.link_inode(file.inode, NAME)
     await user.sync_directory(())
 
 
 @pytest.mark.parametrize("size", SIZES)
-@pytest.mark.parametrize(("mode", "is_offline"), [("afs", False), ("coda", False), ("coda", True)])
-def test_synced_data_survives_under_its_later_name(mode, is_offline, size):
+@pytest.mark.parametrize(
+    ("mode", "outage"), [("afs", ""), ("coda", ""), ("coda", "lasts"), ("coda", "ends")]
+)
+def test_synced_data_survives_under_its_later_name(mode, outage, size):
     async def scene(stage):
         user, data = await stage.mount("c0", mode), b"s" * size
         await user.entries(())
-        if is_offline:
+        if outage:
             with cut_off(stage):
                 await trio.sleep(20)
-                await sync_and_link(user, data)
-                stage.kill("c0")
+                file = await write_unnamed(user, data)
+                if outage == "lasts":
+                    await sync_and_link(user, file)
+                    stage.kill("c0")
+            await trio.sleep(60)
         else:
-            await sync_and_link(user, data)
+            file = await write_unnamed(user, data)
+        if outage != "lasts":
+            await sync_and_link(user, file)
             stage.kill("c0")
         await trio.sleep(20)
         await stage.mount("c0", mode, keeps_disk=True)

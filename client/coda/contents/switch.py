@@ -119,7 +119,10 @@ class SwitchingPublisher:
                 replaced = await self._uploader.send(upload, base)
         except TideError as error:
             is_conflict = is_checked and error.code is Code.LAYOUT_CHANGED
-            if await self._log(file, container, always=is_conflict or error.code in _NO_SERVERS):
+            # The servers do not have a file that was created offline until it gets a name.
+            is_orphan = error.is_deleted and self._connected.awaits_name(file)
+            must_log = is_conflict or is_orphan or error.code in _NO_SERVERS
+            if await self._log(file, container, always=must_log):
                 if error.code in (Code.TIMED_OUT, Code.UNAVAILABLE):
                     self._servers.connection.expect_no_progress()
                 return
