@@ -42,9 +42,8 @@ class SharedDirectories:
     def __init__(self, capacity: int = SHARED_DIRECTORIES_MAX) -> None:
         self._capacity = capacity
         self._until_ns: OrderedDict[int, int] = OrderedDict()
-
-    def __bool__(self) -> bool:
-        return bool(self._until_ns)
+        self.inodes = self._until_ns.keys()
+        """A live view, which includes expired entries. A test of it costs no Python call."""
 
     def note(self, directory: int, now_ns: int, shared_ms: int) -> None:
         """Record that a directory is shared for at least this long."""

@@ -100,13 +100,14 @@ class WriteLeases:
     def must_exclude(self, request: Change[Any]) -> bool:
         """Whether a change may take a lock that other clients use too: see
         `shared_directories.py`."""
-        shared = self._metadata.shared_directories
-        return bool(shared) and shared.is_shared(excludes_in(request), self._clock.monotonic_ns())
+        return self._metadata.shared_directories.is_shared(
+            excludes_in(request), self._clock.monotonic_ns()
+        )
 
     def before_change(self, request: Change[Any]) -> Awaitable[object] | None:
         """Acquire the write leases, or the default ACL, that a change should wait for; None if
         there are none."""
-        if self.must_exclude(request):
+        if self._metadata.shared_directories.inodes and self.must_exclude(request):
             return None
         directory = getattr(request, "parent", 0)
         if directory not in self._changed and self._attributes.owned(directory):
@@ -334,7 +335,8 @@ class LocalChanges:
             if isinstance(removed, int) and self._emulation.keeps_writes(removed):
                 return None
         reply = None
-        if not self._write_leases.must_exclude(request):
+        is_any_shared = self._metadata.shared_directories.inodes
+        if not (is_any_shared and self._write_leases.must_exclude(request)):
             reply = self._write_back.do(request, payload)
             if reply is None:
                 self._write_leases.was_sent(getattr(request, "parent", 0))

@@ -13,7 +13,7 @@ def test_a_directory_is_shared_until_the_latest_stated_time():
     shared.note(6, 0, 0)
     assert (shared.is_shared(5, 99 * MS), shared.is_shared(6, 0)) == (True, False)
     assert not shared.is_shared(5, 100 * MS)
-    assert not shared
+    assert not shared.inodes
 
 
 def test_the_least_recently_used_directory_is_forgotten():
