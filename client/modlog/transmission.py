@@ -8,13 +8,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from itertools import takewhile
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import trio
 from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
+from ...fs.imports import on_demand
 from ...fs.internal_errors import log_bug
 from ...fs.messages.base import to_wire
 from ...fs.messages.meta import Link, Publish, Rename, SetAttributes
@@ -33,10 +34,15 @@ from .aftermath import Aftermath
 from .decisions import Detach, Drop, MakeCopy, Merge, Send, Write
 from .in_place_sync import InPlaceSyncs
 from .log import Detached, EntryKey, LoggedCloses, Record, Stage, Staged, WriteBackLog
-from .replay import Replay
 from .sender import BatchSender
 from .single_flight import end_if_stopped
 from .stage import Staging
+
+if TYPE_CHECKING:
+    from . import replay as replaying
+    from .replay import Replay
+else:
+    replaying = on_demand(".replay", __package__)
 
 log = logging.getLogger(__name__)
 
@@ -333,7 +339,7 @@ class Transmission:
     def begin_replay(self) -> Replay:
         if self.replay is None:
             users = self._users
-            self.replay = Replay(
+            self.replay = replaying.Replay(
                 self._meta, self._log, self._leases, users.host, users.places, users.last_seen
             )
             self._unsaved_writes = users.salvage.unsaved_writes
