@@ -70,7 +70,7 @@ async def look(user, name):
 
 async def create(user, name):
     await look(user, name)  # as the kernel does
-    file = await user.create((*DIRECTORY, name), 0o666)
+    file = await user.create((*DIRECTORY, name), 0o666, exclusive=False)
     await file.write(0, name)
     await file.close()
 

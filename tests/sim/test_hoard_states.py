@@ -50,7 +50,7 @@ async def write(user: User, path: str, content: bytes) -> None:
     except TideError as error:
         if error.code is not Code.NO_ENTRY:
             raise
-        file = await user.create(at(path), 0o644)
+        file = await user.create(at(path), 0o644, exclusive=False)
     if content:
         await file.write(0, content)
     await file.close()

@@ -96,7 +96,7 @@ async def round_trips(user: User) -> Counter:
 async def put(user: User, directory, size=0):
     """Write a new file and return its path."""
     path = (*directory, b"%d" % next(_numbers))
-    file = await user.create(path, 0o644)
+    file = await user.create(path, 0o644, exclusive=False)
     try:
         if size:
             await file.write(0, b"x" * size)

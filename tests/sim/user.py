@@ -325,10 +325,12 @@ class User:
     # --- files ---------------------------------------------------------------------------------
 
     @on_path
-    async def create(self, path: Path, mode: int, caller: Caller = CALLER) -> OpenFile:
-        """open(2) with O_CREAT, O_EXCL and O_RDWR."""
+    async def create(
+        self, path: Path, mode: int, caller: Caller = CALLER, *, exclusive: bool = True
+    ) -> OpenFile:
+        """open(2) with O_CREAT and O_RDWR, and by default with O_EXCL."""
         parent = await self._parent(path)
-        flags = os.O_CREAT | os.O_EXCL | os.O_RDWR
+        flags = os.O_CREAT | os.O_RDWR | (os.O_EXCL if exclusive else 0)
         known, opened = await settled(self.vfs.create(parent, path[-1], mode, flags, caller))
         return OpenFile(
             self.vfs, self._count(known).attributes.inode, opened.handle, self.name_of(path)
