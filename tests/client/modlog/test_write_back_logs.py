@@ -148,9 +148,11 @@ async def test_a_log_is_discarded_after_its_session_has_expired(
         assert cluster.content(cluster.state.lookup(ROOT, b"new").attributes.inode) == LARGE
         with pytest.raises(TideError) as caught:
             await mount.fsync(of_theirs, False)
-        assert caught.value.code is Code.STALE_VERSION
+        assert caught.value.code is Code.DEVICE_ERROR
         assert cluster.content(theirs) == b"theirs"
-    assert "refused" in caplog.text
+        entries = cluster.state.listing(ROOT, 0, 10).entries
+        (copy,) = (one for one in entries if b"conflict" in one.name)
+        assert cluster.content(copy.attributes.inode) == b"mine"
     caplog.clear()
 
 
