@@ -1,6 +1,7 @@
 """Fixtures for real clusters and mounts, which are cleaned up even after a killed run."""
 
 import contextlib
+import ctypes
 import gc
 import json
 import logging
@@ -227,6 +228,15 @@ def _same_logging():
     yield
     root.handlers[:] = handlers
     root.setLevel(level)
+
+
+@pytest.fixture(autouse=True)
+def _stays_dumpable():
+    """A change of the user id clears the attribute (PR_SET_DUMPABLE in prctl(2)). Without
+    CAP_SYS_PTRACE, as in a container, no process could then read this one's links in /proc."""
+    yield
+    pr_set_dumpable = 4
+    assert ctypes.CDLL(None).prctl(pr_set_dumpable, *map(ctypes.c_ulong, (1, 0, 0, 0))) == 0
 
 
 @pytest.fixture(scope="session")
