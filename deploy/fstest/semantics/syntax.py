@@ -63,6 +63,13 @@ def _cleaned(line: str) -> str:
     return line
 
 
+def _server_read(line: str) -> ServerRead:
+    try:
+        return meaning_of(_without_full_stop(line), OF_SERVER)
+    except MistakeError as mistake:
+        raise MistakeError(f'{mistake}; for a crash, write "{LEADER_DIES}"') from None
+
+
 def _without_full_stop(text: str) -> str:
     return re.sub(r"(?<=[\w\"'])\.$", "", text)
 
@@ -99,7 +106,7 @@ class _Reader:
         elif line.lower().rstrip(".") == LEADER_DIES:
             self._add(KillLeader())
         elif line.lower().startswith("the server"):
-            self._steps[at] = meaning_of(_without_full_stop(line), OF_SERVER)._replace(line=at)
+            self._steps[at] = _server_read(line)._replace(line=at)
             self._add(self._steps[at])
         elif first.upper() in tuple(NAMES):
             self._step(NAMES.index(first.upper()), _without_full_stop(rest))
