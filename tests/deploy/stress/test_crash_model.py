@@ -297,6 +297,21 @@ def test_an_explanation_names_unpublished_writes_as_lost():
     assert explanation.remedy == "Call fsync(2) on t before call 3."
 
 
+def _remedy(script, state):
+    search = script.search(SYNCED)
+    found = (one for key, one in search.found.items() if key.printed_bytes or "." in state)
+    return explain(search, next(one for one in found if _as_text(search.tree(one)) == state)).remedy
+
+
+def test_a_remedy_says_that_its_file_was_renamed():
+    script = Script().create("t").write("t", b"new").rename("t", "f").sync(".").print()
+    assert _remedy(script, "f=") == "Call fsync(2) on t (renamed by call 3) before call 5."
+
+
+def test_a_file_that_was_renamed_away_gets_the_remedy_for_backups():
+    assert "link(2)" in _remedy(Script(f=b"old").rename("f", "f.bak"), "f.bak=old")
+
+
 @pytest.mark.parametrize(
     ("record", "reason"),
     [

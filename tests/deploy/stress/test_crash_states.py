@@ -64,6 +64,18 @@ def test_a_classic_bug_is_caught_and_its_correction_passes(name, crash_test):
 
 
 @mounts
+@pytest.mark.parametrize(
+    ("run", "note"),
+    [("touch f; echo saved >&2", "Warning: the check"), ("touch f; sync; echo saved", "syncfs(2)")],
+)
+def test_the_report_names_what_it_cannot_see(run, note, tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    check = '! grep -q saved "$TIDEFS_STRESS_OUTPUT" || test -f f'
+    line = [*TIDEFS, "stress", "--crash-states", "--run", run, "--check", check]
+    assert note in subprocess.run(line, capture_output=True, text=True, check=False).stdout
+
+
+@mounts
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("program", "expected"),

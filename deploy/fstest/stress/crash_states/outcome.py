@@ -45,13 +45,15 @@ class Judgement:
 @dataclass
 class CrashOutcome:
     """``calls``: the number of the program's calls. ``obstacle``: why the test could not finish; a
-    sentence, and possibly lines of output."""
+    sentence, and possibly lines of output. ``misses_output``: the check names the program's output,
+    but that is empty."""
 
     plan: Plan
     judgements: list[Judgement] = field(init=False)
     calls: int = 0
     obstacle: str = ""
     is_interrupted: bool = False
+    misses_output: bool = False
 
     def __post_init__(self) -> None:
         self.judgements = [Judgement(self.plan.mode), Judgement(ONLY_SYNCED)]

@@ -10,9 +10,15 @@ from ..report.summary import Table, duration_option, shell_words
 from .model.calls import FILES, OUTPUT
 from .model.explanation import TORN, Explanation
 from .outcome import ONLY_SYNCED, CrashOutcome, FailedState, Judgement
+from .user_commands import OUTPUT_VARIABLE
 
 LAST_CALLS_SHOWN = 8
 LOST_CALLS_SHOWN = 6
+_NO_OUTPUT = (
+    f"Warning: the check reads ${OUTPUT_VARIABLE}, but the program has printed nothing to standard"
+    " output, so no acknowledgement was tested. To include standard error, add 2>&1 to --run."
+)
+_NO_GLOBAL_SYNC = "sync(2) and syncfs(2) do not reach a mount, so they are not among the calls."
 
 
 def lines(outcome: CrashOutcome) -> list[str]:
@@ -30,6 +36,8 @@ def lines(outcome: CrashOutcome) -> list[str]:
         *failures,
         ["UNKNOWN", *indented_text(outcome.obstacle)] if outcome.obstacle else [],
         [
+            *wrapped([_NO_GLOBAL_SYNC] if _loses_calls(outcome) else []),
+            *wrapped([_NO_OUTPUT] if outcome.misses_output else []),
             *wrapped([_sampling_note(outcome)]),
             *command_lines("To repeat the test:", _command(plan)),
             _verdict_sentence(outcome),
@@ -89,6 +97,10 @@ def _call_table(explanation: Explanation) -> Table:
         rows.append([str(call.number), call.text, call.fate])
         previous = call.number
     return Table(["#", "call", ""], rows, (0,))
+
+
+def _loses_calls(outcome: CrashOutcome) -> bool:
+    return any(one.failure and one.failure.explanation.lost for one in outcome.judgements)
 
 
 def _sampling_note(outcome: CrashOutcome) -> str:

@@ -15,7 +15,7 @@ from ..testbed import Testbed, open_testbed
 from .checking import Checker
 from .outcome import CrashOutcome
 from .recording import record
-from .user_commands import UserCommands
+from .user_commands import OUTPUT_VARIABLE, UserCommands
 
 REMOVAL_MAX_S = 600
 
@@ -51,6 +51,7 @@ async def _test(outcome: CrashOutcome, testbed: Testbed, display: ProgressDispla
         record, commands, testbed.trace, abandon_on_cancel=True
     )
     outcome.calls = len(recorded.shown())
+    outcome.misses_output = OUTPUT_VARIABLE in plan.check and not recorded.output
     display.say(f"recorded {count(outcome.calls, 'call')}")
     if not plan.is_temporary:
         await _remove_files(setting, display)

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from ......client import call_trace as trace
-from .calls import Call
+from .calls import Call, Run
 from .crashes import Crash, Search
-from .edits import Bind, Edit, Put, Resize, Zero
+from .edits import NO_INODE, Bind, Edit, Put, Resize, Zero
 
 KEPT, LOST, TORN = "", "lost", "partly lost"
 REMEDIES_MAX = 3
@@ -32,6 +32,10 @@ _TORN = (
 _REMOVE = (
     "Remove a file only when its replacement is in place and synced. rename(2) replaces a file"
     " atomically, without a removal before it."
+)
+_BACKUP = (
+    "Do not rename a file away before its replacement exists. Rename the synced new file over the"
+    " old one; for a backup, call link(2) first."
 )
 _NAME = (
     "Give a file its name only when it, and all that it refers to, is written and synced: write"
@@ -85,32 +89,46 @@ def explain(search: Search, crash: Crash) -> Explanation:
     is_during = fate(at) == TORN or isinstance(run.calls[at].record, trace.Synced)
     earlier = [edit for edit in lost if edit.call < at]
     if earlier:
-        remedy = _syncs(run.calls, earlier, len(calls) + (not run.calls[at].text))
+        renamed_by = {
+            _renamed(run.calls[index]): number
+            for number, index in enumerate(shown[: len(calls)], 1)
+            if index < at
+        }
+        remedy = _syncs(run.calls, earlier, len(calls) + (not run.calls[at].text), renamed_by)
     else:
-        remedy = _TORN if fate(at) == TORN else _without_loss(run.calls[at])
+        remedy = _TORN if fate(at) == TORN else _without_loss(run, run.calls[at])
     return Explanation(calls, is_during, remedy)
 
 
-def _syncs(calls: list[Call], lost: Iterable[Edit], number: int) -> str:
-    targets = dict.fromkeys(_target(calls[edit.call].path, edit) for edit in lost)
+def _renamed(call: Call) -> int:
+    """The inode that a call renames, or NO_INODE."""
+    edit = call.edits[0] if isinstance(call.record, trace.Renamed) else None
+    return edit.inode if isinstance(edit, Bind) else NO_INODE
+
+
+def _syncs(calls: list[Call], lost: Iterable[Edit], number: int, renamed_by: dict[int, int]) -> str:
+    targets = dict.fromkeys(_target(calls[edit.call].path, edit, renamed_by) for edit in lost)
     named = " and on ".join([*targets][:REMEDIES_MAX])
     others = ", and on the other changed files" if len(targets) > REMEDIES_MAX else ""
     return f"Call fsync(2) on {named}{others} before call {number}."
 
 
-def _target(path: str, edit: Edit) -> str:
+def _target(path: str, edit: Edit, renamed_by: dict[int, int]) -> str:
     if not isinstance(edit, Bind):
-        return path
+        number = renamed_by.get(edit.inode)
+        return f"{path} (renamed by call {number})" if number else path
     return "the working directory" if path == "." else f"the directory {path}"
 
 
-def _without_loss(call: Call) -> str:
+def _without_loss(run: Run, call: Call) -> str:
     """The remedy for a state that the calls pass through, by the call that has made it."""
     if call.prints:
         return _PRINT
     match call.edits[0] if call.edits else None:
         case Bind():
-            return _REMOVE if isinstance(call.record, trace.Removed) else _NAME
+            is_old = run.inodes.get(_renamed(call), run.start) < run.start
+            of_name = _BACKUP if is_old else _NAME
+            return _REMOVE if isinstance(call.record, trace.Removed) else of_name
         case Put() as edit if edit.start >= call.old_size:
             return _APPEND
         case Put() | Resize() | Zero():
