@@ -101,7 +101,7 @@ def test_the_events_explain_a_lost_update(tmp_path):
 @pytest.mark.mount
 @pytest.mark.internal_error("ZeroDivisionError")
 def test_an_internal_error_in_the_final_unmount_is_a_violation(tmp_path):
-    right = "progress.close(reason)"
+    right = "progress.close(failure)"
     build = changed_build(tmp_path, ("client/mount/process.py", right, f"{right}; 1 / 0"))
     options = "--run", "true", "--mounts", "1", "--fault", "none", "--duration", "1s"
     code, result = stress(tmp_path, *options, build=build)
