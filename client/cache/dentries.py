@@ -107,6 +107,17 @@ class DentryCache:
         names = {} if directory is None else directory.names
         return (found for found in names.values() if isinstance(found, int))
 
+    def children(self, inode: int, version: int) -> list[int] | None:
+        """The inodes of all entries of a directory at a version. None: some are not cached."""
+        directory = self._directories.get(inode)
+        if directory is None or not directory.complete or directory.version != version:
+            return None
+        return [
+            found
+            for name, found in directory.names.items()
+            if isinstance(found, int) and name not in (b".", b"..")
+        ]
+
     def places(self, without: Container[tuple[int, bytes]] = ()) -> Places:
         """Scan the cache for the last known entry of each inode that is not in ``without``."""
         current = ((inode, one.names) for inode, one in self._directories.items())

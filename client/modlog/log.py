@@ -177,6 +177,8 @@ class Record(msgspec.Struct, eq=False):
     """Whether all writes of the change were made with O_APPEND."""
     linked_from: int = 0
     """For a link, a directory in which its inode already has a name; 0: unknown."""
+    opened: tuple[Attributes, ...] = ()
+    """The inodes below a directory to which the change gives more readers: see `openings.py`."""
     detached: Pieces | None = None
     """The data of a write to ``file``, once it has left the cache of that file."""
 
@@ -349,6 +351,7 @@ class Record(msgspec.Struct, eq=False):
         if self.before is not None:
             self.before = _renumbered(self.before, numbers)
         self.after = tuple(_renumbered(attributes, numbers) for attributes in self.after)
+        self.opened = tuple(_renumbered(attributes, numbers) for attributes in self.opened)
         new = numbers.get
         self.linked_from = new(self.linked_from, self.linked_from)
         self.ancestors = tuple(
@@ -497,14 +500,14 @@ class WriteBackLog:
         """Set ``Record.is_append`` of the last change."""
         self._records[-1].is_append = True
 
-    def merge(self, request: SetAttributes, after: Attributes) -> Attributes | None:
+    def merge(self, request: SetAttributes, record: Record) -> Attributes | None:
         """Merge a change of the mode, owner or mtime into the last record, if that sets attributes
-        of the same inode. ``after``: the predicted result of the change alone. Returns the result
-        of the merged record, which counts as one change; None if the change needs its own record.
+        of the same inode. ``record``: the change alone. Returns the result of the merged record,
+        which counts as one change; None if the change needs its own record.
 
         No change lies between the two, so the servers still receive a prefix of all changes.
         """
-        last = self._mergeable
+        last, after = self._mergeable, record.after[0]
         if last is None or last.after[0].inode != request.inode:
             return None
         earlier = last.request
@@ -525,7 +528,7 @@ class WriteBackLog:
             kill_privileges=earlier.kill_privileges or request.kill_privileges,
         )
         last.after = (replace(after, change=last.after[0].change),)
-        last.time_ns = after.ctime_ns
+        last.time_ns, last.opened = after.ctime_ns, last.opened or record.opened
         self._bind(last, request.inode)
         if request.inode in self.kept and last.changes_owner:
             self._transferred.add(request.inode)

@@ -38,6 +38,7 @@ from ...fs.messages.meta import (
 from ...fs.messages.modlog import Ancestor
 from ..cache.attributes import ROOT_SCOPE, AttributesCache
 from ..cache.dentries import ABSENT, Absence, DentryCache
+from .openings import leased_below
 
 SYMLINK_MODE = 0o777
 
@@ -120,6 +121,10 @@ class ExclusiveView:
             found.append(last[1])
             directory = last[1].parent
         return tuple(found), directory
+
+    def below(self, directory: Attributes) -> tuple[Attributes, ...] | None:
+        """See ``leased_below``."""
+        return leased_below(directory, self._attributes, self._names)
 
     def in_one_volume(self, inode: int, other: int) -> bool:
         """Whether two leased inodes are in the same volume. Links cannot cross volumes (EXDEV)."""

@@ -25,6 +25,7 @@ from ...fs.messages.leases import Claim, Claimed
 from ...fs.messages.meta import GetAttributes, GetContent, GetXattr
 from ...fs.messages.modlog import TRANSACTIONS_VERSION, Guard
 from ...fs.messages.names import GetNames
+from ...fs.replicated_limits import GUARDS_MAX
 from ..cache.dentries import Places
 from ..leases import LeaseTable
 from ..servers.future import then
@@ -75,10 +76,20 @@ class Replay:
         """The first of these records that can be sent together; none if the first needs a
         decision. Call ``return_lease`` after the attempt."""
         together = takewhile(lambda one: not self._is_alone(one), records[: self._batch_max])
-        batch = list(together) or [records[0]]
+        batch = self._guardable(together) or [records[0]]
         if self._log.is_late:
             await self._observe(batch, session)
         return list(takewhile(self.rule.is_plain, batch))
+
+    def _guardable(self, records: Iterable[Record]) -> list[Record]:
+        """The first of these records whose guards fit into one transaction."""
+        guarded: set[int] = set()
+
+        def fits(record: Record) -> bool:
+            guarded.update(self.rule.inodes_of(record))
+            return len(guarded) <= GUARDS_MAX
+
+        return list(takewhile(fits, records))
 
     def _is_alone(self, record: Record) -> bool:
         return self._meta.cluster_version < TRANSACTIONS_VERSION or self._needs_lease(record)

@@ -4,10 +4,10 @@
 that nothing has touched `is_plain`, and is sent as it was made, in a batch. For any other change,
 `decide` returns what to do instead.
 
-A decision depends only on the inodes and the entries that the change names, and on the private
-directories above them. That is why a conflict costs an unrelated program nothing. The caller makes
-each loss durable before it applies the next change, so no change has to be withheld for the sake of
-an unrelated one.
+A decision depends only on the inodes and the entries that the change names, on the private
+directories above them, and on the contents of a directory that the change opens. That is why a
+conflict costs an unrelated program nothing. The caller makes each loss durable before it applies
+the next change, so no change has to be withheld for the sake of an unrelated one.
 """
 
 from __future__ import annotations
@@ -101,7 +101,8 @@ class Rule:
         return [self._number(before) for before in self._seen_by(record)]
 
     def _seen_by(self, record: Record) -> list[Attributes]:
-        return [*record.subjects, *record.directories, *self._enclosures.after[record]]
+        named = [*record.subjects, *record.directories]
+        return [*named, *self._enclosures.after[record], *record.opened]
 
     # --- decisions that need no further facts
 
@@ -163,9 +164,8 @@ class Rule:
         if record.changes_contents:
             return inode in versions.rewritten or self._is_opened(before)
         if isinstance(record.request, SetAttributes):
-            return any(
-                inode in one for one in (versions.revised, versions.rewritten, self._limited)
-            )
+            changed = versions.revised, versions.rewritten, self._limited
+            return any(inode in one for one in changed) or self._opens_their_work(record)
         is_unseen = bool(record.deletes_in) and self._is_changed(record.subjects[-1])
         return is_unseen or self._moves_their_data(record)
 
@@ -191,6 +191,11 @@ class Rule:
         inode = self._number(before)
         is_rewritten = before.kind is not Kind.DIRECTORY and inode in self.versions.rewritten
         return is_rewritten or inode in self.versions.revised
+
+    def _opens_their_work(self, record: Record) -> bool:
+        """Whether a change gives readers to a subtree in which another client has worked."""
+        revised, rewritten = self.versions.revised, self.versions.rewritten
+        return any(below.inode in revised or below.inode in rewritten for below in record.opened)
 
     def _moves_their_data(self, record: Record) -> bool:
         """Whether a change would show the data of another client in another directory."""
@@ -358,7 +363,7 @@ class Rule:
             return Send((request,))
         if is_revised and (now.has_xattrs or permissions_of(now) != permissions_of(before)):
             self._limited.add(inode)
-        is_limited = is_rewritten or inode in self._limited
+        is_limited = is_rewritten or inode in self._limited or self._opens_their_work(record)
         is_limited = is_limited or self._has_escaped(record, record.after[0], facts)
         merged = merged_permissions(request, before, now, is_limited=is_limited)
         if merged == request:

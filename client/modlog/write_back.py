@@ -41,7 +41,7 @@ from typing import Any, TypeVar
 import trio
 from msgspec.structs import replace
 
-from ...fs.attributes import Attributes
+from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
@@ -91,6 +91,7 @@ from ..servers.write_window import WriteWindow
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
 from .in_place_sync import InPlaceSyncs
 from .log import INODE_FIELDS, BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
+from .openings import opens_directory
 from .predict import PREDICTORS, ExclusiveView, Prediction
 from .sender import BatchSender
 from .single_flight import SingleFlight, end_if_stopped
@@ -220,12 +221,8 @@ class WriteBack:
         if predicted is None or (busy and any(one.inode in busy for one in predicted.after)):
             return None
         record = _record_of(request, payload, now_ns, predicted)
-        if directory := record.deletes_in:
-            record.ancestors, unleased = self._view.ancestors(directory)
-            if unleased:
-                return None
-        elif type(request) is Link:
-            record.linked_from = self._view.directory_of(request.inode)
+        if not (predicted.before is None or self._add_surroundings(record, predicted.before)):
+            return None
         creates = record.before is None
         scope = self._view.scope(record.after[1 if creates else 0].inode)
         if scope.quotas:
@@ -234,7 +231,7 @@ class WriteBack:
                 return None
             self._spend(charges)
         elif type(request) is SetAttributes and (
-            merged := self._log.merge(request, record.after[0])
+            merged := self._log.merge(request, record)
         ):
             return Node(merged)  # type: ignore[return-value]
         if creates:
@@ -246,6 +243,23 @@ class WriteBack:
         if scope.volume in self._watched:
             self._send_soon()
         return predicted.reply  # type: ignore[return-value]  # to cast is a call
+
+    def _add_surroundings(self, record: Record, before: Attributes) -> bool:
+        """Record the inodes that a change concerns without naming them. Return whether leases
+        guarantee them all."""
+        request = record.request
+        if type(request) is SetAttributes:
+            if before.kind is not Kind.DIRECTORY or not opens_directory(before, record.after[0]):
+                return True
+            below = self._view.below(before)
+            record.opened = below or ()
+            return below is not None and not any(one.inode in self._bypassing for one in below)
+        if directory := record.deletes_in:
+            record.ancestors, unleased = self._view.ancestors(directory)
+            return not unleased
+        if type(request) is Link:
+            record.linked_from = self._view.directory_of(request.inode)
+        return True
 
     async def bypass(
         self, request: Commit | Punch, payload: Sequence[Buffer] = (), *, session: int | None

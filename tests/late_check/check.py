@@ -1,9 +1,7 @@
 """Checks a case, and each of its interruptions."""
 
-from contextlib import suppress
-
 from .cases import LATE_REMOTE, LOST_REPLY, is_interrupted
-from .oracle import UnseenFileError, judge
+from .oracle import judge
 from .world import NotBufferedError, run
 
 
@@ -11,8 +9,7 @@ async def check_once(case):
     """Return the number of requests at which the run could have been interrupted."""
     try:
         outcome = await run(case)
-        with suppress(UnseenFileError):
-            judge(case, outcome)
+        judge(case, outcome)
     except NotBufferedError:
         raise
     except BaseException as error:

@@ -30,11 +30,6 @@ from .world import GARBAGE
 CONFLICT = re.compile(r" \(conflict, [^)]*\)")
 
 
-class UnseenFileError(AssertionError):
-    """The known bug of `test_a_late_chmod_of_a_directory_hides_a_remote_write`. It is raised only
-    after all other rules have held."""
-
-
 def judge(case, run):
     """Raise an AssertionError for the first rule that a run breaks."""
     facts = _Facts(case, run)
@@ -237,25 +232,11 @@ def _check_saves(facts):
 
 def _check_readers(facts):
     """The local mount shows other users only what its own calls show them on a local disk."""
-    unseen = set()
     allowed = set().union(*(public_tokens(step.after) for step in facts.steps))
     for before, after in pairwise(facts.run.moments):
         allowed |= public_tokens(before.tree)
         shown = public_tokens(after.tree) - allowed if after.is_local else ()
-        if shown and _opens_unseen_files(facts, before.tree, after.tree, shown):
-            unseen |= shown
-        assert unseen.issuperset(shown), f"access widens: {sorted(shown)}"
-    if unseen:
-        raise UnseenFileError(f"access widens: {sorted(unseen)}")
-
-
-def _opens_unseen_files(facts, before, after, shown):
-    """Whether a chmod has opened a directory whose own entries are unchanged, and has shown only
-    what the remote side has written below it."""
-    opened = {key.inode for key in differences(before, after) & before.keys() if type(key) is Mode}
-    entered = {one.directory for one in facts.theirs if type(one) is Name}
-    is_directory = any(Data(one) not in before for one in opened - entered - facts.theirs)
-    return is_directory and all(token.startswith("R") for token in shown)
+        assert not shown, f"access widens: {sorted(shown)}"
 
 
 # --- rule 3: a process that loses a lock has crashed

@@ -14,12 +14,9 @@ from tidefs.tests.tiers import exhaustive, full, seeds
 from .cases import FULL_CLUSTER, FULL_SALVAGE, Case, all_cases, random_case
 from .check import check
 from .local_disk import CALLS
-from .oracle import UnseenFileError, judge
-from .world import run
 
 PARTS = 457
 SAMPLE = 10
-UNSEEN = pytest.RaisesGroup(UnseenFileError)
 
 
 def case_of(local, remote="", **faults):
@@ -130,6 +127,11 @@ DEFECTS = {
         case_of("write d/c", "mv d/c a"),
         "access widens",
     ),
+    "a chmod opens what it has not seen": (
+        [(Rule, "_opens_their_work", returns(False))],
+        case_of("chmod d 755", "write d/c"),
+        "access widens",
+    ),
     "no guards": (
         [(reintegrate, "_holds", returns(True))],
         case_of("rm a", "append a"),
@@ -171,9 +173,3 @@ async def test_a_seeded_defect_is_found(autojump_clock, monkeypatch, defect):
 )
 async def test_rare_cases(autojump_clock, case):
     assert await check(case)
-
-
-@pytest.mark.xfail(strict=True, raises=UNSEEN, reason="only its entries are compared")
-async def test_a_late_chmod_of_a_directory_hides_a_remote_write(autojump_clock):
-    case = case_of("chmod d 755", "write d/c")
-    judge(case, await run(case))
