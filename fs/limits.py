@@ -184,6 +184,12 @@ KERNEL_MOVE_POLL_MS = 1
 KERNEL_LATE_REPLY_MS = 1
 """The delay before a client repeats an invalidation that reached the kernel before the kernel had
 processed a reply about that inode."""
+RECALL_READ_MS = 1_000
+"""How long a recall waits for reads from chunkservers that began under the lease. A slower read is
+repeated under the next lease."""
+RECALL_REPEATED_READ_MAX_MS = 60_000
+"""A recall waits for a repeated read twice as long as the last attempt took, but at most this
+long."""
 RECALL_TIMEOUT_MS = SESSION_LEASE_MS // 3
 """The time that a client has to complete a recall. A client that needs longer answers BUSY, and the
 leader repeats the recall."""

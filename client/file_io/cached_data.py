@@ -16,8 +16,11 @@ from .write_state import Fetch
 
 class CachedData:
     """``valid`` has the cached ranges, including changed ones. A fetch in flight is in ``fetches``,
-    and stores no data that is written or dropped meanwhile. ``reading`` counts the reads that began
-    under a lease. ``pieces`` has the data that was requested ahead.
+    and stores no data that is written or dropped meanwhile. ``pieces`` has the data that was
+    requested ahead.
+
+    ``reading`` counts the reads that a recall waits for: they began under a lease, and since the
+    last of the ``revocations``. ``patience_ms`` is the longest time that one of them has asked for.
 
     ``unverified`` has the ranges whose blocks hold data of an earlier version. They become valid
     again where they have the chunkserver's checksums.
@@ -28,8 +31,10 @@ class CachedData:
         "_inode",
         "_readers",
         "fetches",
+        "patience_ms",
         "pieces",
         "reading",
+        "revocations",
         "unverified",
         "valid",
     )
@@ -39,7 +44,7 @@ class CachedData:
         self.unverified = IntervalSet()
         self.fetches: list[Fetch] = []
         self.pieces = Pieces()
-        self.reading = 0
+        self.reading = self.revocations = self.patience_ms = 0
         self._inode = inode
         self._blocks = blocks
         self._readers: trio.lowlevel.ParkingLot | None = None
@@ -184,14 +189,30 @@ class CachedData:
 
     # --- reads under a lease
 
-    def read_began(self) -> None:
+    def read_began(self, patience_ms: int = 0) -> int:
+        """Returns ``revocations``. The read may return its data only while that is unchanged."""
         self.reading += 1
+        if patience_ms > self.patience_ms:  # noqa: PLR1730  # ``max`` is a call
+            self.patience_ms = patience_ms
+        return self.revocations
 
-    def read_ended(self) -> None:
+    def read_ended(self, revocations: int) -> None:
+        """``revocations``: the result of ``read_began``."""
+        if revocations != self.revocations:
+            return
         assert self.reading > 0, "a read ends once"
         self.reading -= 1
-        if not self.reading and self._readers is not None:
-            self._readers.unpark_all()
+        if not self.reading:
+            self.patience_ms = 0
+            if self._readers is not None:
+                self._readers.unpark_all()
+
+    def revoke_reads(self) -> None:
+        """Stop counting the reads in progress, and drop what is in flight."""
+        self.stop_fetching()
+        if self.reading:
+            self.reading, self.revocations = 1, self.revocations + 1
+            self.read_ended(self.revocations)
 
     async def wait_reads(self) -> None:
         """Wait until no read is in progress."""

@@ -72,8 +72,6 @@ class File:
     the kernel's pages, so reads then fill the block cache too."""
     read_ns = 0
     """The time of the last read under leases."""
-    draining_on = 0
-    """The connection of a recalled lease under which the kernel may still fill pages; 0: none."""
     is_longer_in_kernel = False
     """Whether another mount has truncated the file, and no append has shown since that the kernel
     has the new size."""

@@ -230,9 +230,7 @@ class WriteBack:
             if not self._is_covered(charges):
                 return None
             self._spend(charges)
-        elif type(request) is SetAttributes and (
-            merged := self._log.merge(request, record)
-        ):
+        elif type(request) is SetAttributes and (merged := self._log.merge(request, record)):
             return Node(merged)  # type: ignore[return-value]
         if creates:
             self._sender.take_inodes(1)

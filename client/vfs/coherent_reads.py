@@ -1,8 +1,10 @@
 """Reads under leases.
 
 Reads are linearizable (Herlihy and Wing 1990): a read returns data that is leased from its start to
-its end. A recall waits for the reads that began under the lease (``CachedData.reading``). It then
-drops the pieces of read-ahead, without waiting for those in flight.
+its end. A recall waits for the reads that began under the lease (``CachedData.reading``), but only
+briefly, since their chunkservers may be down. It then revokes them, and drops the pieces of
+read-ahead. A revoked read holds nothing while it waits. When its data has arrived, it begins again
+and asks recalls for more patience, so that a busy writer cannot starve a reader on a slow link.
 """
 
 from __future__ import annotations
@@ -10,10 +12,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
-from ...fs.limits import INLINE_MAX_BYTES
+from ...fs.limits import INLINE_MAX_BYTES, RECALL_REPEATED_READ_MAX_MS
 from ...fs.messages.leases import Contents, GetContents
 from ..file_io.file import File
 from ..servers.future import at_reply, settled, then
@@ -38,21 +41,22 @@ class CoherentReads:
         self._reader = core.reader
         self._settle = settle
         self._prefetch = core.content_prefetch
-        self._calls = Counter[tuple[int, int]]()
-        """The read(2) calls that ``begin`` has started, by inode and connection."""
+        self._drains = core.recalls.drains
+        self._calls = Counter[tuple[int, int, int]]()
+        """The read(2) calls that ``begin`` has started, by inode, connection and revocations."""
 
     def begin(self, file: File) -> MaybeAwaitable[PagedRead]:
         """Begin a read(2) of several reads. A recall waits for its end."""
         cached = self._attributes.get_valid(file.inode)
         if cached is None:
             return self._begin_when_leased(file)
-        key = file.inode, self._attributes.leases.connection
+        revocations = file.data.read_began()
+        key = file.inode, self._attributes.leases.connection, revocations
         self._calls[key] += 1
-        file.data.read_began()
 
         def end() -> None:
             self._calls -= Counter([key])
-            file.data.read_ended()
+            file.data.read_ended(revocations)
 
         return PagedRead(self._metadata.known_of(cached), end=end)
 
@@ -63,10 +67,11 @@ class CoherentReads:
     def _continues(self, opened: OpenFile) -> bool:
         """Whether a read(2) in progress still has a lease, which may have been recalled."""
         file, connection = opened.file, self._attributes.leases.connection
-        drains = opened.paged and file.draining_on == connection
-        return (drains or (file.inode, connection) in self._calls) and self._has_lasted(
-            file, connection
+        revocations = file.data.revocations
+        is_awaited = (file.inode, connection, revocations) in self._calls or (
+            opened.paged and self._drains(file.inode)
         )
+        return is_awaited and self._has_lasted(file, connection, revocations)
 
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         """Read data of one version, which was current at some time during the call."""
@@ -134,23 +139,32 @@ class CoherentReads:
         """Return the data that was requested under a lease, if the lease lasts until it arrives.
         Otherwise read again."""
         file, connection = opened.file, self._attributes.leases.connection
-        file.data.read_began()
+        revocations, began_ns = file.data.read_began(), file.read_ns
 
         def again(_: TideError | None = None) -> Awaitable[Buffer]:
             return self._read_when_leased(opened, offset, length)
 
         def check(found: Buffer | None) -> MaybeAwaitable[Buffer]:
-            if found is None or not self._has_lasted(file, connection):
+            if found is None:
                 return again()
+            if not self._has_lasted(file, connection, revocations):
+                return self._read_when_leased(opened, offset, length, self._patience_ms(began_ns))
             self._kernel.pages_filled(file)
             return found
 
-        return at_reply(then(pending, check, again), file.data.read_ended)
+        return at_reply(then(pending, check, again), partial(file.data.read_ended, revocations))
 
-    def _has_lasted(self, file: File, connection: int) -> bool:
-        """Whether the leases of this connection are still valid, with no half-written changes."""
-        lives = self._clock.monotonic_ns() < self._meta.lease_until_ns
-        return lives and connection == self._attributes.leases.connection and not file.half_written
+    def _has_lasted(self, file: File, connection: int, revocations: int) -> bool:
+        """Whether the lease under which a read began is still held, with no half-written
+        changes."""
+        is_same = connection == self._attributes.leases.connection
+        lives = is_same and self._clock.monotonic_ns() < self._meta.lease_until_ns
+        return lives and revocations == file.data.revocations and not file.half_written
+
+    def _patience_ms(self, began_ns: int) -> int:
+        """For the repetition of a read whose data has just arrived too late."""
+        took_ms = (self._clock.monotonic_ns() - began_ns) // 10**6
+        return min(2 * took_ms, RECALL_REPEATED_READ_MAX_MS)
 
     def _read_small(self, opened: OpenFile, offset: int, length: int) -> Awaitable[Buffer]:
         """Fetch a file that is probably inline, whole and with its lease."""
@@ -172,7 +186,9 @@ class CoherentReads:
             file.data.valid or file.modified or self._write_back.touches(file.inode)
         )
 
-    async def _read_when_leased(self, opened: OpenFile, offset: int, length: int) -> Buffer:
+    async def _read_when_leased(
+        self, opened: OpenFile, offset: int, length: int, patience_ms: int = 0
+    ) -> Buffer:
         file = opened.file
         while True:
             if file.is_in_doubt(self._meta.session):
@@ -187,12 +203,13 @@ class CoherentReads:
                         await self._settle(file)
             if not self._continues(opened):
                 await self._leases.hold(file)
-            connection = self._attributes.leases.connection
-            file.data.read_began()
+            connection, began_ns = self._attributes.leases.connection, self._clock.monotonic_ns()
+            revocations = file.data.read_began(patience_ms)
             try:
                 found = await self._reader.wait(file, offset, length, self._reader.unit_bytes(file))
             finally:
-                file.data.read_ended()
-            if self._has_lasted(file, connection):
+                file.data.read_ended(revocations)
+            if self._has_lasted(file, connection, revocations):
                 self._kernel.pages_filled(file)
                 return found
+            patience_ms = self._patience_ms(began_ns)

@@ -2,8 +2,9 @@
 
 Three rules make reads and writes linearizable (Herlihy and Wing 1990). A read returns data that is
 leased from its start to its end. A write happens under a write lease. A recall is answered only
-when everything that began under the lease has finished (`recalls.py`). A disconnected client stops
-using its leases when its session lease ends, and the metaserver waits for that.
+when everything that began under the lease has finished or is revoked (`recalls.py`). A
+disconnected client stops using its leases when its session lease ends, and the metaserver waits
+for that.
 """
 
 from __future__ import annotations

@@ -390,12 +390,11 @@ class OpenFiles:
         await self._announcing.wait_idle()
         await settled(self.before_removal(parent, name))
 
-    def announced(self, inodes: Collection[int]) -> Awaitable[None] | None:
-        """Wait for announcements of these inodes in progress. Returns None if there are none."""
-        if all(self._announcing.is_none(inode) for inode in inodes):
-            return None
-        return self._wait_announced(inodes)
+    def is_announcing(self, inodes: Iterable[int]) -> bool:
+        """Whether the announcement of one of these inodes is in progress."""
+        return not all(map(self._announcing.is_none, inodes))
 
-    async def _wait_announced(self, inodes: Iterable[int]) -> None:
+    async def wait_announced(self, inodes: Iterable[int]) -> None:
+        """Wait for the announcements of these inodes that are in progress."""
         for inode in inodes:
             await self._announcing.wait_none(inode)

@@ -1,26 +1,30 @@
 """Applies recalls and session events to the lease table, and does the work that they require.
 
-A recall is answered only when everything that began under the lease has finished: see `leases.py`.
+`../recall_phases.py` has the order of that work, and its deadlines.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
+from functools import partial
 
+import msgspec
 import trio
 
 from ...fs.errors import TideError
 from ...fs.limits import KERNEL_PAGE_POLL_MS, KERNEL_READ_DRAIN_MS, WRITE_BACK_MS
 from ...fs.messages.quotas import BUDGETS
 from ...fs.ports.clock import Clock
+from .. import recall_phases
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
 from ..leases import LeaseState
 from ..locks.manager import LockManager
 from ..modlog.write_back import WriteBack
+from ..recall_phases import Action, Phase, RecallState
 from .kernel import Kernel
 from .leases import Leases
 from .local_changes import WriteLeases
@@ -31,6 +35,24 @@ log = logging.getLogger(__name__)
 
 IDLE_POLLS = 3
 """The kernel does not report the end of a read(2), which can send several READs."""
+
+
+Work = Callable[[], Awaitable[None]]
+
+
+class _Recall(msgspec.Struct, eq=False):
+    """An unanswered recall. The fields after ``arrived_ns`` are set when its leases end."""
+
+    state: RecallState
+    inodes: list[int]
+    arrived_ns: int
+    has_unsent: bool = False
+    busy: list[File] = msgspec.field(default_factory=list)
+    """The files with reads in progress, or with opens that the leader does not know."""
+    invalidating: Awaitable[None] | None = None
+    """The rest of the invalidation that began when the leases ended."""
+    replayed: trio.Event | None = None
+    """See ``WriteBack.late_lease_among``."""
 
 
 class Recalls:
@@ -62,17 +84,94 @@ class Recalls:
         self._write_back = write_back
         self._writer = writer
         self._locks = locks
+        self._draining: dict[int, _Recall] = {}
+        """By inode, the recalls in DRAINING_READS."""
+        self._work_of: dict[Phase, Callable[[_Recall], Work | None]] = {
+            Phase.DEFERRED: lambda recall: partial(self._wait_turn, recall),
+            Phase.WRITING_PAGES: self._pages_to_write,
+            Phase.DRAINING_READS: self._reads_to_drain,
+            Phase.SENDING: self._changes_to_send,
+            Phase.FINISHING_READS: self._reads_to_finish,
+            Phase.INVALIDATING: self._caches_to_invalidate,
+        }
 
     def recalled(self, inodes: list[int], generation: int) -> Awaitable[None] | None:
-        """End the leases of these inodes. The returned awaitable completes when everything that
-        began under them has finished; None means that it already has."""
+        """End the leases of these inodes. The returned awaitable completes when the recall may be
+        answered; None means that it already may."""
         now_ns = self._clock.monotonic_ns()
         is_awaited = not self._leases.awaited.keys().isdisjoint(inodes)
-        if generation and (
+        is_in_use = bool(generation) and bool(
             is_awaited or self._turn_left_ns(inodes, now_ns) or self._streamed(inodes)
-        ):
-            return self._end_after_turn(inodes, generation, self._table.connection, now_ns)
-        return self._end(inodes, generation)
+        )
+        state, action = recall_phases.begin(
+            generation, self._table.connection, now_ns, is_in_use=is_in_use
+        )
+        recall = _Recall(state, inodes, now_ns)
+        work = self._next_work(recall, action)
+        return None if work is None else self._run(recall, work)
+
+    def drains(self, inode: int) -> bool:
+        """Whether a recall lets the kernel fill more pages of a file under the recalled lease."""
+        recall = self._draining.get(inode)
+        return recall is not None and recall.state.connection == self._table.connection
+
+    # --- running the table
+
+    def _next_work(self, recall: _Recall, action: Action | None) -> Work | None:
+        """Take the action, and pass the phases that have no work. None: all have ended."""
+        while True:
+            if action is Action.END_LEASES:
+                self._end_leases(recall)
+            elif action is Action.REVOKE_READS:
+                for file in recall.busy:
+                    file.data.revoke_reads()
+            if recall.state.phase is Phase.ANSWERED:
+                return None
+            if (work := self._work_of[recall.state.phase](recall)) is not None:
+                return work
+            action = self._step(recall)
+
+    def _step(self, recall: _Recall) -> Action | None:
+        patience_ms = max((file.data.patience_ms for file in recall.busy), default=0)
+        recall.state, action = recall_phases.step(
+            recall.state, self._table.connection, self._clock.monotonic_ns(), patience_ms
+        )
+        return action
+
+    async def _run(self, recall: _Recall, work: Work | None) -> None:
+        try:
+            while work is not None:
+                scope, deadline_ns = trio.CancelScope(), recall.state.deadline_ns
+                if deadline_ns is not None:
+                    left_ns = deadline_ns - self._clock.monotonic_ns()
+                    scope.deadline = trio.current_time() + left_ns / 1e9
+                with scope:
+                    await work()
+                if scope.cancelled_caught and recall.state.phase is Phase.INVALIDATING:
+                    log.warning("the kernel has not dropped its pages of %s yet", recall.inodes)
+                work = self._next_work(recall, self._step(recall))
+        finally:
+            _discard(recall.invalidating)
+
+    def _invalidation(self, *steps: Awaitable[None] | None) -> Work | None:
+        """The work that waits for the rest of some invalidations. They continue after a deadline,
+        because the kernel would otherwise keep its pages."""
+        if not any(steps):
+            return None
+        done = trio.Event()
+
+        async def invalidate() -> None:
+            try:
+                for step in filter(None, steps):
+                    await step
+            finally:
+                _discard(*steps)
+            done.set()
+
+        self._nursery.start_soon(invalidate)
+        return done.wait
+
+    # --- the phases under the lease
 
     def _turn_left_ns(self, inodes: list[int], recalled_ns: int) -> int:
         for file in map(self._files.peek, inodes):
@@ -80,26 +179,19 @@ class Recalls:
                 self._attributes.note_use(file.inode)
         return self._attributes.turns.defer(inodes, recalled_ns, self._clock.monotonic_ns())
 
-    def _may_have_dirty_pages(self, inode: int) -> bool:
-        return self._table.may_change(inode) and self._files.is_written(inode)
-
-    async def _end_after_turn(
-        self, inodes: list[int], generation: int, connection: int, recalled_ns: int
-    ) -> None:
+    async def _wait_turn(self, recall: _Recall) -> None:
         """First let the calls run that a grant has just woken. A slow client reads each grant
         together with its recall, and would otherwise never use a lease."""
         await trio.lowlevel.checkpoint()
-        while left_ns := self._turn_left_ns(inodes, recalled_ns):  # noqa: ASYNC110
+        while left_ns := self._turn_left_ns(recall.inodes, recall.arrived_ns):  # noqa: ASYNC110
             await trio.sleep(max(left_ns / 1e9, 0.001))
-        # The kernel writes the dirty pages of a mapping one at a time while it drops them
-        # (``fuse_launder_folio`` in fs/fuse/file.c). Later, each would wait for a new write lease.
-        if written := [one for one in inodes if self._may_have_dirty_pages(one)]:
-            await _all_of(self._kernel.invalidate(written))
-        if connection == self._table.connection:
-            await self._drain_reads(inodes, generation)
-        # A recall can precede ``connected`` on its own connection, so it is never ignored.
-        is_comparable = connection == self._table.connection
-        await _all_of(self._end(inodes, generation if is_comparable else 0))
+
+    def _pages_to_write(self, recall: _Recall) -> Work | None:
+        """The kernel writes the dirty pages of a mapping one at a time while it drops them
+        (``fuse_launder_folio`` in fs/fuse/file.c). Later, each would wait for a new write lease."""
+        owned = filter(self._table.may_change, recall.inodes)
+        written = list(filter(self._files.is_written, owned))
+        return self._invalidation(self._kernel.invalidate(written)) if written else None
 
     def _streamed(self, inodes: list[int]) -> list[File]:
         """The files under shared leases whose pages the kernel is filling."""
@@ -111,60 +203,46 @@ class Recalls:
             if self._table.state(file.inode) is LeaseState.SHARED
         ]
 
-    async def _drain_reads(self, inodes: list[int], generation: int) -> None:
+    def _reads_to_drain(self, recall: _Recall) -> Work | None:
         """Stop new calls of read(2) through the page cache, and let those in progress end.
 
         Otherwise their READs would wait for the next lease. If the file is shorter by then, the
         kernel returns zeros: after an invalidation it ignores that a reply is short
         (``fuse_read_update_size`` in fs/fuse/file.c).
         """
-        files = self._streamed(inodes)
+        generation = recall.state.generation
+        files = self._streamed(recall.inodes) if generation else []
         if not files or self._kernel.leased is None:
-            return
+            return None
         for file in files:
             self._table.recalled(file.inode, generation)
-            file.draining_on = self._table.connection
+            self._draining[file.inode] = recall
         self._kernel.leased.changing(file.inode for file in files)
-        with trio.move_on_after(KERNEL_READ_DRAIN_MS / 1000):
-            idle_polls = 0
-            while idle_polls < IDLE_POLLS:
-                await trio.sleep(KERNEL_PAGE_POLL_MS / 1000)
-                idle_polls = 0 if any(file.data.reading for file in files) else idle_polls + 1
+        return partial(_wait_idle, files)
 
-    def _end(self, inodes: list[int], generation: int) -> Awaitable[None] | None:
-        for file in filter(None, map(self._files.peek, inodes)):
-            file.draining_on = 0
-        if not self._write_back.is_late:
-            return self._end_held(inodes, generation)
-        # The mount has accepted no lease on the inodes of a late log.
-        writing = self._write_back.late_lease_among(inodes)
-        others = [inode for inode in inodes if not self._write_back.touches(inode)]
-        written = None if writing is None else writing.wait()
-        return _all_of(self._end_held(others, generation), written)
-
-    def _end_held(self, inodes: list[int], generation: int) -> Awaitable[None] | None:
-        busy = []
-        has_unsent = BUDGETS in inodes and self._write_back.give_up_budgets()
+    def _end_leases(self, recall: _Recall) -> None:
+        for inode in recall.inodes if self._draining else ():
+            self._draining.pop(inode, None)
+        if self._write_back.is_late:  # the mount has accepted no lease on the inodes of that log
+            recall.replayed = self._write_back.late_lease_among(recall.inodes)
+            recall.inodes = [one for one in recall.inodes if not self._write_back.touches(one)]
+        recall.has_unsent = BUDGETS in recall.inodes and self._write_back.give_up_budgets()
         now_ns = self._clock.monotonic_ns()
-        for inode in inodes:
+        for inode in recall.inodes:
             self._attributes.turns.returned(inode, now_ns)
-            self._table.recalled(inode, generation)
+            self._table.recalled(inode, recall.state.generation)
             self._write_leases.recalled(inode)
-            has_unsent = has_unsent or self._has_unsent(inode)
+            recall.has_unsent = recall.has_unsent or self._has_unsent(inode)
             file = self._files.peek(inode)
             if file is not None and file.changes_in_parts:
                 file.data.keep_pieces()
             if file is not None and (file.data.reading or inode in self._open_files.unannounced):
-                busy.append(file)
+                recall.busy.append(file)
             elif file is not None:
                 file.data.stop_fetching()
-        invalidating = self._kernel.invalidate(inodes)
-        if busy or has_unsent:
-            return self._return_leases(
-                inodes, generation, self._table.connection, busy, invalidating
-            )
-        announcing = self._open_files.announced(inodes)
-        return invalidating if announcing is None else _all_of(invalidating, announcing)
+        recall.invalidating = self._kernel.invalidate(recall.inodes)
+
+    # --- the phases after the lease
 
     def _has_unsent(self, inode: int) -> bool:
         return (
@@ -173,25 +251,18 @@ class Recalls:
             or self._locks.cached.has_unreported(inode)
         )
 
-    async def _return_leases(
-        self,
-        inodes: list[int],
-        generation: int,
-        connection: int,
-        busy: list[File],
-        invalidating: Awaitable[None] | None,
-    ) -> None:
-        with _closing(invalidating):
-            await self._finish_work(inodes, generation, connection, busy)
-            cached_meanwhile = self._kernel.invalidate(inodes)
-            await _all_of(invalidating, cached_meanwhile, self._open_files.announced(inodes))
+    def _changes_to_send(self, recall: _Recall) -> Work | None:
+        is_idle = not (recall.has_unsent or recall.busy or recall.replayed)
+        if is_idle and not self._open_files.is_announcing(recall.inodes):
+            return None
+        return partial(self._send, recall)
 
-    async def _finish_work(
-        self, inodes: list[int], generation: int, connection: int, busy: list[File]
-    ) -> None:
-        """Send the lock releases, the changes and the opens. Changes whose session has
-        expired are not RETURNING: they wait for a new lease, and so for this answer."""
-        if not self._write_back.is_late:
+    async def _send(self, recall: _Recall) -> None:
+        """Send the lock releases, the changes and the opens. Changes whose session has expired
+        are not RETURNING: they wait for a new lease, and so for this answer. The log is not sent
+        for the sake of a reader, since the data of another file may block the log."""
+        inodes, state = recall.inodes, recall.state
+        if recall.has_unsent and not self._write_back.is_late:
             for inode in inodes:
                 with _logged_errors(inode):
                     await self._locks.report_released(inode)
@@ -204,11 +275,11 @@ class Recalls:
                     await file.parked.before_return()
                 with _logged_errors(inode):
                     await self._writer.write_back(file)
-            self._table.returned(inode, generation, connection)
-        for file in busy:
-            await file.data.wait_reads()
-            file.data.stop_fetching()
-            await self._open_files.announce([file.inode])
+            self._table.returned(inode, state.generation, state.connection)
+        await self._open_files.announce(file.inode for file in recall.busy)
+        await self._open_files.wait_announced(inodes)
+        if recall.replayed is not None:
+            await recall.replayed.wait()
 
     async def _send_changes(self) -> None:
         """Send the write-back log. While the servers cannot accept it, as when a metaserver's disk
@@ -224,6 +295,18 @@ class Recalls:
                 await trio.sleep(WRITE_BACK_MS / 1000)
             else:
                 return
+
+    def _reads_to_finish(self, recall: _Recall) -> Work | None:
+        reading = [file for file in recall.busy if file.data.reading]
+        return partial(_wait_reads, reading) if reading else None
+
+    def _caches_to_invalidate(self, recall: _Recall) -> Work | None:
+        first, recall.invalidating = recall.invalidating, None
+        has_waited = recall.has_unsent or recall.busy  # the kernel may have cached more meanwhile
+        again = self._kernel.invalidate(recall.inodes) if has_waited else None
+        return self._invalidation(first, again)
+
+    # --- events of the session
 
     def downgraded(self) -> list[int]:
         """Downgrade the write leases of all inodes that are neither open nor in use. Return the
@@ -263,22 +346,24 @@ class Recalls:
         self._leases.confirm_in(self._nursery)
 
 
-async def _all_of(*steps: Awaitable[None] | None) -> None:
-    with _closing(*steps):
-        for step in steps:
-            if step is not None:
-                await step
+async def _wait_idle(files: list[File]) -> None:
+    idle_polls = 0
+    while idle_polls < IDLE_POLLS:
+        await trio.sleep(KERNEL_PAGE_POLL_MS / 1000)
+        idle_polls = 0 if any(file.data.reading for file in files) else idle_polls + 1
 
 
-@contextmanager
-def _closing(*steps: Awaitable[None] | None) -> Iterator[None]:
-    """Discard the steps that have not begun when the mount ends."""
-    try:
-        yield
-    finally:
-        for step in steps:
-            if isinstance(step, Coroutine):
-                step.close()
+async def _wait_reads(files: list[File]) -> None:
+    for file in files:
+        await file.data.wait_reads()
+    await trio.lowlevel.checkpoint()  # the task that has received the data returns it first
+
+
+def _discard(*steps: Awaitable[None] | None) -> None:
+    """Close the steps that have not begun when the mount ends."""
+    for step in steps:
+        if isinstance(step, Coroutine):
+            step.close()
 
 
 @contextmanager

@@ -211,15 +211,15 @@ class Fetcher:
     @contextmanager
     def _held(self, file: File) -> Iterator[None]:
         """Delay the recalls of a file for a limited time. The body continues after that time."""
-        round_trip = self._backend.meta.round_trip()
-        hold = trio.move_on_after(round_trip.timeout_s(HOLD_UP_MS, HOLD_ROUND_TRIPS))
+        hold_s = self._backend.meta.round_trip().timeout_s(HOLD_UP_MS, HOLD_ROUND_TRIPS)
+        hold = trio.move_on_after(hold_s)
+        revocations = file.data.read_began(int(hold_s * 1000))
 
         async def release() -> None:
             with hold:
                 await trio.sleep_forever()
-            file.data.read_ended()
+            file.data.read_ended(revocations)
 
-        file.data.read_began()
         self._backend.nursery.start_soon(release)
         try:
             yield

@@ -1,11 +1,12 @@
-"""A client: the product's ``LeaseTable``, ``Generations`` and ``CachedLocks``, called as
-`client/vfs/recalls.py`, `client/servers/` and `client/locks/manager.py` call them."""
+"""A client: the product's ``LeaseTable``, ``Generations``, ``CachedLocks`` and phases of a recall,
+called as `client/vfs/recalls.py`, `client/servers/` and `client/locks/manager.py` call them."""
 
 from typing import NamedTuple
 
-from tidefs.client import leases
+from tidefs.client import leases, recall_phases
 from tidefs.client.locks.cached import CachedLocks
 from tidefs.client.locks.table import Holder, LockTable, Piece
+from tidefs.client.recall_phases import Action, Phase, RecallState
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.leases import Recall
 from tidefs.fs.messages.locks import LockKind
@@ -19,13 +20,21 @@ def holder(inode):
     return Holder(inode, LockKind.WHOLE, 1)
 
 
+class Unanswered(NamedTuple):
+    """A recall. ``waiting``: the generations of the requests that await the answer."""
+
+    inodes: tuple[int, ...]
+    state: RecallState
+    waiting: tuple[int, ...] = ()
+
+
 class ClientView(NamedTuple):
     """What the invariants need to know."""
 
     session: int
     connection: tuple[int, int]
     reads: dict[int, int]
-    """The version that a read would return from the cache, by inode."""
+    """The version that a read would return, by inode."""
     writes: set[int]
     locks: set[int]
     unsent: set[int]
@@ -53,10 +62,11 @@ class Client(Process):
         """The unanswered calls, with their epochs."""
         self.numbers = 0
         self.late = set()
-        self.deferred = set()
-        """The identities of the recalls that wait for the end of a turn."""
         self.recalls = {}
-        """By identity: the recall, the table's connection, and the requests that await it."""
+        """The unanswered recalls, by identity."""
+        self.fetches = {}
+        """By inode, the version and the table's connection of a read from the chunkservers that
+        is not revoked. Its data may never arrive."""
 
     def is_in_use(self, inode):
         return inode in self.dirty or self.locks.has_unreported(inode)
@@ -69,14 +79,20 @@ class Client(Process):
 
     def view(self):
         usable = self.inodes if self.has_session_lease else ()
+        cached = {
+            inode: self.versions[inode]
+            for inode in usable
+            if inode in self.table.readable and not self.is_calling(inode, *CHANGES)
+        }
+        fetched = {
+            inode: version
+            for inode, (version, connection) in self.fetches.items()
+            if inode in usable and connection == self.table.connection
+        }
         return ClientView(
             self.session,
             self.connection,
-            {
-                inode: self.versions[inode]
-                for inode in usable
-                if inode in self.table.readable and not self.is_calling(inode, *CHANGES)
-            },
+            cached | fetched,
             set(filter(self.table.may_finish, usable)),
             {inode for inode in usable if self.held.holds(holder(inode))},
             set(filter(self.is_in_use, self.inodes)),
@@ -87,13 +103,13 @@ class Client(Process):
         yield "disconnection", ("reconnect",)
         for reply in self.late:
             yield "due", ("process_late", reply)
-        for identity, (recall, _, waiting) in self.recalls.items():
-            if identity in self.deferred:
-                yield "due", ("end_turn", identity)
-            elif not any(map(self.is_in_use, filter(self.table.is_returning, recall.inodes))):
-                yield "due", ("finish_recall", identity)
-            if waiting:
+        for identity, recall in self.recalls.items():
+            if recall.state.deadline_ns is not None or not self._waits(recall):
+                yield "due", ("end_phase", identity)
+            if recall.waiting:
                 yield "repetition", ("answer_busy", identity)
+        for inode in self.fetches:
+            yield "may", ("fetched", inode)
         for inode in self.inodes:
             if inode in self.table.readable:
                 yield "eviction", ("evict", inode)
@@ -114,6 +130,7 @@ class Client(Process):
             yield "may", ("unlock", inode)
         is_needless = {
             "read": inode in self.table.readable,
+            "fetch": inode in self.fetches or inode not in self.table.readable,
             **dict.fromkeys(ASKS_FOR_LOCK, is_locking or self.held.holds(holder(inode))),
         }
         for kind in self.kinds if self.calls else ():
@@ -124,12 +141,18 @@ class Client(Process):
 
     def begin(self, kind, inode):
         self.calls -= 1
+        if kind == "fetch":
+            self.fetches[inode] = self.versions[inode], self.table.connection
+            return
         if kind == "claim":
             self.writing.add(inode)
             if self.write_lease(inode, 0):
                 return
         if not (kind in ("lock", "wait") and self.locks.lock(holder(inode), WHOLE, 0)):
             self.call(kind, inode)
+
+    def fetched(self, inode):
+        del self.fetches[inode]
 
     def write(self, inode):
         self.writing.remove(inode)
@@ -187,35 +210,57 @@ class Client(Process):
     # --- recalls
 
     def recall(self, inodes, generation, has_turn=False):
-        recall = Recall(inodes, generation)
-        identity = leases.identity_of(recall)
-        if identity not in self.recalls:
-            self.generations.end(generation)
-            self.recalls[identity] = recall, self.table.connection, []
-            self.deferred.add(identity)
-            if not has_turn:
-                self.end_turn(identity)
-        self.recalls[identity][2].append(generation)
+        """The clock stands still, and a phase with a deadline can end at any time. That covers
+        every decision of `client/turns.py`."""
+        identity = leases.identity_of(Recall(inodes, generation))
+        if identity in self.recalls:
+            recall = self.recalls[identity]
+            self.recalls[identity] = recall._replace(waiting=(*recall.waiting, generation))
+            return
+        self.generations.end(generation)
+        state, action = recall_phases.begin(
+            generation, self.table.connection, 0, is_in_use=has_turn
+        )
+        self._advance(identity, Unanswered(inodes, state, (generation,)), action)
 
-    def end_turn(self, identity):
-        """A turn can end at any time, which covers every decision of `client/turns.py`."""
-        self.deferred.remove(identity)
-        recall, connection, waiting = self.recalls[identity]
-        if connection != self.table.connection:
-            recall = Recall(recall.inodes, 0)
-            self.recalls[identity] = recall, self.table.connection, waiting
+    def end_phase(self, identity):
+        recall = self.recalls[identity]
+        for inode in recall.inodes if recall.state.phase is Phase.SENDING else ():
+            self.table.returned(inode, recall.state.generation, recall.state.connection)
+        self._step(identity, recall)
+
+    def _step(self, identity, recall):
+        state, action = recall_phases.step(recall.state, self.table.connection, 0)
+        self._advance(identity, recall._replace(state=state), action)
+
+    def _advance(self, identity, recall, action):
+        """SENDING always stays for an event, so that each answer can take any time."""
+        phase, generation = recall.state.phase, recall.state.generation
         for inode in recall.inodes:
-            self.table.recalled(inode, recall.generation)
+            if action is Action.END_LEASES:
+                self.table.recalled(inode, generation)
+            elif action is Action.REVOKE_READS:
+                self.fetches.pop(inode, None)
+            if phase is Phase.DRAINING_READS and generation and inode in self.fetches:
+                self.table.recalled(inode, generation)
+        self.recalls[identity] = recall
+        if phase is Phase.ANSWERED:
+            for asked in self.recalls.pop(identity).waiting:
+                self.send("returned", asked)
+        elif phase not in (Phase.DEFERRED, Phase.SENDING) and not self._waits(recall):
+            self._step(identity, recall)
+
+    def _waits(self, recall):
+        """Whether the work of a phase is not done. The model has no kernel."""
+        if recall.state.phase is Phase.SENDING:
+            return any(map(self.is_in_use, filter(self.table.is_returning, recall.inodes)))
+        is_reading = not self.fetches.keys().isdisjoint(recall.inodes)
+        return is_reading and recall.state.phase in (Phase.DRAINING_READS, Phase.FINISHING_READS)
 
     def answer_busy(self, identity):
-        self.send("busy", self.recalls[identity][2].pop(0))
-
-    def finish_recall(self, identity):
-        recall, connection, waiting = self.recalls.pop(identity)
-        for inode in recall.inodes:
-            self.table.returned(inode, recall.generation, connection)
-        for generation in waiting:
-            self.send("returned", generation)
+        recall = self.recalls[identity]
+        self.recalls[identity] = recall._replace(waiting=recall.waiting[1:])
+        self.send("busy", recall.waiting[0])
 
     def downgrade(self, generation):
         self.generations.end(generation)
@@ -224,9 +269,10 @@ class Client(Process):
     # --- the session
 
     def reconnect(self):
-        self.deferred = {(self.connection, identity) for identity in self.deferred}
         for identity in list(self.recalls):  # their work ends without an answer
-            self.recalls[self.connection, identity] = (*self.recalls.pop(identity)[:2], [])
+            self.recalls[self.connection, identity] = self.recalls.pop(identity)._replace(
+                waiting=()
+            )
         self.connection = self.connection[0], self.connection[1] + 1
         self._resume()
 
@@ -251,7 +297,7 @@ class Client(Process):
             self.session += NEXT_SESSION
             self.has_session_lease = False
             self.table.expired()
-            for lost in (self.dirty, self.held, self.locks, self.recalls, self.deferred):
+            for lost in (self.dirty, self.held, self.locks, self.recalls):
                 lost.clear()
             self.sent = {reply.call: self.sent[reply.call] for reply in self.late if reply.leased}
             self._resume()

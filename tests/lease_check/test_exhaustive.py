@@ -3,8 +3,9 @@
 from itertools import combinations
 
 import pytest
-from tidefs.client import leases
+from tidefs.client import leases, recall_phases
 from tidefs.client.leases import Generations, LeaseTable
+from tidefs.client.recall_phases import Phase
 from tidefs.metaserver.sessions.arbiter import Arbiter, GracePeriod
 from tidefs.metaserver.sessions.leases import NO_SESSION, CountedMarks
 from tidefs.metaserver.sessions.session_manager import SessionConnections
@@ -13,12 +14,12 @@ from tidefs.metaserver.state.operations import lock, sessions
 
 from ..sim.mutation import nothing, patching
 from ..tiers import full
-from .client import Client
 from .search import Bounds, ViolationError, explore
 
 ANY = "read claim change lock"
 WRITER, READER, CHANGER, LOCKER = ("claim", 1), ("read", 1), ("change", 1), ("lock", 1)
 OF_MESSAGES = ("late-reply", "overtaking", "repetition")
+FETCHER = "read fetch", 2
 WAITER, TESTER, CACHER = ("wait", 1), ("test", 1), ("claim lock", 2)
 
 
@@ -41,6 +42,7 @@ CONFIGURATIONS = {
     "turns": Bounds(((ANY, 2), (ANY, 1)), has_turns=True),
     "turns-fault": Bounds((WRITER, (ANY, 1)), 1, 1, has_turns=True),
     "turns-two-inodes": Bounds((("claim", 2), ("read change", 1)), 2, has_turns=True),
+    "slow-read": Bounds((FETCHER, ("claim change", 1)), 1, 1, has_turns=True),
     "silence": _silent((LOCKER, ("lock wait test", 1))),
     "silent-cached-lock": _silent((CACHER, TESTER)),
     "silent-failover": _silent((LOCKER, WAITER), "failover"),
@@ -92,13 +94,10 @@ def _downgrades_all(downgraded):
     return lambda self, wanted: downgraded(self, wanted)[:0]
 
 
-def _answers_in_turn(recall):
-    def early(self, inodes, generation, has_turn=False):
-        recall(self, inodes, generation, has_turn)
-        if has_turn:
-            self.send("returned", self.recalls[generation][2].pop())
-
-    return early
+def _with_row(phase, **fields):
+    return patching(
+        recall_phases, "ROWS", lambda rows: rows | {phase: rows[phase]._replace(**fields)}
+    )
 
 
 def _ends_locks(locks, session, token, **_):
@@ -121,9 +120,24 @@ DEFECTS = {
         "a stale read",
     ),
     "answers a recall before the turn ends": (
-        patching(Client, "recall", _answers_in_turn),
+        _with_row(Phase.DEFERRED, following=Phase.ANSWERED),
         Bounds((READER, CHANGER), has_turns=True),
         "a stale read",
+    ),
+    "waits for a read without a deadline": (
+        _with_row(Phase.FINISHING_READS, limit_ms=None),
+        Bounds((FETCHER, CHANGER)),
+        "deadlock",
+    ),
+    "revokes no read": (
+        _with_row(Phase.FINISHING_READS, action=None),
+        Bounds((FETCHER, CHANGER)),
+        "a stale read",
+    ),
+    "stops sending at a deadline": (
+        _with_row(Phase.SENDING, limit_ms=1),
+        Bounds((WRITER, READER)),
+        "a request misses a buffered change",
     ),
     "grants a lease during a change": (
         patching(CountedMarks, "any_by_others", returning(False)),
@@ -183,6 +197,7 @@ DEFECTS = {
 }
 QUICK_DEFECTS = (
     "answers a recall before the turn ends",
+    "waits for a read without a deadline",
     "accepts a grant after its recall",
     "lets a change wait for its own session",
     "ends the locks with the session lease",

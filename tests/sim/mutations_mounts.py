@@ -5,6 +5,7 @@ from typing import Any
 
 import trio
 from tidefs.client.cache.attributes import AttributesCache
+from tidefs.client.file_io.cached_data import CachedData
 from tidefs.client.file_io.file import File
 from tidefs.client.file_io.read import Reader
 from tidefs.client.fuse.mappings import Mappings
@@ -233,7 +234,12 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
     ),
     "ignores-recalls": Mutation(patched=patching(Recalls, "recalled", nothing), options=STRICT),
     "lets-go-while-it-reads": Mutation(
-        patched=patching(Recalls, "_return_leases", nothing_soon), options=STRICT_BYTES
+        patched=all_of(
+            patching(Recalls, "_changes_to_send", nothing),
+            patching(Recalls, "_reads_to_finish", nothing),
+            patching(CachedData, "revoke_reads", nothing),
+        ),
+        options=STRICT_BYTES,
     ),
     "believes-after-its-lease": Mutation(
         patched=patching(AttributesCache, "__init__", _lease_for_ever),

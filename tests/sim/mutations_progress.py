@@ -3,6 +3,7 @@
 from typing import Any
 
 import trio
+from tidefs.client import recall_phases
 from tidefs.client.coda.disconnected.connection import Connection
 from tidefs.client.coda.disconnected.revalidation import Revalidation
 from tidefs.client.coda.reintegration import reintegration
@@ -24,6 +25,11 @@ def _within_a_second(connect: Any) -> Any:
         raise TideError(Code.DISCONNECTED, "no connection within 1 s")
 
     return connect_soon
+
+
+def _without_deadline_for_reads(rows: Any) -> Any:
+    phase = recall_phases.Phase.FINISHING_READS
+    return rows | {phase: rows[phase]._replace(limit_ms=None)}
 
 
 def _returning(round_trip_s: float, *, has_logger: bool) -> Patched:
@@ -52,6 +58,10 @@ BROKEN_PROGRESS: dict[str, Mutation] = {
         patched=patching(leader_search, "connect", _within_a_second),
         options=DISTANT,
         set_up=_returning(0.6, has_logger=False),
+    ),
+    "waits-for-stranded-reads": Mutation(
+        patched=patching(recall_phases, "ROWS", _without_deadline_for_reads),
+        options={**ALONE, "mode": "strict", "steps": 1, "stranded": True},
     ),
     "ages-for-an-hour": Mutation(
         patched=constants(reintegration, AGEING_MS=3_600_000),

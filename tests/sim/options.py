@@ -35,6 +35,9 @@ MAPPINGS_IN = 0.1
 OUTAGES_IN = 0.1
 """The share of the remaining runs in which outages of clients follow each other."""
 
+STRANDED_IN = 0.5
+"""The share of runs that end with calls that wait for chunkservers."""
+
 RANDOM_LINKS_IN = 0.5
 """The share of runs with random links. Only the others lose and duplicate packets of mounts."""
 
@@ -162,6 +165,8 @@ class Options:
     """False removes the faults in which a client loses power."""
     random_links: bool = False
     """Each client's link has a random round trip and bandwidth (``links.py``)."""
+    stranded: bool = False
+    """The run ends with calls that wait for chunkservers (``stranded.py``)."""
     progress: bool = False
     """The mounts must make progress within bounds after the last fault (``progress.py``)."""
 

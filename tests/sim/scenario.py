@@ -50,6 +50,7 @@ from .rivals import Rival
 from .sharers import Sharer
 from .sharing import make_sharers
 from .stage import Script, Stage
+from .stranded import strand_calls
 from .taste import Taste
 from .timeline import Timeline
 from .trace import Trace
@@ -155,10 +156,13 @@ class Scenario:
         cluster.conditions.check_losses()
         self._check_history()
         await self._check(cluster)
+        stage = Stage(cluster, replace(self._options, mappers=0), Script(), nursery)
         if self._options.kernels:
             self._trace.note("check", "threads on modelled kernels share a directory")
-            stage = Stage(cluster, replace(self._options, mappers=0), Script(), nursery)
             await share_directory(stage, self._seed)
+        if self._options.stranded and cluster.chunkservers:
+            self._trace.note("check", "colleagues work beside calls that wait for chunkservers")
+            await strand_calls(stage, self._seed, self._options.mode)
 
     # --- workloads -----------------------------------------------------------------------------
 

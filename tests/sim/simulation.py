@@ -25,6 +25,7 @@ from .options import (
     MAPPINGS_IN,
     OUTAGES_IN,
     RANDOM_LINKS_IN,
+    STRANDED_IN,
     VOLUMES_IN,
     Options,
 )
@@ -156,6 +157,7 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
         options = replace(
             options, election_patience_ms=patience_ms, random_links=has_links, progress=True
         )
+        options = replace(options, stranded=random.Random(f"{seed} strands").random() < STRANDED_IN)
     options = replace(options, **broken.options)
     if how.faults:
         options = options.with_faults(how.faults)

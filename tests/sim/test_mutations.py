@@ -56,6 +56,7 @@ CAUGHT_BY = {
     "closes-without-flush": (3, NO_ORDER),
     "trusts-for-an-hour": (2, NO_ORDER),
     "shows-old-pages": (1, r"for mount \d+, which wrote"),
+    "waits-for-stranded-reads": (1, "waits for another mount's stranded call"),
     "ignores-recalls": (1, NO_ORDER),
     "lets-go-while-it-reads": (1, NO_ORDER),
     "believes-after-its-lease": (2, NO_ORDER),

@@ -468,7 +468,7 @@ def test_two_mounts_recall_each_others_write_leases():
 
 def test_a_lease_that_is_granted_during_a_recall_is_recalled_too(monkeypatch):
     """The second Recall equals the first, which is unanswered, but it is no repetition."""
-    return_leases = Recalls._return_leases
+    run_phases = Recalls._run
 
     async def scene(stage: Stage) -> None:
         first, reader, second = [await stage.mount(name) for name in ("c0", "c1", "c2")]
@@ -479,11 +479,11 @@ def test_a_lease_that_is_granted_during_a_recall_is_recalled_too(monkeypatch):
         has_returned, may_answer = trio.Event(), trio.Event()
 
         async def answer_late(*arguments) -> None:
-            await return_leases(*arguments)
+            await run_phases(*arguments)
             has_returned.set()
             await may_answer.wait()
 
-        monkeypatch.setattr(Recalls, "_return_leases", answer_late)
+        monkeypatch.setattr(Recalls, "_run", answer_late)
         async with meanwhile(lambda: read.read(0, 1)):
             await within(SOON_S, has_returned.wait())
             assert await mine.read(0, 1) == b"1"
