@@ -168,10 +168,16 @@ class KernelCoherence:
         self, thread: int, directory: int, name: bytes, known: Known, *, is_open: bool = False
     ) -> Known:
         """The reply to a thread that created a name. The attributes may be cached only briefly, and
-        only for a new file that ``is_open`` (`late_replies.py`)."""
+        only for a new file that ``is_open`` (`late_replies.py`).
+
+        A recall of that file waits for proof that the creator has processed the reply. A creator
+        that next waits for the directory's lock gives none, and the holder of that lock may wait
+        for the recalling mount. So nothing is cached in a directory that another mount uses."""
         inode, ttl_ms = known.attributes.inode, 0
+        until_s = self._inodes[directory].shared_until_s
+        is_shared = until_s > -inf and until_s > trio.current_time()
         # If the kernel has the inode, the file existed, and other threads may have it.
-        if is_open and not self._inodes.get(inode, NOTHING).lookups:
+        if is_open and not (is_shared or self._inodes.get(inode, NOTHING).lookups):
             ttl_ms = min(self.created_files.note(inode, thread), known.attributes_ttl_ms)
         known = replace(known, attributes_ttl_ms=ttl_ms)
         if self._inodes[directory].pages is not None:
@@ -329,8 +335,10 @@ class KernelCoherence:
         returned, the invalidation is complete only after it has been awaited."""
         self.epoch += 1
         late, emptied = [], {}
+        shared_until_s = trio.current_time() + KERNEL_CONTENDED_MS / MS_PER_S
         for inode in inodes:
             record = self._inodes.get(inode) or KernelInode()
+            record.shared_until_s = shared_until_s
             if (dropped := self._drop_all_sent(inode)) is not None:
                 emptied[inode] = dropped
             self.expire_names(self.cached.pop_links(record))

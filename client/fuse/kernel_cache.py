@@ -70,6 +70,8 @@ class KernelInode(msgspec.Struct):
     """The time by which all names in a directory have timed out; infinite if that is unknown."""
     contended_until_s: float = -inf
     """The time before which the kernel may cache no further name in a directory."""
+    shared_until_s: float = -inf
+    """The time before which a directory counts as in use by another mount, after a recall."""
     links: set[tuple[int, bytes]] | None = None
     """The names, each with its directory, by which the kernel may reach the inode without a
     lookup."""
