@@ -13,9 +13,23 @@ TURNS_MAX = 4
 """A call needs up to two moves of the lease, and may first wait for another thread's call."""
 
 
-@pytest.mark.parametrize(
-    "sight", [Sight.STACKS, pytest.param(Sight.STATES, marks=pytest.mark.full)]
-)
+def test_a_creator_that_sends_no_further_request_delays_no_recall():
+    """The creator is not idle: it computes, or waits for the lock of the directory."""
+
+    async def scene(stage):
+        ours, theirs = await mount_kernels(stage, 1, dict.fromkeys(("c0", "c1"), Sight.STACKS))
+        await ours.resolve((TOP,))
+        await theirs.close(await theirs.create((TOP, b"theirs")))
+        await trio.sleep(2)
+        await ours.create((TOP, b"ours"))
+        with trio.fail_after(TURNS_MAX * LEASE_TURN_MAX_MS / 1000):
+            await theirs.unlink((TOP, b"ours"))
+
+    play(scene)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("sight", [Sight.STACKS, Sight.STATES])
 def test_a_call_waits_only_for_turns(sight):
     waits = []
 
