@@ -104,6 +104,11 @@ def ctime_after_write(before_ns: int, written_ns: int | None, now_ns: int) -> in
     return written_ns if before_ns > now_ns + limit_ns else max(written_ns, before_ns + 1)
 
 
+def has_contents_of(now: Attributes, version: int) -> bool:
+    """Whether the servers state that a file has the contents of this data version."""
+    return (now.content_version or now.data_version) <= version <= now.data_version
+
+
 def was_rewritten(before: Attributes, now: Attributes) -> bool:
     """Whether a client has changed the contents of a file between these versions."""
     return now.data_version != before.data_version and not was_only_invalidated(before, now)
@@ -117,7 +122,7 @@ def was_only_invalidated(before: Attributes, now: Attributes) -> bool:
     cluster version 4, only the unchanged ctime shows this.
     """
     if now.content_version:
-        return now.content_version <= before.data_version < now.data_version
+        return before.data_version < now.data_version and has_contents_of(now, before.data_version)
     marks = now.change - before.change
     return (
         now.kind is Kind.FILE

@@ -21,6 +21,8 @@ from .container import Container
 from .session import Session
 
 FULL = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
+NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})
+"""Errors that mean that no metaserver or no chunkserver is reachable."""
 
 
 class Publisher(Protocol):

@@ -6,12 +6,13 @@ import logging
 
 import trio
 
+from ...fs.attributes import Attributes, has_contents_of
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import GetAttributes, Node
 from ..vfs.core import Core
 from .container import Container, aligned, exactly, pieces
 from .fetch import Fetcher
-from .publish import FULL, Publisher
+from .publish import FULL, NO_SERVERS, Publisher
 from .store import Containers
 
 log = logging.getLogger(__name__)
@@ -34,8 +35,8 @@ class Recovery:
         self._nursery = core.nursery
         self._in_progress = {container.inode: trio.Event() for container in containers.left}
         self._without_space: set[Container] = set()
-        self._unknown: set[int] = set()
-        """The inodes whose recovery waits for unreachable servers."""
+        self._failures: dict[int, TideError] = {}
+        """The inodes whose recovery waits for unreachable servers, each with the last error."""
 
     def start(self, nursery: trio.Nursery) -> None:
         """Publish all leftover containers in the background."""
@@ -67,7 +68,7 @@ class Recovery:
             await trio.sleep(RETRY_MS / 1000)
             if container.openings > 1 or not container.changed:
                 continue  # another process may be writing, or has published it
-            if await self._publish(container, may_wait=True):
+            if await self._publish(container):
                 if not self._is_wanted(container):  # otherwise it was quarantined
                     self._containers.leave(container)
                 return
@@ -84,75 +85,101 @@ class Recovery:
         return inode in self._in_progress
 
     async def ended(self, inode: int) -> None:
-        """Wait until a file is recovered. NOT_CACHED if that needs servers and none is
-        reachable."""
+        """Wait until a file is recovered. NOT_CACHED if that needs servers and the mount is
+        offline; TIMED_OUT as for any call on a soft mount."""
         while inode in self._in_progress:
-            if inode in self._unknown and self._containers.is_offline():
-                raise TideError(Code.NOT_CACHED, f"inode {inode}")
+            error = self._failures.get(inode)
+            if error and (error.code is not Code.NOT_CACHED or self._containers.is_offline()):
+                raise TideError(error.code, f"inode {inode} is not recovered yet: {error.detail}")
             with trio.move_on_after(RETRY_MS / 1000):
                 await self._in_progress[inode].wait()
 
     async def _publish_all(self, inode: int) -> None:
         try:
-            for container in self._containers.left:
-                if container.inode == inode:
-                    await self._publish(container)
+            for container in [one for one in self._containers.left if one.inode == inode]:
+                if not await self._publish(container):
+                    log.warning("inode %d will be published when there is space", inode)
+                    self._containers.resume(container)
+                    self.take(container)
         finally:
             self._in_progress.pop(inode).set()
 
-    async def _publish(self, container: Container, *, may_wait: bool = False) -> bool:
-        """Publish one container, or quarantine it if another client has changed the file since.
-        Return False if the servers lack space and it ``may_wait``."""
-        inode = container.inode
+    async def _publish(self, container: Container) -> bool:
+        """Publish one container, or quarantine it if the servers will never accept it. Return False
+        if they lack space."""
         try:
-            await self._published(container)
-            log.info("inode %d: the synced writes are published", inode)
+            await self._publish_when_reachable(container)
+            log.info("inode %d: the synced writes are published", container.inode)
         except TideError as error:
-            if may_wait and error.code in FULL:
+            if error.code in FULL:
                 return False
-            # Only a container of an earlier mount cannot be opened during the comparison.
-            may_be_sent = error.code is Code.LAYOUT_CHANGED and container in self._containers.left
-            if may_be_sent and await self._is_on_servers(container):
-                self._containers.drop(container)
-                return True
-            path = self._containers.quarantine_outdated(container)
-            log.warning(
-                "inode %d was changed elsewhere before synced local writes were published (%s):"
-                " they are kept in the cache directory, as %s",
-                inode,
-                error,
-                path,
-            )
+            if error.code in (Code.LAYOUT_CHANGED, Code.STALE_HANDLE):
+                await self._give_up_outdated(container, error)
+            elif container.changed:
+                self._publisher.abandon(container, error)
         return True
 
-    async def _published(self, container: Container) -> None:
-        """Publish a container as soon as the servers, or the emulator, can find its file."""
-        inode = container.inode
+    async def _give_up_outdated(self, container: Container, error: TideError) -> None:
+        # Only a container of an earlier mount cannot be opened during the comparison.
+        may_be_sent = error.code is Code.LAYOUT_CHANGED and container in self._containers.left
+        if may_be_sent and await self._is_on_servers(container):
+            self._containers.drop(container)
+            return
+        path = self._containers.quarantine_outdated(container)
+        log.warning(
+            "inode %d was changed elsewhere before synced local writes were published (%s):"
+            " they are kept in the cache directory, as %s",
+            container.inode,
+            error,
+            path,
+        )
+
+    async def _publish_when_reachable(self, container: Container) -> None:
+        """Publish a container as soon as the servers answer, or the emulator can find its file."""
         try:
             while True:
                 try:
-                    reply: Node = await self._meta.call(GetAttributes(inode))
-                    self._metadata.absorb(reply.attributes)
-                    file = self._files.get(reply.attributes)
-                    await self._publisher.publish(
-                        file, container, base=container.version, is_paced=False
-                    )
+                    return await self._publish_over_base(container)
                 except TideError as error:
-                    if error.code is not Code.NOT_CACHED:
+                    if error.code not in NO_SERVERS:
                         raise
-                else:
-                    return
-                self._unknown.add(inode)
+                    self._failures[container.inode] = error
                 await trio.sleep(RETRY_MS / 1000)
         finally:
-            self._unknown.discard(inode)
+            self._failures.pop(container.inode, None)
+
+    async def _publish_over_base(self, container: Container) -> None:
+        """Replace the contents on which a container is based, or raise LAYOUT_CHANGED.
+
+        When the session of the killed mount ends, the servers raise the data version of the files
+        that it has written (`metaserver/sessions/failed_writers.py`). That can happen during the
+        upload too.
+        """
+        now = await self._attributes_of(container)
+        while True:
+            is_based = has_contents_of(now, container.version)
+            base = now.data_version if is_based else container.version
+            try:
+                file = self._files.get(now)
+                return await self._publisher.publish(file, container, base=base, is_paced=False)
+            except TideError as error:
+                if error.code in FULL and base not in (0, now.data_version):
+                    raise TideError(Code.LAYOUT_CHANGED, f"inode {now.inode}") from error
+                if error.code is not Code.LAYOUT_CHANGED:
+                    raise
+                now = await self._attributes_of(container)
+                if now.data_version == base or not has_contents_of(now, container.version):
+                    raise
+
+    async def _attributes_of(self, container: Container) -> Attributes:
+        reply: Node = await self._meta.call(GetAttributes(container.inode))
+        self._metadata.absorb(reply.attributes)
+        return reply.attributes
 
     async def _is_on_servers(self, container: Container) -> bool:
         """Whether the servers already have the same bytes, so that no copy is needed."""
         try:
-            reply: Node = await self._meta.call(GetAttributes(container.inode))
-            self._metadata.absorb(reply.attributes)
-            remote = await self._fetcher.open(self._files.get(reply.attributes))
+            remote = await self._fetcher.open(self._files.get(await self._attributes_of(container)))
         except TideError:
             return False
         try:

@@ -754,6 +754,12 @@ class Containers:
 
     # --- restart
 
+    def resume(self, container: Container) -> None:
+        """Make a container that is ``left`` the newest one of its file, with its changes."""
+        self.left.remove(container)
+        self.mark_dirty(container)
+        self.prefer(container)
+
     def find_all(self) -> None:
         """Find the containers of an earlier mount."""
         for name in self._disk.names(DIRECTORY):

@@ -28,7 +28,7 @@ from ...vfs.paged_files import PagedFiles
 from ...wholefile.connected import ConnectedPublisher, run_locked
 from ...wholefile.container import Container, checksum_read, copy_into
 from ...wholefile.copies import Copies
-from ...wholefile.publish import reporting
+from ...wholefile.publish import NO_SERVERS, reporting
 from ...wholefile.session import Session, has_copy
 from ...wholefile.upload import Replaced, Upload, Uploader
 from ..disconnected.phases import Phase
@@ -39,8 +39,6 @@ from .offline import OfflinePublisher
 
 LOGGED_TAIL_MAX_BYTES = MERGED_MAX_BYTES // 4
 """The limit of a merge counts both versions, and the remote one may be longer."""
-_NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})
-"""Errors that mean that no metaserver or no chunkserver is reachable."""
 
 
 class SwitchingPublisher:
@@ -121,7 +119,7 @@ class SwitchingPublisher:
             is_conflict = is_checked and error.code is Code.LAYOUT_CHANGED
             # The servers do not have a file that was created offline until it gets a name.
             is_orphan = error.is_deleted and self._connected.awaits_name(file)
-            must_log = is_conflict or is_orphan or error.code in _NO_SERVERS
+            must_log = is_conflict or is_orphan or error.code in NO_SERVERS
             if await self._log(file, container, always=must_log):
                 if error.code in (Code.TIMED_OUT, Code.UNAVAILABLE):
                     self._servers.connection.expect_no_progress()

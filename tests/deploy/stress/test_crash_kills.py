@@ -109,11 +109,6 @@ async def file_after_kill(mode, script):
     return data
 
 
-def known_bug(value, reason):
-    mark = pytest.mark.xfail(strict=True, raises=pytest.RaisesGroup(AssertionError), reason=reason)
-    return pytest.param(value, marks=mark)
-
-
 @pytest.mark.parametrize("synced_last", ["file", "directory"])
 @pytest.mark.parametrize("mode", ["afs", "coda"])
 async def test_a_temporary_file_that_is_synced_and_linked_survives(mode, synced_last):
@@ -126,7 +121,7 @@ os.fsync({synced_last})"""
     assert await file_after_kill(mode, script) == b"synced"
 
 
-@pytest.mark.parametrize("mode", ["coda", known_bug("afs", "the data version rises at the kill")])
+@pytest.mark.parametrize("mode", ["afs", "coda"])
 async def test_a_synced_change_of_a_file_that_was_just_published_survives(mode):
     """The directories give the mount a write lease, so that it publishes through write-back."""
     script = """for name in "abc":
