@@ -13,6 +13,7 @@ import fcntl
 import os
 import stat
 import tempfile
+import zlib
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from urllib.parse import quote
@@ -35,6 +36,8 @@ LOSS_MAX_BYTES = 400
 
 SOCKET = ".sock"
 TAKEOVER_SOCKET = ".next"
+DISPLACED = ".killed"
+"""The suffix of the status file of a killed mount whose device number another mount has taken."""
 
 
 class Sessions(msgspec.Struct, frozen=True, array_like=True):
@@ -115,6 +118,7 @@ class StatusFile:
         if fits(options):
             self._status = msgspec.structs.replace(self._status, options=tuple(options))
         _remove_socket_of_killed(self._path)
+        _displace_killed(self._path, mount.point)
         new = self._path.with_suffix(f".{pid}")
         self._file = os.open(new, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         self._is_closed = False
@@ -225,11 +229,24 @@ def _remove_socket_of_killed(path: Path) -> None:
                 path.with_name(name).unlink(missing_ok=True)
 
 
+def _displace_killed(path: Path, point: str) -> None:
+    """Preserve the status file at ``path`` if it lists the sessions of a mount that was killed on
+    another point. Otherwise they would hold their leases and locks until they expire."""
+    status = _status_of_killed(path)
+    if status is not None and status.point != point and status.sessions is not None:
+        with contextlib.suppress(OSError):
+            path.rename(_displaced_path(status.point))
+
+
+def _displaced_path(point: str) -> Path:
+    return runtime_directory() / f"mount-{zlib.crc32(os.fsencode(point)):08x}{DISPLACED}"
+
+
 def remove_orphans(top: Path, pids: Collection[int]) -> None:
     """Remove the files of killed clients: those that served mounts below ``top``, and ``pids``."""
     for path in _runtime_path().glob("mount-*"):
         with contextlib.suppress(FileNotFoundError):
-            if path.suffix == ".json":
+            if path.suffix in (".json", DISPLACED):
                 status = _read(path.read_bytes())
                 if status is not None and Path(status.point).is_relative_to(top):
                     _remove_socket_of_killed(path)
@@ -268,16 +285,26 @@ def statuses_for(point: str) -> dict[str, Status]:
 
 
 def sessions_of_killed(point: str) -> list[Sessions]:
-    """The sessions of this user's killed mounts on ``point``. A free lock proves the death in any
-    pid namespace: it lasts until its last descriptor is closed (flock(2))."""
+    """The sessions of this user's killed mounts on ``point``. A displaced file is deleted."""
+    displaced = _displaced_path(point)
     found = []
-    for path in runtime_directory().glob("mount-*.json"):
-        with contextlib.suppress(OSError), path.open("rb") as file:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            status = _read(file.read())
-            if status is not None and status.point == point and status.sessions is not None:
-                found.append(status.sessions)
+    # The displaced file comes last, because another mount may be renaming a file to it.
+    for path in (*runtime_directory().glob("mount-*.json"), displaced):
+        status = _status_of_killed(path)
+        if status is not None and status.point == point and status.sessions is not None:
+            found.append(status.sessions)
+            if path is displaced:
+                path.unlink(missing_ok=True)
     return found
+
+
+def _status_of_killed(path: Path) -> Status | None:
+    """A free lock proves the death in any pid namespace: it lasts until its last descriptor is
+    closed (flock(2))."""
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        return _read(file.read())
+    return None
 
 
 def log_name(point: str) -> str:
