@@ -180,7 +180,7 @@ class DisconnectableServers:
         self._storage = storage
         self._listener: SessionEvents | None = None
         self._session = remote.session or 1
-        self._opened: dict[int, int] = {}
+        self._opened = emulator.tree.opened
         """The open count of each inode."""
         self._orphans = Orphans(emulator.tree, self._opened)
         self.connection = Connection(connectivity, remote, emulator.log, clock, self)

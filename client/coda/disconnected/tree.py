@@ -72,6 +72,8 @@ class Tree:
         self.tables.totals.next_inode = INODES_END
         self.has_local_changes = has_local_changes
         """Whether an inode has unsent changes, which make the servers' replies about it stale."""
+        self.opened: dict[int, int] = {}
+        """The open count of each file, which `servers.py` maintains."""
         self.replaced: dict[int, bool] = {}
         """The files that got another data version, each with whether the servers have stated its
         ``content_version``."""
@@ -222,6 +224,11 @@ class Tree:
         while len(path) < DEPTH_MAX and (entry := self.entry(path[-1])):
             path.append(entry[0])
         return path
+
+    def _open_paths(self) -> set[int]:
+        """The open files and their ancestors. Offline writes need these even after another client
+        has removed them."""
+        return {inode for file in self.opened for inode in self.upwards(file)}
 
     def set_entry(self, inode: int, directory: int, name: bytes) -> None:
         """Record an entry of an inode. For a directory, remove any other entry."""
@@ -583,7 +590,14 @@ class Tree:
             self.kv.delete(keys.paired(keys.LISTING, directory, dentry.cookie))
         self.check_name(inode)
 
+    def _retain_open_path(self, directory: int, name: bytes, inode: int) -> None:
+        """Record the entry that a directory is about to lose, if it leads to an open file."""
+        known = self.inode(inode)
+        if known is not None and known.kind is Kind.DIRECTORY and inode in self._open_paths():
+            self.set_former_entry(inode, directory, name)
+
     def _removed_elsewhere(self, directory: int, name: bytes, inode: int) -> None:
+        self._retain_open_path(directory, name, inode)
         self._leave(directory, name, inode)
         known = self.inode(inode)
         if known and known.links and (known.kind is Kind.FILE or inode in self.volume_roots()):
@@ -596,6 +610,7 @@ class Tree:
 
     def _lost_name(self, directory: int, name: bytes, inode: int) -> None:
         """Remove an entry that was deleted at an unknown version of its directory."""
+        self._retain_open_path(directory, name, inode)
         self._leave(directory, name, inode)
         if self.is_complete(directory):
             self.begin_names(directory)
@@ -658,14 +673,16 @@ class Tree:
 
     # --- eviction
 
-    def drop_nameless(self, count: int, is_open: Callable[[int], bool]) -> int:
+    def drop_nameless(self, count: int) -> int:
         """Evict at most ``count`` inodes that have no entry. Return how many were evicted."""
         dropped = 0
         orphans = (key for key, _ in self.kv.scan(keys.ORPHAN))
         needless = (key for key in orphans if keys.last_number(key) not in self.undo.inodes)
-        for key in list(islice(needless, count)):
+        batch = list(islice(needless, count))
+        in_use = self._open_paths() if batch else set()
+        for key in batch:
             number = keys.last_number(key)
-            if self.has_local_changes(number) or is_open(number):
+            if self.has_local_changes(number) or number in in_use:
                 continue
             inode = self.inode(number)
             if inode is not None and inode.links and next(self._entries(number), None) is not None:

@@ -281,18 +281,15 @@ class UsedInodes:
 
     async def drop(self) -> None:
         """Evict unlinked inodes, and the least used ones if the tree is too large."""
-        while self._tree.drop_nameless(DROPPED_AT_ONCE, self._is_in_use):
-            await trio.lowlevel.checkpoint()
+        await self._drop_nameless()
         if self._tree.count > OFFLINE_INODES_MAX and trio.current_time() >= self._evict_after:
             await self._evict()
             if self._tree.count > OFFLINE_INODES_MAX:  # all of it is in use
                 self._evict_after = trio.current_time() + HOARD_WALK_MS / 1000
 
-    def _is_in_use(self, inode: int) -> bool:
-        """The open files of a moved volume need their paths for the conflict list."""
-        if inode not in self._tree.volume_roots():
-            return self._servers.is_open(inode)
-        return any(inode in self._tree.upwards(one) for one in self._servers.open_inodes())
+    async def _drop_nameless(self) -> None:
+        while self._tree.drop_nameless(DROPPED_AT_ONCE):
+            await trio.lowlevel.checkpoint()
 
     async def _evict(self) -> None:
         """Evict the entries of directories that were not used recently, bottom up. The directories
@@ -303,14 +300,12 @@ class UsedInodes:
             if self._tree.count <= OFFLINE_INODES_MAX * 9 // 10:
                 return
             inodes = {directory, *(inode for _, inode in self._tree.names(directory))}
-            stays = any(map(self._is_hoarded, inodes)) or any(
-                map(self._tree.has_local_changes, inodes)
-            )
+            needs = self._is_hoarded, self._tree.has_local_changes, self._servers.is_open
+            stays = any(is_needed(inode) for is_needed in needs for inode in inodes)
             if stays or not recent.isdisjoint(inodes) or self._has_names(inodes - {directory}):
                 continue
             self._tree.forget_names(directory)
-            while self._tree.drop_nameless(DROPPED_AT_ONCE, self._is_in_use):
-                await trio.lowlevel.checkpoint()
+            await self._drop_nameless()
 
     def _has_names(self, inodes: set[int]) -> bool:
         """Whether any of these directories has cached entries."""

@@ -189,10 +189,10 @@ def test_entries_considered_current_match_the_servers(seed, late):
             client.get_wanted()
             assert differences(client.tree, servers.state) == [], (step, request)
         if chance.random() < 0.05:
-            client.tree.drop_nameless(100, lambda inode: False)
+            client.tree.drop_nameless(100)
             servers.change(Reap(servers.state.orphans()))
     client.get_wanted()
-    while client.tree.drop_nameless(100, lambda inode: False):
+    while client.tree.drop_nameless(100):
         pass
     check_reachable(client.tree)
 

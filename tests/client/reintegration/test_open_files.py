@@ -1,6 +1,12 @@
 """A file that stays open across a disconnection never overwrites what others wrote."""
 
+from contextlib import suppress
+
 import pytest
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.hoard import refresh
+from tidefs.client.coda.hoard.refresh import Refresher, UsedInodes
+from tidefs.fs.errors import TideError
 from tidefs.tests.client.reintegration.test_merge_table import BESIDE_F, F
 
 COPY = BESIDE_F.replace("WHO", "anna")
@@ -71,6 +77,57 @@ async def test_offline_writes_survive_a_removal_by_others(autojump_clock, two):
         await file.close()
         assert await bert.tree() == {F: b"anna"}
         assert kinds(anna) == ["update/remove"]
+
+
+@pytest.mark.parametrize("is_closed_offline", [True, False])
+@pytest.mark.parametrize("noticed", ["", "/", "/a/b", "/a/b /a /", "/ /a /a/b"])
+async def test_offline_writes_retain_their_path_in_a_removed_directory(
+    autojump_clock, two, noticed, is_closed_offline
+):
+    """``noticed``: the directories that the mount examines between the removal and the outage."""
+    async with two() as (anna, bert):
+        await anna.mkdir("/a")
+        await anna.mkdir("/a/b")
+        await anna.put("/a/b/f", b"base")
+        directories = {path: (await anna.look(path)).inode for path in noticed.split()}
+        file = await anna.user.open((b"a", b"b", b"f"))
+        await anna.tree()
+        await bert.remove("/a")
+        assert await bert.tree() == {}
+        for inode in directories.values():
+            with suppress(TideError):
+                await anna.vfs.core.pages.fetch_names(inode)
+        anna.servers.catch_up()
+        refresher = Refresher(anna.servers, anna.local.tree, anna.vfs)
+        await UsedInodes(anna.servers, anna.local.tree, refresher, lambda _: False).drop()
+        anna.servers.connectivity.order = Order.DISCONNECT
+        anna.servers.decide()
+        await file.write(0, b"anna")
+        if is_closed_offline:
+            await file.close()
+        await anna.come_back()
+        if not is_closed_offline:
+            await file.close()
+        assert (
+            await bert.tree() == await anna.tree() == {"/a": None, "/a/b": None, "/a/b/f": b"anna"}
+        )
+        assert {one.path for one in anna.conflicts()} == {"/a", "/a/b", "/a/b/f"}
+        assert set(kinds(anna)) == {"update/remove"}
+
+
+async def test_the_path_of_an_open_file_is_not_evicted(autojump_clock, two, monkeypatch):
+    monkeypatch.setattr(refresh, "OFFLINE_INODES_MAX", 0)
+    monkeypatch.setattr(Refresher, "recently_used", lambda self: set())
+    async with two() as (anna, bert):
+        await bert.mkdir("/a")
+        await bert.put("/a/f", b"base")
+        await anna.tree()
+        file = await anna.user.open((b"a", b"f"))
+        anna.servers.catch_up()
+        refresher = Refresher(anna.servers, anna.local.tree, anna.vfs)
+        await UsedInodes(anna.servers, anna.local.tree, refresher, lambda _: False).drop()
+        assert anna.local.tree.path(file.inode) == "/a/f"
+        await file.close()
 
 
 async def test_a_file_that_this_machine_has_removed_is_in_no_conflict(autojump_clock, two):
