@@ -534,9 +534,7 @@ HOARD_PRIORITY_MAX = 1_000
 HOARD_WALK_MS = 600_000
 """The interval between periodic hoard walks (Kistler and Satyanarayanan 1992, section 4.3.2)."""
 HOARD_QUIET_MS = 1_000
-"""How long other clients must leave a hoarded path unchanged before its new state is complete."""
-HOARD_BUSY_FILES_MS = 30_000
-"""After this long without a complete state, one may have files that are being changed in place."""
+"""How long other clients must leave the names of a hoarded path unchanged for a complete state."""
 HOARD_BUSY_NAMES_MS = 60_000
 """After this long without a complete state, one need not have lasted for HOARD_QUIET_MS."""
 HOARD_CHANGED_MS = 500

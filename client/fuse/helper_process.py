@@ -9,9 +9,11 @@ This file is also the helper's program, so it imports nothing from TideFS.
 """
 
 import ctypes
+import errno
 import os
 import subprocess
 import sys
+from collections.abc import Iterable
 
 MNT_DETACH = 2  # umount2(2)
 ERRNO_AT = 100
@@ -26,6 +28,11 @@ def look(point: str) -> None:
     _run_helper("look", point, new_session=False)
 
 
+def look_up(point: str, paths: Iterable[bytes]) -> None:
+    """Call lstat(2) for each of the paths below a mount point, even after an error."""
+    _run_helper("look up", point, paths=b"\0".join(paths))
+
+
 def sync(point: str) -> None:
     """Call syncfs(2), which makes the kernel write back the pages of mappings."""
     _run_helper("sync", point)
@@ -36,25 +43,34 @@ def unmount(point: str, *, lazy: bool) -> None:
     _run_helper("detach" if lazy else "unmount", point)
 
 
-def _run_helper(call: str, point: str, *, new_session: bool = True) -> None:
+def _run_helper(call: str, point: str, *, new_session: bool = True, paths: bytes = b"") -> None:
     program = [sys.executable, "-I", "-S", __file__, call, point]
     try:
         # In a session of its own, so that a second Ctrl-C reaches only the client.
         code = subprocess.run(
-            program, check=False, stderr=subprocess.DEVNULL, start_new_session=new_session
+            program,
+            input=paths,
+            check=False,
+            stderr=subprocess.DEVNULL,
+            start_new_session=new_session,
         ).returncode
     except OSError:
         code = -1
     if code >= ERRNO_AT:
         raise OSError(code - ERRNO_AT, os.strerror(code - ERRNO_AT), point)
     if code:  # the helper cannot run, for instance because Python was removed
-        _do(call, point)
+        _do(call, point, paths)
 
 
-def _do(call: str, point: str) -> None:
+def _do(call: str, point: str, paths: bytes) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     if call == "look":
         os.stat(point)
+    elif call == "look up":
+        top = os.fsencode(point)
+        found = [os.path.lexists(os.path.join(top, path)) for path in paths.split(b"\0")]
+        if not all(found):
+            raise OSError(errno.ENOENT, os.strerror(errno.ENOENT), point)
     elif call == "sync":
         directory = os.open(point, os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -75,6 +91,6 @@ def check(outcome: int, point: str) -> None:
 
 if __name__ == "__main__":
     try:
-        _do(*sys.argv[1:])
+        _do(sys.argv[1], sys.argv[2], sys.stdin.buffer.read())
     except OSError as error:
         sys.exit(ERRNO_AT + (error.errno or 0))

@@ -61,6 +61,7 @@ from .sync_socket import serve_syncs
 from .takeover.predecessor import Predecessor, Served, listening
 from .takeover.successor import Inherited, Successor, adopt, contact
 from .watchdog import watchdog
+from .working_directories import repair_working_directories
 
 log = logging.getLogger(__name__)
 
@@ -389,6 +390,7 @@ class _Process:
             self._progress.status_file.set_warnings(limits, loss)
         sd_notify.notify_ready(f"mounted on {point}")
         self._nursery.start_soon(self._clients.notifier.run)  # the command may read the mount
+        self._nursery.start_soon(repair_working_directories, self._clients.disconnectable, point)
         self._on_ready()
 
 

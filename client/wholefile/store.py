@@ -99,6 +99,8 @@ class Containers:
         self.tails = Tails()
         self.quarantine_watchers: list[Callable[[int, str, str], None]] = []
         """In mode ``afs``, each gets the inode, path and cause of every quarantined container."""
+        self.read_watchers: list[Callable[[int], None]] = []
+        """Each gets the inode whenever a program is given the newest container of a file."""
         self._abandoned: dict[Container, str] = {}
         """The open containers whose writes cannot be published, with the reason."""
         self._invalidated: dict[Container, int] = {}
@@ -226,6 +228,11 @@ class Containers:
         self._idle.hoard_changed(hoard)
 
     # --- earlier versions of hoarded files
+
+    def note_read(self, inode: int) -> None:
+        """Tell the ``read_watchers``."""
+        for watcher in self.read_watchers:
+            watcher(inode)
 
     def mark_hoard(self) -> None:
         """Create ``HOARD_MARK``."""

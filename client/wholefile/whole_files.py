@@ -47,6 +47,10 @@ from .session import Session, has_copy
 
 T = TypeVar("T")
 
+FOR_HOARD = os.O_PATH
+"""The flag of an open that only fills the cache. No program's open has it: with O_PATH, the kernel
+does not call the file system (``do_dentry_open`` in fs/open.c)."""
+
 
 class WholeFiles:
     """Implements ``FileContents``."""
@@ -267,8 +271,8 @@ class WholeFiles:
                 flags, empties = flags & ~os.O_TRUNC, False
             if self._tails and not empties:
                 await self.appends.send(file)
-            # The hoard opens with O_NOATIME, and wants only the files on its list.
-            if not flags & (os.O_ACCMODE | os.O_TRUNC | os.O_NOATIME):
+            # The hoard wants only the files on its list.
+            if not flags & (os.O_ACCMODE | os.O_TRUNC | FOR_HOARD):
                 await settled(self._prefetch.missed(file.inode))
             if empties or self._needs_copy(flags):
                 container = await self._copies.container_for(file, empties=empties)
@@ -291,6 +295,8 @@ class WholeFiles:
         known = self._attributes.peek(file.inode)
         if container is not None:
             self.publisher.opened(container)
+            if not flags & (FOR_HOARD | os.O_TRUNC):
+                self._containers.note_read(file.inode)
             if emptied:
                 self._empty(file, container)
             is_known = known is not None and known.attributes.data_version == container.version
@@ -516,6 +522,7 @@ class WholeFiles:
         if not is_first and self.publisher.may_have_diverged(opened.container):
             return
         before, newest = opened.container, await self._copies.container_for(opened.file)
+        self._containers.note_read(opened.file.inode)
         if opened.is_passthrough and before is not newest:
             try:
                 await self._renew(opened.file, before, newest)

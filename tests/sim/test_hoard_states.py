@@ -10,17 +10,17 @@ import trio
 from tidefs.client.client import Disconnection
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.phases import State
-from tidefs.client.vfs.interface import NewAttributes
+from tidefs.client.vfs.interface import LockRange, NewAttributes
 from tidefs.client.wholefile.store import HOARD_MARK
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import HOARD_BUSY_FILES_MS, KIB, MIB
+from tidefs.fs.limits import HOARD_BUSY_NAMES_MS, KIB, LOCK_END, MIB
 from tidefs.tests.tiers import full, seeds
 
 from . import stage as stages
 from .disconnection import met_servers
 from .slow_link import SlowLink
-from .stage import Stage, play
+from .stage import MOMENT_S, Stage, play
 from .user import User
 
 Files = dict[str, bytes | None]
@@ -92,6 +92,10 @@ async def files(user: User, top: str = "p", *, reads: bool = True, skips: str = 
     return found
 
 
+async def read(user: User, path: str) -> bytes:
+    return (await user.read_all(at(path)))[1]
+
+
 OLD = {path: content for path, content in FIRST.items() if path.startswith("p/")}
 
 
@@ -116,6 +120,14 @@ class Trip:
             self.laptop = await self.stage.mount("laptop", "coda", keeps_disk=True)
         while self.parts.servers.state is not State.DISCONNECTED:
             await self.parts.servers.changed.wait()
+
+    async def fetch(self, top: str = "p") -> None:
+        """Cache a tree as a walk does, so that no program has read it."""
+        for entry in await self.laptop.entries(at(top)):
+            if entry.attributes.kind is Kind.DIRECTORY:
+                await self.fetch(f"{top}/{entry.name.decode()}")
+            else:
+                await self.parts.hoard.refresher.file(entry.attributes.inode)
 
     def mend(self) -> None:
         for link in self.stage.cluster.network.blocked():
@@ -174,13 +186,13 @@ CHANGES = {
 }
 
 
-@pytest.mark.parametrize("ending", ["listed", full("read"), full("killed")])
+@pytest.mark.parametrize("ending", ["listed", full("fetched"), full("killed")])
 @pytest.mark.parametrize("change", CHANGES)
 def test_the_old_state_stays_until_the_new_one_is_complete(change: str, ending: str) -> None:
     async def scene(trip: Trip) -> None:
         await shell(trip.office, f"{CHANGES[change]}; save out/single new")
         for top in ("p", "q", "out"):
-            await files(trip.laptop, top, reads=ending != "listed")
+            await (files(trip.laptop, top, reads=False) if ending == "listed" else trip.fetch(top))
         await trio.sleep(0.6 * (ending == "killed"))
         await trip.cut(kills=ending == "killed")
         trip.parts.containers.clear()
@@ -201,7 +213,7 @@ def test_the_old_state_stays_until_the_new_one_is_complete(change: str, ending: 
 def test_a_change_of_an_old_version_overwrites_nothing(theirs: str, ours: str) -> None:
     async def scene(trip: Trip) -> None:
         await shell(trip.office, f"{theirs} p/a theirs")
-        await files(trip.laptop)
+        await trip.fetch()
         await trip.cut()
         assert await files(trip.laptop) == OLD
         await shell(trip.laptop, ours)
@@ -233,7 +245,7 @@ def test_a_change_of_an_old_version_overwrites_nothing(theirs: str, ours: str) -
 def test_own_changes_stay(theirs: str, ours: str, new: Files, gone: str, is_sent: bool) -> None:
     async def scene(trip: Trip) -> None:
         await shell(trip.office, f"save p/b new; {theirs}")
-        await files(trip.laptop)
+        await trip.fetch()
         if not is_sent:
             trip.parts.order(Order.WEAK)
         await shell(trip.laptop, ours)
@@ -251,7 +263,7 @@ def test_own_new_files_and_modes_are_part_of_the_state() -> None:
     async def scene(trip: Trip) -> None:
         await shell(trip.laptop, "mkdir p/n; write p/n/m ours; write p/a ours")
         await shell(trip.office, "save p/n/m new; write p/a new")
-        await files(trip.laptop)
+        await trip.fetch()
         await shell(trip.laptop, "chmod p/a")
         await trip.laptop.sync_directory(at("p"))
         await trip.cut()
@@ -262,7 +274,7 @@ def test_own_new_files_and_modes_are_part_of_the_state() -> None:
 
 
 def test_open_files() -> None:
-    """A writer keeps its file. The close of a replaced file does not delete it."""
+    """A writer and a reader keep their files. The close of a replaced file does not delete it."""
 
     async def scene(trip: Trip) -> None:
         replaced = await trip.laptop.open(at("p/b"), os.O_RDONLY)
@@ -271,13 +283,13 @@ def test_open_files() -> None:
         trip.parts.servers.catch_up()
         await replaced.close()
         written = await trip.laptop.open(at("p/a"))
-        read = await trip.laptop.open(at("p/d/c"), os.O_RDONLY)
+        reader = await trip.laptop.open(at("p/d/c"), os.O_RDONLY)
         await trip.cut()
         await written.write(3, b"er")
         await written.close()
-        assert await files(trip.laptop) == OLD | {"p/a": b"newer"}
-        assert await read.read(0, 9) == b"new"
-        await read.close()
+        assert await files(trip.laptop) == OLD | {"p/a": b"newer", "p/d/c": b"new"}
+        assert await reader.read(0, 9) == b"new"
+        await reader.close()
         await trip.come_back()
         assert trip.conflicts == []
 
@@ -287,11 +299,11 @@ def test_open_files() -> None:
 def test_records_are_discarded_after_a_release_that_ignores_them() -> None:
     async def scene(trip: Trip) -> None:
         await shell(trip.office, "save p/a new")
-        new = await files(trip.laptop)
+        await trip.fetch()
         trip.parts.servers.catch_up()
         trip.parts.containers.files.remove(HOARD_MARK)
         await trip.cut(kills=True)
-        assert await files(trip.laptop) == new
+        assert await files(trip.laptop) == OLD | {"p/a": b"new"}
 
     travel(scene)
 
@@ -319,16 +331,107 @@ def test_a_busy_tree_is_reported_retained_and_delays_no_other() -> None:
     travel(scene)
 
 
-@pytest.mark.parametrize(("how", "periods"), [("write", 1), ("save", 2)])
-def test_a_tree_that_is_never_quiet_advances(how: str, periods: int) -> None:
+@pytest.mark.parametrize(("how", "busy_ms"), [("write", 0), ("save", HOARD_BUSY_NAMES_MS)])
+def test_a_tree_that_is_never_quiet_advances(how: str, busy_ms: int) -> None:
     async def scene(trip: Trip) -> None:
         trip.stage.nursery.start_soon(repeat, trip.office, f"{how} p/a {{}}", 0.7)
         await shell(trip.office, "save p/b new")
-        await trio.sleep(periods * HOARD_BUSY_FILES_MS / 1000 + SETTLED_S)
+        await trio.sleep(busy_ms / 1000 + SETTLED_S)
         await trip.cut()
         found = await files(trip.laptop)
         assert found["p/b"] == b"new"
         assert int(found["p/a"] or b"") > 0
+
+    travel(scene)
+
+
+@pytest.mark.parametrize("ending", ["cut", full("killed"), full("weak")])
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_state_that_was_read_stays(change: str, ending: str) -> None:
+    async def scene(trip: Trip) -> None:
+        if ending == "weak":
+            trip.parts.order(Order.WEAK)
+        await shell(trip.office, f"{CHANGES[change]}; save p/empty last")
+        new = await files(trip.office)
+        for top in ("q", "out"):
+            await files(trip.laptop, top)
+        while await files(trip.laptop) != new:  # noqa: ASYNC110 - a weak link learns late
+            await trio.sleep(0.1)
+        await trio.sleep(MOMENT_S)
+        await trip.cut(kills=ending == "killed")
+        trip.parts.containers.clear()
+        assert await files(trip.laptop) == new
+        await shell(trip.laptop, "write p/empty ours")
+        await trip.come_back()
+        assert trip.conflicts == []
+
+    travel(scene)
+
+
+@pytest.mark.parametrize("how", ["open", "lock"])
+def test_only_new_names_go_back_beside_uncached_data(how: str) -> None:
+    """The saved file may refer to the uncached one, as a reference of Git does to an object."""
+
+    async def scene(trip: Trip) -> None:
+        earlier = await trip.laptop.open(at("p/d/c"), os.O_RDONLY)
+        await shell(trip.office, f"write p/d/c new; save p/a new; write p/objects/n {'n' * MIB}")
+        assert await read(trip.laptop, "p/a") == b"new"
+        if how == "open":
+            assert await read(trip.laptop, "p/d/c") == b"new"
+        else:
+            await earlier.lock(1, LockRange(False, 0, LOCK_END, 1), wait=True, flock=True)
+            assert await earlier.read(0, 9) == b"new"
+        await earlier.close()
+        await trip.cut()
+        assert await files(trip.laptop) == OLD | {"p/d/c": b"new"}
+
+    travel(scene)
+
+
+def test_a_read_hurries_the_fetch_of_the_rest() -> None:
+    async def scene(trip: Trip) -> None:
+        locking = "mv p/empty p/lock; mv p/lock p/empty"
+        trip.stage.nursery.start_soon(repeat, trip.office, locking, 0.9)
+        await trio.sleep(40)  # the pause between refreshes has reached its limit
+        await shell(trip.office, f"save p/a new; write p/objects/n {'n' * MIB}")
+        assert await read(trip.laptop, "p/a") == b"new"
+        await trio.sleep(2)
+        await trip.cut()
+        assert await files(trip.laptop) == OLD | {"p/a": b"new", "p/objects/n": b"n" * MIB}
+
+    travel(scene)
+
+
+@pytest.mark.parametrize("outages", [3, full(30)])
+def test_short_outages_beside_a_logging_job_take_back_nothing(outages: int) -> None:
+    draw = random.Random(outages)
+
+    async def keep_logging(job: User) -> None:
+        while True:
+            log = await job.open(at("p/empty"), os.O_WRONLY | os.O_APPEND)
+            await log.write(0, b"line\n")
+            await log.close()
+            await trio.sleep(0.3)
+
+    async def scene(trip: Trip) -> None:
+        trip.stage.nursery.start_soon(keep_logging, await trip.stage.mount("job"))
+        for number in range(outages):
+            result = f"p/d/result{number}"
+            changes = f"write p/a {number}; save p/d/c {number}; write {result} {number}"
+            await shell(trip.office, changes)
+            await trio.sleep(draw.choice([0, 1]) * draw.uniform(0, 3))
+            paths = draw.sample(["p/a", "p/d/c", result, "p/empty"], 4)
+            seen = {path: await read(trip.laptop, path) for path in paths}
+            await trio.sleep(MOMENT_S + draw.choice([0, 1]) * draw.uniform(0, 8))
+            await trip.cut()
+            found = await files(trip.laptop)
+            assert (found["p/empty"] or b"").startswith(seen.pop("p/empty")), number
+            assert {path: found.get(path) for path in seen} == seen
+            await shell(trip.laptop, "write p/a ours")
+            trip.mend()
+            await met_servers(trip.stage.cluster, "laptop")
+            assert await read(trip.office, "p/a") == b"ours"
+        assert trip.conflicts == []
 
     travel(scene)
 

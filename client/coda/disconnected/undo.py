@@ -26,6 +26,8 @@ Group = bytes
 """The part of the hoard that has one complete state: a path, with a final slash if recursive."""
 ABOVE: Group = b""
 """The entries on the way to hoarded paths, which all groups share."""
+Seen = set[int | EntryKey]
+"""The inodes and entries that other clients have changed during an observation."""
 ALL_NAMES = b""
 UNKNOWN = -1
 """In place of an inode number: the entry is not rolled back."""
@@ -83,7 +85,7 @@ class Undo:
             names = tuple((directory, name) for directory, name in fields[2])
             self.inodes[keys.last_number(key)] = EarlierInode(fields[0], decoded(fields[1]), names)
         self._is_own = self._is_writing = False
-        self._observers: dict[object, set[int | EntryKey]] = {}
+        self._observers: dict[object, Seen] = {}
 
     # --- queries
 
@@ -121,7 +123,7 @@ class Undo:
         return known is not None and known.data_version <= version
 
     @contextmanager
-    def observing(self) -> Iterator[set[int | EntryKey]]:
+    def observing(self) -> Iterator[Seen]:
         """Collect the inodes and entries that other clients have changed, covered or not."""
         key = object()
         try:
@@ -242,8 +244,13 @@ class Undo:
 
     def rewritten(self, number: int) -> None:
         """Make the present data version of an inode part of the complete state."""
-        if (earlier := self.inodes.get(number)) and (inode := self._inode(number)):
-            self._put_inode(earlier._replace(inode=replace(inode, links=earlier.inode.links)))
+        if number in self.inodes and (inode := self._inode(number)):
+            self.take_version(inode)
+
+    def take_version(self, inode: Inode) -> None:
+        """Make a later data version of a file with a record part of the complete state."""
+        earlier = self.inodes[inode.number]
+        self._put_inode(earlier._replace(inode=replace(inode, links=earlier.inode.links)))
 
     def _take_mtime(self, number: int) -> None:
         if (earlier := self.inodes.get(number)) and (inode := self._inode(number)):

@@ -83,6 +83,14 @@ class Hoard:
         self._fetching_s = 0.0
         """How long the last walk took, without its wait for quiet."""
         self._reported: list[str] = []
+        self._read: set[int] = set()
+        """The files that programs have opened, until ``CompleteStates`` is told."""
+        self._was_read = trio.Event()
+        self._is_urgent = False
+        """Whether a program has read a part of a state whose rest the next walk must fetch."""
+        self._hidden: set[bytes] = set()
+        """The paths of the directories that rollbacks have removed or moved."""
+        containers.read_watchers.append(self._note_read)
 
     # --- the list
 
@@ -240,16 +248,17 @@ class Hoard:
     ) -> list[Group]:
         """Run a walk, adopt the states that it completes, and return the groups that are behind."""
         began_s = trio.current_time()
-        await walk.run(entries)
-        if walk.fetches:
-            self._fetching_s = trio.current_time() - began_s
-        elif walk.walked.missing:
-            return self._states.behind(entries)
-        try:
-            behind = await self._states.advance(entries, walk, hurries=hurries)
-        except TideError as error:
-            log.info("the new state of the hoard cannot be confirmed: %s", error)
-            behind = self._states.behind(entries)
+        with self._tree.undo.observing() as walked:
+            await walk.run(entries)
+            if walk.fetches:
+                self._fetching_s = trio.current_time() - began_s
+            elif walk.walked.missing:
+                return self._states.behind(entries)
+            try:
+                behind = await self._states.advance(entries, walk, walked, hurries=hurries)
+            except TideError as error:
+                log.info("the new state of the hoard cannot be confirmed: %s", error)
+                behind = self._states.behind(entries)
         self._states.follow(self.all())  # the list may have changed meanwhile
         self._commit()
         self._containers.release_earlier_versions()
@@ -295,6 +304,34 @@ class Hoard:
             self._tree, self._containers, refresher, share_bytes, on_progress, fetches=fetches
         )
 
+    # --- what programs have read
+
+    def _note_read(self, inode: int) -> None:
+        if self._tree.undo.covered:
+            self._read.add(inode)
+            self._was_read.set()
+
+    def _take_reads(self) -> bool:
+        """See ``CompleteStates.note_reads``."""
+        self._servers.catch_up()
+        read, self._read = self._read, set()
+        return bool(self._tree.undo) and self._states.note_reads(read, self.all())
+
+    async def _follow_reads(self) -> None:
+        """Add what programs read to the complete states, so that no rollback takes it back."""
+        while True:
+            await self._was_read.wait()
+            self._was_read, began_s = trio.Event(), trio.current_time()
+            has_new_path = self._take_reads()
+            if self._states.is_read_ahead:
+                with suppress(TideError):  # the state of the connection has changed
+                    await self._states.adopt_read(self.all())
+                self._states.follow(self.all())  # the list may have changed meanwhile
+                self._is_urgent |= has_new_path and self._states.is_read_ahead
+            self._commit()
+            self._containers.release_earlier_versions()
+            await trio.sleep(PAUSES * (trio.current_time() - began_s))
+
     # --- disconnection
 
     def cut_off(self, *, is_disconnected: bool) -> None:
@@ -305,12 +342,14 @@ class Hoard:
 
     def _roll_back(self) -> None:
         core, containers = self._core, self._containers
-        self._servers.catch_up()
+        self._take_reads()
         opened = core.files.all_open()
         in_use = [one.inode for one in opened if one.writers]
         in_use += [one.inode for one in core.locks.held()]
         in_use += [one.inode for one in (*containers.all_changed(), *containers.left)]
-        changed = Rollback(self._tree, containers).run(in_use)
+        rollback = Rollback(self._tree, containers)
+        changed = rollback.run(in_use)
+        self._hidden |= rollback.hidden
         self._states.rolled_back()
         if changed:
             log.info("%d hoarded inodes return to the last complete state", len(changed))
@@ -318,6 +357,14 @@ class Hoard:
             core.metadata.forget(changed)
             core.kernel.invalidate_all(opened)
             self._list_changed.set()
+
+    async def wait_shown_again(self) -> list[bytes]:
+        """Wait until the mount is connected after a rollback has hidden directories. Return their
+        paths, relative to the mount point."""
+        while not self._hidden or self._servers.emulates:
+            await self._servers.changed.wait()
+        hidden, self._hidden = self._hidden, set()
+        return sorted(hidden)
 
     # --- automatic walks
 
@@ -332,6 +379,7 @@ class Hoard:
         await self._find_members()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_list)
+            nursery.start_soon(self._follow_reads)
             await self._walk_regularly()
 
     async def _walk_regularly(self) -> None:
@@ -341,16 +389,19 @@ class Hoard:
             if self._servers.state is State.CONNECTED:
                 await self._walk_quietly()
             pause_s = retry_s = 0.0
-            while await self._wait_for_changes(state_changed, pause_s):
+            while await self._wait_for_changes(state_changed, pause_s, retry_s):
                 self._changed, existing = trio.Event(), self._states.existing()
                 await self._walk_quietly()
                 retry_s = retry_s + HOARD_CHANGED_MS / 1000 if self._tree.undo else 0
+                retry_s = min(retry_s, RETRY_MAX_MS / 1000)
                 is_first = existing != self._states.existing()
                 pause_s = 0 if is_first else min(PAUSES * self._fetching_s, HOARD_WALK_MS / 1000)
-                pause_s = max(pause_s, min(retry_s, RETRY_MAX_MS / 1000))
 
-    async def _wait_for_changes(self, state_changed: trio.Event, pause_s: float) -> bool:
-        """Wait until a walk is due, for at least ``pause_s``. False: the state has changed."""
+    async def _wait_for_changes(
+        self, state_changed: trio.Event, pause_s: float, retry_s: float
+    ) -> bool:
+        """Wait until a walk is due: for at least ``pause_s``, and for ``retry_s`` unless the walk
+        is urgent. False: the state has changed."""
         began_s = trio.current_time()
         was_due = False
         while True:
@@ -359,15 +410,16 @@ class Hoard:
             if state_changed.is_set():
                 return False
             waited_s = trio.current_time() - began_s
+            is_due = self._is_urgent or (was_due and waited_s >= retry_s)
             if self._servers.state is State.DISCONNECTED:
                 if self._tree.undo:  # from a reply that arrived with the disconnection
                     self.cut_off(is_disconnected=True)
-            elif (was_due and waited_s >= pause_s) or waited_s >= HOARD_WALK_MS / 1000:
+            elif (is_due and waited_s >= pause_s) or waited_s >= HOARD_WALK_MS / 1000:
                 return True
             was_due = self._changed.is_set() or bool(self._tree.undo)  # more changes may follow
 
     async def _walk_quietly(self) -> None:
-        self._fetching_s = 0
+        self._fetching_s, self._is_urgent = 0, False
         if not self.all():
             return
         try:

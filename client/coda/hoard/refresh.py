@@ -32,6 +32,7 @@ from ....fs.messages.meta import GetXattr, ListXattrs, ReadLink
 from ....fs.messages.volumes import ListVolumes
 from ...servers.future import settled, then
 from ...vfs.vfs import Vfs
+from ...wholefile.whole_files import FOR_HOARD
 from ..disconnected.phases import State
 from ..disconnected.revalidation import BATCH
 from ..disconnected.servers import DisconnectableServers
@@ -55,6 +56,10 @@ class Refresher:
     async def catch_up(self) -> None:
         """Bring the tree up to date with this mount's own changes, and with all replies."""
         await self._vfs.core.write_back.flush()
+        self._servers.catch_up()
+
+    def learn_replies(self) -> None:
+        """Bring the tree up to date with all replies, without a request."""
         self._servers.catch_up()
 
     def is_leased(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
@@ -191,7 +196,7 @@ class Refresher:
     async def file(self, inode: int) -> None:
         """Fetch the data of a file, without updating its atime."""
         # No other task runs while the handle exists, so a takeover cannot pass it on.
-        opening = self._vfs.open(inode, os.O_RDONLY | os.O_NOATIME)
+        opening = self._vfs.open(inode, os.O_RDONLY | os.O_NOATIME | FOR_HOARD)
         await settled(then(opening, lambda opened: self._vfs.release(opened.handle)))
 
 

@@ -5,6 +5,7 @@ Owner, mode and extended attributes need no data, and stay at their newest value
 """
 
 from collections.abc import Iterable
+from itertools import takewhile
 
 from ....fs.attributes import Kind
 from ...wholefile.store import Containers
@@ -20,6 +21,8 @@ class Rollback:
         self._tree, self._undo = tree, tree.undo
         self._containers = containers
         self._changed: set[int] = set()
+        self.hidden: set[bytes] = set()
+        """The paths that directories have lost, relative to the mount point."""
 
     def run(self, in_use: Iterable[int]) -> list[int]:
         """Apply and delete all undo records, and return the affected inodes. ``in_use``: the files
@@ -47,6 +50,7 @@ class Rollback:
         tree, undo = self._tree, self._undo
         wanted = {entry: one.inode for entry, one in undo.entries.items() if one.inode != UNKNOWN}
         removed = {entry: tree.find(*entry) or 0 for entry in wanted}
+        self.hidden = {self._path(one) for one in removed.values() if self._is_directory(one)}
         restored = {entry: one for entry, one in wanted.items() if self._may_restore(entry, one)}
         for entry in wanted:
             self._set(entry, 0)
@@ -62,6 +66,15 @@ class Rollback:
             is_wanted = number in undo.inodes or (wanted.get(entry) and self._is_readable(number))
             if is_wanted and not tree.find(*entry) and not tree.names_of(number):
                 self._link(entry, number)
+
+    def _is_directory(self, number: int) -> bool:
+        inode = self._tree.inode(number)
+        return inode is not None and inode.kind is Kind.DIRECTORY
+
+    def _path(self, directory: int) -> bytes:
+        tree = self._tree
+        below = takewhile(lambda one: one != tree.mounted, tree.upwards(directory))
+        return b"/".join(reversed([name for _, name in filter(None, map(tree.entry, below))]))
 
     def _may_restore(self, entry: EntryKey, number: int) -> bool:
         directory, earlier = self._tree.inode(entry[0]), self._undo.inodes.get(number)

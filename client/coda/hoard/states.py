@@ -1,7 +1,11 @@
 """Decides when the cached state of a hoarded path becomes its complete state.
 
 The state must be cached in full, and must have been current at one instant. That holds if no part
-of it changes between the start of an inspection and its confirmation by a lease or a reply.
+of it changes between the start of an inspection and its confirmation by a lease or a reply. Files
+that keep changing in place, such as logs, count at their cached versions.
+
+A state normally has to last for a while, so that it is not the middle of another program's work.
+That wait is omitted for a state that a program on this mount has read, and would see disappear.
 """
 
 from __future__ import annotations
@@ -13,11 +17,11 @@ import trio
 from msgspec.structs import replace
 
 from ....fs.attributes import Kind
-from ....fs.limits import HOARD_BUSY_FILES_MS, HOARD_BUSY_NAMES_MS, HOARD_QUIET_MS
+from ....fs.limits import HOARD_BUSY_NAMES_MS, HOARD_QUIET_MS
 from ...wholefile.store import Containers
 from ..disconnected.records import EntryKey, HoardEntry
 from ..disconnected.tree import KnownInode, Tree
-from ..disconnected.undo import ABOVE, ALL_NAMES, Group
+from ..disconnected.undo import ABOVE, ALL_NAMES, UNKNOWN, Group, Seen
 from .refresh import Refresher
 from .walk import STEP, Walk
 
@@ -53,6 +57,8 @@ class _Candidate:
         self.path: list[EntryKey] = []
         self.covered: list[EntryKey] = []
         self.inodes: set[int] = set()
+        self.directories: set[int] = set()
+        """The directories whose entries belong to the group, or lead to it."""
         self.lacking: set[int] = set()
         self.root = tree.top
         names = [name for name in group.split(b"/") if name]
@@ -60,8 +66,13 @@ class _Candidate:
             if self.root:
                 self.path.append((self.root, name))
                 self.root = tree.find(self.root, name) or 0
+        self.directories.update(directory for directory, _ in self.path)
         self.above = self.path[: len(names) - 1]
         self.covered += self.path[len(self.above) :]
+
+    def has_same_names(self, seen: Seen) -> bool:
+        """Whether none of the changes has affected a name of the group."""
+        return seen.isdisjoint(self.path) and seen.isdisjoint(self.directories & self.inodes)
 
 
 class CompleteStates:
@@ -72,6 +83,10 @@ class CompleteStates:
         self._containers = containers
         self._refresher = refresher
         self._behind_since_s: dict[Group, float] = {}
+        self._read: set[Group] = set()
+        """The groups in which a program has opened a file whose path a rollback would change."""
+        self._excluded: set[int] = set()
+        """``Walk.excluded`` of the last walk."""
 
     def existing(self) -> set[Group]:
         """The groups that have a complete state."""
@@ -109,26 +124,70 @@ class CompleteStates:
     def rolled_back(self) -> None:
         """Note that no group is behind."""
         self._behind_since_s.clear()
+        self._read.clear()
 
-    async def advance(self, entries: list[HoardEntry], walk: Walk, *, hurries: bool) -> list[Group]:
+    def note_reads(self, inodes: Iterable[int], entries: list[HoardEntry]) -> bool:
+        """Add the contents of files that programs have opened to the complete states. Return
+        whether the path of any of them is not in a complete state: see ``adopt_read``."""
+        undo = self._undo
+        groups: set[Group] = set()
+        for number in inodes:
+            earlier, cached = undo.inodes.get(number), self._as_cached(number)
+            if earlier and cached and earlier.inode.data_version < cached.data_version:
+                undo.take_version(cached)
+            for inode in self._tree.upwards(number) if undo.entries else ():
+                records = map(undo.entries.get, self._tree.names_of(inode))
+                groups |= {one.group for one in records if one and one.inode != UNKNOWN}
+        if groups:
+            self._read.update(
+                group
+                for group in _outermost(entries)
+                if ABOVE in groups or any(contains(group, one) for one in groups)
+            )
+        return bool(groups)
+
+    @property
+    def is_read_ahead(self) -> bool:
+        """Whether a rollback would take back a path that a program has opened."""
+        return bool(self._read)
+
+    async def adopt_read(self, entries: list[HoardEntry]) -> None:
+        """Adopt the states that programs have read, if they are cached and leases prove that all
+        their names are current. This sends no request: the link may have ended with the read."""
+        self._read.intersection_update(self.behind(entries))
+        with self._undo.observing() as seen, self._refresher.uninterrupted():
+            covered = dict(self._undo.covered)
+            # Groups can depend on each other: see ``_is_independent``.
+            found = [await self._inspect(group, self._excluded) for group in self.behind(entries)]
+            self._refresher.learn_replies()
+        current = [one for one in found if all(map(self._has_leased_names, one.directories))]
+        complete = self._complete(current, seen, {one.group for one in current}, set())
+        wanted = [pair for pair in complete if pair[0].group in self._read]
+        if not all(self._is_independent(one) for one, _ in wanted):
+            wanted = complete
+        self._adopt_all(wanted, entries, covered)
+
+    def _has_leased_names(self, number: int) -> bool:
+        directory = self._tree.inode(number)
+        return directory is not None and self._refresher.is_leased(directory, ())
+
+    async def advance(
+        self, entries: list[HoardEntry], walk: Walk, walked: Seen, *, hurries: bool
+    ) -> list[Group]:
         """Adopt the new states that a walk has completed, and return the groups that remain behind.
-        ``hurries``: treat all groups as if they had been busy for long."""
+        ``walked``: the changes since the start of the walk. ``hurries``: wait for no group."""
+        self._excluded = walk.excluded
         due = set(self.behind(entries))
+        self._read &= due
         if walk.fetches:
             due |= set(_outermost(entries)) - self.existing()
         now_s = trio.current_time()
         since_s = self._behind_since_s = {one: self._behind_since_s.get(one, now_s) for one in due}
-
-        def busy_for(time_ms: int) -> set[Group]:
-            return {one for one in due if hurries or now_s - since_s[one] >= time_ms / 1000}
-
-        lenient, restless = busy_for(HOARD_BUSY_FILES_MS), busy_for(HOARD_BUSY_NAMES_MS)
-        if not walk.fetches:
-            lenient.clear()
-        if restless:
-            due -= await self._attempt(restless, entries, walk, lenient, 0)
-        if due - restless:
-            due -= await self._attempt(due, entries, walk, lenient, HOARD_QUIET_MS)
+        overdue = {one for one in due if now_s - since_s[one] >= HOARD_BUSY_NAMES_MS / 1000}
+        if urgent := set(due) if hurries else overdue | self._read:
+            due -= await self._attempt(urgent, entries, walk, walked, urgent, 0)
+        if due - urgent:
+            due -= await self._attempt(due, entries, walk, walked, urgent, HOARD_QUIET_MS)
         return sorted(due)
 
     async def _attempt(
@@ -136,26 +195,55 @@ class CompleteStates:
         groups: set[Group],
         entries: list[HoardEntry],
         walk: Walk,
-        lenient: set[Group],
+        walked: Seen,
+        urgent: set[Group],
         quiet_ms: int,
     ) -> set[Group]:
-        """Return the groups that have advanced. In ``lenient`` groups, files may be changing."""
+        """Return the groups that have advanced."""
         undo, refresher = self._undo, self._refresher
         with undo.observing() as seen, refresher.uninterrupted():
             await trio.sleep(quiet_ms / 1000)
             await refresher.catch_up()
             covered = dict(undo.covered)
-            found = [await self._inspect(group, walk) for group in sorted(groups)]
+            found = [await self._inspect(group, walk.excluded) for group in sorted(groups)]
             parents = {one.path[-1][0] if one.path else one.root for one in found}
             inodes = {inode for one in found for inode in one.inodes}
             seen.update(await refresher.confirm(sorted(inodes), sorted(parents)))
+        # If the names have not changed since the walk began, it has cached each file at a version
+        # that existed together with these names.
+        lenient = urgent | {one.group for one in found if one.has_same_names(walked)}
+        complete = self._complete(found, seen, lenient if walk.fetches else set(), walk.failed)
+        advanced = self._adopt_all(complete, entries, covered)
+        existing = self.existing()
+        for one in found:  # an incomplete first state is better than none
+            if walk.fetches and not any(contains(one.group, other) for other in existing):
+                self._adopt(one, covered, ())
+                if (root := self._tree.inode(one.root)) is not None:
+                    undo.save(root)
+        return advanced
+
+    def _complete(
+        self, found: list[_Candidate], seen: Seen, lenient: set[Group], failed: set[int]
+    ) -> list[tuple[_Candidate, set[int]]]:
+        """The candidates that are cached and were current, each with the files that count at their
+        cached versions. Only ``lenient`` groups may have such files."""
         complete = []
         for one in found:
             changing = one.lacking | one.inodes.intersection(seen)
-            may_change = one.group in lenient and changing.isdisjoint(walk.failed)
+            may_change = one.group in lenient and changing.isdisjoint(failed)
             is_still = not changing or (may_change and all(map(self._as_cached, changing)))
             if is_still and seen.isdisjoint(one.path):
                 complete.append((one, changing))
+        return complete
+
+    def _adopt_all(
+        self,
+        complete: list[tuple[_Candidate, set[int]]],
+        entries: list[HoardEntry],
+        covered: dict[EntryKey, Group],
+    ) -> set[Group]:
+        """Adopt the candidates that depend on no group that stays behind. Return their groups."""
+        undo = self._undo
         if {one.group for one, _ in complete}.issuperset(self.behind(entries)):
             undo.drop(undo.groups())
             above = {entry for one in _outermost(entries) for entry in self._above(one)}
@@ -164,29 +252,24 @@ class CompleteStates:
             complete = [pair for pair in complete if self._is_independent(pair[0])]
         for one, changing in complete:
             self._adopt(one, covered, changing)
-        existing = self.existing()
-        for one in found:  # an incomplete first state is better than none
-            if walk.fetches and not any(contains(one.group, other) for other in existing):
-                self._adopt(one, covered, ())
-                if (root := self._tree.inode(one.root)) is not None:
-                    undo.save(root)
         return {one.group for one, _ in complete}
 
     def _above(self, group: Group) -> list[EntryKey]:
         return _Candidate(group, self._tree).above
 
-    async def _inspect(self, group: Group, walk: Walk) -> _Candidate:
+    async def _inspect(self, group: Group, excluded: set[int]) -> _Candidate:
         found = _Candidate(group, self._tree)
         todo = [found.root]
         for step, number in enumerate(todo, 1):
             if not step % STEP:
                 await trio.lowlevel.checkpoint()
             inode = self._tree.inode(number)
-            if inode is None or number in walk.excluded or number in found.inodes:
+            if inode is None or number in excluded or number in found.inodes:
                 continue
             if inode.kind is Kind.DIRECTORY:
                 if not group.endswith(b"/"):
                     continue
+                found.directories.add(number)
                 if self._tree.is_complete(number):
                     found.covered.append((number, ALL_NAMES))
                 todo.extend(child for _, child in self._tree.names(number))
@@ -244,6 +327,7 @@ class CompleteStates:
         for inode in filter(None, map(self._as_cached, changing)):
             undo.save(inode)
         self._behind_since_s.pop(group, None)
+        self._read.discard(group)
 
     def _has(self, group: Group, entry: EntryKey) -> bool:
         return contains(group, self._undo.covered.get(entry, ABOVE))
