@@ -316,6 +316,8 @@ def _mount_in_background(
 def _report_mounted(name: str, point: str, options: MountOptions, *, is_limited: bool) -> None:
     only = ", read-only, as this machine has read-only access" if is_limited else ""
     say(f"mounted {name} on {point} ({shown(options)}{only})")
+    if notice := _fsync_notice(options):
+        say(notice)
     if (mounted := mount_at(point)) and (status := status_of(mounted)):
         for line in filter(None, (status.kernel_limits, status.earlier_loss)):
             note(f"warning: {line}")
@@ -326,6 +328,19 @@ def _report_mounted(name: str, point: str, options: MountOptions, *, is_limited:
     for line in notices(caches(), except_mounted=[point]):
         say(line)
     say(f"unmount with: tidefs umount {shell_word(point)}")
+
+
+def _fsync_notice(options: MountOptions) -> str:
+    """Where fsync(2) puts data, in the modes in which that may not be the servers."""
+    if not options.mode.sessions or options.read_only:
+        return ""
+    if not options.fsync_publishes:
+        return (
+            "fsync(2) puts data only on this machine's disk until the file is closed;"
+            " -o fsync=publish also sends it to the servers"
+        )
+    when = " while the mount is connected" if options.mode.disconnects else ""
+    return f"fsync(2) puts data on the servers{when}, because of -o fsync=publish"
 
 
 def _checked(source: Source, *, must_exist: bool) -> Source:
@@ -430,6 +445,8 @@ def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int |
     def on_ready() -> None:
         if ready_descriptor is None:
             note(f"mounted {request.name} on {request.point} ({shown(options)})")
+            if notice := _fsync_notice(options):
+                note(notice)
         else:
             if is_automounted(request.point) and os.getpgrp() != os.getpid():
                 os.setsid()
