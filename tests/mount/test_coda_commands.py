@@ -2,12 +2,16 @@
 
 import json
 import os
+import signal
 import sys
-from itertools import count
+from contextlib import ExitStack
+from itertools import count, pairwise
+from pathlib import Path
 from subprocess import PIPE, Popen
 
 import pytest
 from tidefs.deploy.exits import Exit
+from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.private_machine import USER, Machine
 
 pytestmark = pytest.mark.mount
@@ -64,6 +68,78 @@ def office(laptop, standing):
     """The path of the laptop's file on another mount of the same cluster."""
     point, _ = standing.pair()
     return point.parent / laptop.file.name
+
+
+def test_the_loop_of_the_guide_follows_a_remote_log(laptop, office, tmp_path, wait_until):
+    guide = (Path(__file__).parents[2] / "docs/guides/watch.md").read_text()
+    loop = guide.partition("### Follow a log")[2].partition("```sh\n")[2].partition("```")[0]
+    script, shown = loop.replace("mnt/app.log", str(laptop.file)), tmp_path / "shown"
+    lines = "".join(f"line {number}\n" for number in range(20))
+    with (
+        office.open("ab", 0) as log,
+        shown.open("wb") as output,
+        Popen(["sh", "-c", script], stdout=output, start_new_session=True) as follower,
+    ):
+        try:
+            for start, end in pairwise([0, 30, len(lines)]):
+                log.write(lines[start:end].encode())
+                wait_until(lambda end=end: shown.read_text() == lines[:end])
+            office.rename(f"{office}.1")
+            office.write_text("rotated\n")
+            wait_until(lambda: shown.read_text() == f"{lines}rotated\n")
+        finally:
+            os.killpg(follower.pid, signal.SIGKILL)
+
+
+def test_a_hidden_working_directory_returns_with_the_connection(laptop, office, wait_until):
+    office.mkdir()
+    laptop.cluster.call("hoard", "add", "--recursive", laptop.file)
+    laptop.cluster.call("hoard", "walk", laptop.point)
+    busy = f"while :; do : > {office}/lock; rm {office}/lock; sleep 0.2; done"
+    with ExitStack() as ending:
+        colleague = ending.enter_context(Popen(["sh", "-c", busy]))
+        ending.callback(colleague.kill)
+        for name in map(str, count()):  # until the hoard has not adopted the new directory
+            (office / name).mkdir()
+            shell = ending.enter_context(Popen(["cat"], stdin=PIPE, cwd=laptop.file / name))
+            laptop.call("disconnect")
+            wait_until(lambda: laptop.connection()["state"] == "disconnected")
+            is_hidden = name not in os.listdir(laptop.file)
+            assert (laptop.file / name).exists() != is_hidden
+            directory = Path(f"/proc/{shell.pid}/cwd")  # it has the path that getcwd(2) returns
+            assert str(directory.readlink()).endswith(" (deleted)") == is_hidden
+            laptop.call("reconnect")
+            if is_hidden:
+                break
+        wait_until(lambda: directory.readlink() == laptop.file / name)
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [
+        (["--mode=afs"], "only on this machine's disk until the file is closed; -o fsync=publish"),
+        (["--mode=coda", "-ofsync=publish"], "on the servers while the mount is connected"),
+        (["--mode=afs", "-oro"], ""),
+        (["--mode=strict"], ""),
+    ],
+)
+def test_a_mount_says_where_fsync_puts_data(laptop, options, words):
+    laptop.call("umount")
+    said = laptop.mount(*options).stdout
+    assert words in said
+    assert ("fsync(2)" in said) == bool(words)
+
+
+def test_a_mount_in_the_foreground_says_where_fsync_puts_data(laptop):
+    laptop.call("umount")
+    command = [*TIDEFS, "mount", "--mode=coda", "--foreground", laptop.address, laptop.point]
+    with Popen(command, stdout=PIPE, stderr=PIPE, text=True) as client:
+        try:
+            assert any(line.startswith("mounted ") for line in client.stderr)
+        finally:
+            laptop.call("umount", check=False)
+        assert "-o fsync=publish" in client.stderr.read()
+        assert not client.stdout.read()
 
 
 def test_a_mount_is_disconnected_and_reconnected_by_command(laptop, office):

@@ -69,7 +69,7 @@ async def test_the_expiry_of_the_killed_session_is_no_change(
 ):
     cluster.calls.clear()
     async with restarted(on, disk):
-        while is_during_upload and meta.CreateUnnamed not in map(type, cluster.calls):
+        while is_during_upload and meta.CreateUnnamed not in map(type, cluster.calls):  # noqa: ASYNC110
             await trio.sleep(1e-6 if cluster.calls else 0)
         expire_the_writer(cluster)
         await trio.sleep(SETTLED_S)
