@@ -388,6 +388,21 @@ def test_only_new_names_go_back_beside_uncached_data(how: str) -> None:
     travel(scene)
 
 
+def test_a_read_shows_no_unfinished_file_under_its_final_name() -> None:
+    async def scene(trip: Trip) -> None:
+        await shell(trip.office, "write p/d/index.lock half")
+        await trip.fetch()
+        await shell(trip.office, f"write p/d/index.lock {'n' * MIB}; mv p/d/index.lock p/d/index")
+        await shell(trip.office, "save p/a new")
+        await files(trip.laptop, reads=False)
+        assert await read(trip.laptop, "p/a") == b"new"
+        await trio.sleep(MOMENT_S)
+        await trip.cut()
+        assert await files(trip.laptop) == OLD
+
+    travel(scene)
+
+
 def test_a_read_hurries_the_fetch_of_the_rest() -> None:
     async def scene(trip: Trip) -> None:
         locking = "mv p/empty p/lock; mv p/lock p/empty"

@@ -135,8 +135,8 @@ class CompleteStates:
             earlier, cached = undo.inodes.get(number), self._as_cached(number)
             if earlier and cached and earlier.inode.data_version < cached.data_version:
                 undo.take_version(cached)
-            for inode in self._tree.upwards(number) if undo.entries else ():
-                records = map(undo.entries.get, self._tree.names_of(inode))
+            if undo.entries:
+                records = map(undo.entries.get, self._entries_to(number))
                 groups |= {one.group for one in records if one and one.inode != UNKNOWN}
         if groups:
             self._read.update(
@@ -145,6 +145,10 @@ class CompleteStates:
                 if ABOVE in groups or any(contains(group, one) for one in groups)
             )
         return bool(groups)
+
+    def _entries_to(self, number: int) -> list[EntryKey]:
+        """The names of an inode and of its ancestors."""
+        return [one for inode in self._tree.upwards(number) for one in self._tree.names_of(inode)]
 
     @property
     def is_read_ahead(self) -> bool:
@@ -161,7 +165,8 @@ class CompleteStates:
             found = [await self._inspect(group, self._excluded) for group in self.behind(entries)]
             self._refresher.learn_replies()
         current = [one for one in found if all(map(self._has_leased_names, one.directories))]
-        complete = self._complete(current, seen, {one.group for one in current}, set())
+        lenient = {one.group for one in current}
+        complete = self._complete(current, seen, lenient, {*self._undo.entries})
         wanted = [pair for pair in complete if pair[0].group in self._read]
         if not all(self._is_independent(one) for one, _ in wanted):
             wanted = complete
@@ -212,7 +217,8 @@ class CompleteStates:
         # If the names have not changed since the walk began, it has cached each file at a version
         # that existed together with these names.
         lenient = urgent | {one.group for one in found if one.has_same_names(walked)}
-        complete = self._complete(found, seen, lenient if walk.fetches else set(), walk.failed)
+        unfit: Seen = {*walk.failed, *(one for one in walked if isinstance(one, tuple))}
+        complete = self._complete(found, seen, lenient if walk.fetches else set(), unfit)
         advanced = self._adopt_all(complete, entries, covered)
         existing = self.existing()
         for one in found:  # an incomplete first state is better than none
@@ -223,14 +229,18 @@ class CompleteStates:
         return advanced
 
     def _complete(
-        self, found: list[_Candidate], seen: Seen, lenient: set[Group], failed: set[int]
+        self, found: list[_Candidate], seen: Seen, lenient: set[Group], unfit: Seen
     ) -> list[tuple[_Candidate, set[int]]]:
         """The candidates that are cached and were current, each with the files that count at their
-        cached versions. Only ``lenient`` groups may have such files."""
+        cached versions. Only ``lenient`` groups may have such files. ``unfit``: the files that
+        cannot be fetched, and the entries that may be newer than a cached version. That version may
+        be the unfinished temporary file of a save."""
         complete = []
         for one in found:
             changing = one.lacking | one.inodes.intersection(seen)
-            may_change = one.group in lenient and changing.isdisjoint(failed)
+            may_change = one.group in lenient and all(
+                unfit.isdisjoint([number, *self._entries_to(number)]) for number in changing
+            )
             is_still = not changing or (may_change and all(map(self._as_cached, changing)))
             if is_still and seen.isdisjoint(one.path):
                 complete.append((one, changing))
