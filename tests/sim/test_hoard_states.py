@@ -10,6 +10,7 @@ import trio
 from tidefs.client.client import Disconnection
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.phases import State
+from tidefs.client.coda.disconnected.revalidation import INTERVAL_S
 from tidefs.client.vfs.interface import LockRange, NewAttributes
 from tidefs.client.wholefile.store import HOARD_MARK
 from tidefs.fs.attributes import Kind
@@ -351,13 +352,15 @@ def test_a_state_that_was_read_stays(change: str, ending: str) -> None:
     async def scene(trip: Trip) -> None:
         if ending == "weak":
             trip.parts.order(Order.WEAK)
+            await trio.sleep(INTERVAL_S + 1)  # its first comparison obtains the leases
         await shell(trip.office, f"{CHANGES[change]}; save p/empty last")
         new = await files(trip.office)
         for top in ("q", "out"):
             await files(trip.laptop, top)
         while await files(trip.laptop) != new:  # noqa: ASYNC110 - a weak link learns late
             await trio.sleep(0.1)
-        await trio.sleep(MOMENT_S)
+        needs_refresh = (ending, change) == ("weak", "replaced")  # for the lease on a new directory
+        await trio.sleep(1 if needs_refresh else MOMENT_S)
         await trip.cut(kills=ending == "killed")
         trip.parts.containers.clear()
         assert await files(trip.laptop) == new
@@ -418,7 +421,8 @@ def test_a_read_hurries_the_fetch_of_the_rest() -> None:
 
 
 @pytest.mark.parametrize("outages", [3, full(30)])
-def test_short_outages_beside_a_logging_job_take_back_nothing(outages: int) -> None:
+def test_short_outages_beside_a_logging_job_take_back_nothing(outages: int, monkeypatch) -> None:
+    monkeypatch.setattr(stages, "QUIET_MAX_S", 100 * outages)
     draw = random.Random(outages)
 
     async def keep_logging(job: User) -> None:
