@@ -105,9 +105,12 @@ class LockModel:
         edges = self.edges(wish.ticket)
         return all(wish.who in reached(edges, one.who) for one in self.waiting_before(wish))
 
-    def yielding(self, wish):
+    def yielding(self, wish, *, wait=True):
         """Return the sessions whose locks must make way for a request."""
-        silent = self.silent if wish.exclusive else self.silent - self.protected
+        own = self.held.get((wish.place, wish.owner), {})
+        upgrades = any(not own[number].exclusive for number in own.keys() & wish.cells)
+        may_read = not wish.exclusive or (upgrades and not wait and wish.place[1] is LockKind.RANGE)
+        silent = self.silent - self.protected if may_read else self.silent
         return {who[1] for who in self.holders_against(wish)} & silent
 
     def is_deadlock(self, wish):
@@ -128,8 +131,9 @@ class LockModel:
             return "held", max(c.token for c in now), any(c.after_loss for c in now)
         against = {who[1] for who in self.holders_against(wish)}
         is_deadlock = kind is LockKind.RANGE and self.is_deadlock(wish)
-        if not is_deadlock if wait else against == self.yielding(wish):
-            self.revoke(self.yielding(wish), wish.place[0])
+        yielding = self.yielding(wish, wait=wait)
+        if not is_deadlock if wait else against == yielding:
+            self.revoke(yielding, wish.place[0])
         if kind is LockKind.WHOLE and own:
             del self.held[wish.place, wish.owner]
             self.settle()
