@@ -415,7 +415,7 @@ SHARED_DIRECTORIES_MAX = 16_384
 SILENT_SESSION_MS = 24 * 3_600_000
 """How long a session retains its locks, open files and replies after its lease has ended."""
 LOCK_PROTECTION_MS = 90_000
-"""The default time for which the exclusive locks of a silent session exclude readers. It is the
+"""The default time for which readers cannot revoke the locks of a silent session. It is the
 default lease of Linux's NFS server (``nfsd4_lease`` in fs/nfsd/)."""
 SILENT_SESSIONS_MAX = 1_024
 """The maximum number of silent sessions. The one that has been silent longest ends first."""

@@ -107,7 +107,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     """How long the session of a client stays valid without renewal. The locks and leases of an
     unreachable client block other clients for about this long. Must not be 0."""
     lock_protection: Duration = Duration(LOCK_PROTECTION_MS)
-    """How long the exclusive locks of an unreachable client still exclude readers after its session
+    """How long readers cannot revoke the locks of an unreachable client after its session
     lease has ended. A new leader begins the time again. With 0, any conflicting request revokes
     these locks."""
     heartbeat: Duration = Duration(HEARTBEAT_MS)

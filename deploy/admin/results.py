@@ -232,7 +232,7 @@ class ClientSession:
     ``ending``: it is evicted, and ends within ``lease_left_ms``. ``state``: connected,
     disconnected, silent or ending. ``silent``: its session lease has ended, and it is retained for
     up to ``lease_left_ms``. ``held_bytes``: the data of its deleted files that only silent sessions
-    have open. ``protected_ms``: how much longer its exclusive locks exclude readers.
+    have open. ``protected_ms``: how much longer readers cannot revoke its locks.
     """
 
     session: int

@@ -16,7 +16,7 @@ class ClientSession(Message):
 
     ``silent``: its lease has ended, and it ends within ``lease_left_ms`` unless its client returns.
     ``held_bytes``: the data of the deleted files that only silent sessions have open.
-    ``protected_ms``: how much longer its exclusive locks exclude readers.
+    ``protected_ms``: how much longer readers cannot revoke its locks.
     """
 
     session: int

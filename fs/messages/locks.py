@@ -124,7 +124,7 @@ class Lock(Message):
     token: int
     ticket: int
     is_silent: Since2[bool] = False  # the lock ends as soon as another session needs it
-    is_protected: Since2[bool] = False  # but not yet for a shared request or a test
+    is_protected: Since2[bool] = False  # but not yet for the request of a reader
 
 
 class LockList(Message):

@@ -140,7 +140,7 @@ class Silence:
         return (self._now_ns() - self._since_ns[session]) // _MS
 
     def protected_ms(self, session: int) -> int:
-        """How much longer the exclusive locks of a session exclude readers."""
+        """How much longer readers cannot revoke the locks of a session."""
         until_ns = self._protected_until_ns.get(session)
         return 0 if until_ns is None else max(0, until_ns - self._now_ns()) // _MS
 

@@ -96,8 +96,8 @@ class EndSession(Request[Done]):
 
 @method(0x03A0)
 class SilenceSession(Request[Done]):
-    """Make a live session silent. It may have these files open. ``protects``: its exclusive locks
-    exclude readers until ``EndProtection``."""
+    """Make a live session silent. It may have these files open. ``protects``: readers cannot revoke
+    its locks until ``EndProtection``."""
 
     session: int
     open_inodes: list[int]

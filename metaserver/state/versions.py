@@ -91,4 +91,4 @@ REFERRALS = 5
 """A volume can be a referral, and can move to another cluster (``tables/referrals.py``)."""
 
 LOCK_PROTECTION = 6
-"""The exclusive locks of a silent session can exclude readers (``locks/session_end.py``)."""
+"""The locks of a silent session can be protected from readers (``locks/session_end.py``)."""

@@ -49,18 +49,9 @@ COMMANDS = {
     },
 }
 """What the colleague runs in the directory of a program. ``n``: the step of that program."""
-LOCKS_TAKEN = {"reads": ("wal",), "works": (*DATABASES, "flock")}
+LOCKS_TAKEN = {"reads": (), "works": ("journal", "flock")}
 MAY_OUTWAIT = "works", "journal"
 """The exclusive lock of a silent writer refuses the shared lock with which an insert begins."""
-
-
-class EndedByReaderError(Exception):
-    """A program has failed beside a colleague who only reads."""
-
-
-WAL_IS_ENDED = pytest.mark.xfail(
-    raises=EndedByReaderError, strict=True, reason="in mode wal, a select takes the writer's locks"
-)
 
 
 def shell(machine, directory, command, text=""):
@@ -167,7 +158,7 @@ def difference(pair, name, run):
 
 
 @pytest.mark.parametrize("kind", ["dropped", "stopped"])
-@pytest.mark.parametrize("colleague", [pytest.param("reads", marks=WAL_IS_ENDED), "works"])
+@pytest.mark.parametrize("colleague", COMMANDS)
 def test_only_a_program_whose_lock_is_taken_fails(kind, colleague):
     with open_colleagues() as pair:
         runs, results = run_through_outage(pair, kind, colleague)
@@ -176,15 +167,16 @@ def test_only_a_program_whose_lock_is_taken_fails(kind, colleague):
         log.warning("steps: %s", {name: run.steps for name, run in runs.items()})
         log.warning("failed: %s\nthe colleague: %s\nrecord: %s", failed, results, pair.record())
         assert {name: failed[name] for name in failed.keys() - LOCKS_TAKEN[colleague]} == {}
+        # In mode wal, an insert begins with the same calls as a select, so both are refused.
+        assert "locking protocol" in results.pop("wal")[1]
         for name in DATABASES:
-            check = f"{PYTHON} check_sqlite {runs[name].steps} {int(colleague == 'works')}"
+            notes = int(name in LOCKS_TAKEN[colleague])
+            check = f"{PYTHON} check_sqlite {runs[name].steps} {notes}"
             for machine in pair.office, pair.laptop:
                 assert shell(machine, f"files/{name}", check) == (0, ""), name
         if colleague == "reads":  # a lock of the silent writer may refuse the other readers
             assert (results["commit"][0], results["push"][0]) == (0, 0)
-            assert all("/files/wal/" in change["path"] for change in pair.record())
-            if failed:
-                raise EndedByReaderError(failed)
+            assert not pair.record()
         else:
             assert results == dict.fromkeys(results, (0, ""))
             added = f"cat jobs/log logrotate/app.log* | grep -c {COLLEAGUE}"

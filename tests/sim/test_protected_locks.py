@@ -8,7 +8,7 @@ from tidefs.fs.limits import LOCK_END, LOCK_PROTECTION_MS
 from tidefs.fs.messages.clients import EvictClient, ListClients
 from tidefs.fs.messages.locks import ListLocks
 
-from .outage_scenes import LAPSE_S, cut_off
+from .outage_scenes import LAPSE_S, cut_off, error_of
 from .stage import play
 
 PROTECTION_S = LOCK_PROTECTION_MS / 1000
@@ -183,5 +183,28 @@ def test_a_cached_lock_is_protected_from_a_reader():
             assert not await can_read(await reader.open(DATA))
         await written.write(0, b"new")
         await written.fsync()
+
+    play(scene)
+
+
+@pytest.mark.parametrize("mode", ["strict", "nfs"])
+def test_the_requests_of_a_select_do_not_end_a_writer_with_a_write_ahead_log(mode):
+    """Between its transactions, such a SQLite writer has only shared locks."""
+
+    async def scene(stage):
+        writer, reader = await stage.mount("c0", mode), await stage.mount("c1")
+        written = [await writer.create((name,), 0o644) for name in (b"db", b"db-shm")]
+        for file in written:
+            await file.lock(1, SHARED, wait=False, flock=False)
+        with cut_off(stage):
+            await trio.sleep(LAPSE_S)
+            database, index = await reader.open((b"db",)), await reader.open((b"db-shm",))
+            assert await can_read(database, flock=False)
+            assert (await index.in_the_way(2, EXCLUSIVE)).exclusive
+            closing = database.lock(2, EXCLUSIVE, wait=False, flock=False)
+            assert await error_of(closing) is Code.WOULD_BLOCK
+        for file in written:
+            await file.write(0, b"new")
+            await file.close()
 
     play(scene)

@@ -1,6 +1,8 @@
 """Queries of the lock table: the locks of a session, of an inode, and the one that blocks a
 request."""
 
+from msgspec.structs import replace
+
 from ....fs.errors import Code, TideError
 from ....fs.limits import LOCKS_LISTED_MAX
 from ....fs.messages.locks import Lock, LockKind, LockList, SessionLocks, TestLock
@@ -8,7 +10,7 @@ from ..keys import NUMBER_MAX
 from ..operations.checks import check_lock
 from ..tables.catalog import Tables
 from .ranges import LockRecord, by_start, extent
-from .session_end import silent_blockers
+from .session_end import can_be_protected, silent_blockers
 from .wait_queue import Arbiter, resource_of
 
 
@@ -49,15 +51,25 @@ def _tested(tables: Tables, request: TestLock) -> LockRecord:
 
 def blocking_lock(tables: Tables, request: TestLock) -> LockList:
     """Return the first held lock that conflicts with the request, merged with its neighbours of the
-    same mode. STALE_HANDLE if the inode was deleted."""
-    blockers = Arbiter(tables.locks).blockers(_tested(tables, request))
+    same mode. STALE_HANDLE if the inode was deleted.
+
+    A lock is reported as exclusive if only protection keeps it in the way. With F_GETLK, SQLite
+    asks whether another process maintains the mapped index of a write-ahead log
+    (``unixLockSharedMemory`` in os_unix.c). After "shared" it would trust an index that lacks the
+    silent holder's commits. After "exclusive" it leaves the index alone, and asks again.
+    """
+    blockers = [*Arbiter(tables.locks).blockers(_tested(tables, request))]
     first = min(blockers, key=by_start, default=None)
     if first is None:
         return LockList([], end=True)
     own = [
         one for one in tables.locks.held(*resource_of(first)) if one.owner_key == first.owner_key
     ]
-    return LockList([_described(tables, extent(own, first), {})], end=True)
+    found = _described(tables, extent(own, first), {})
+    silent, holders = tables.sessions.silent, {one.session for one in blockers}
+    if all(one in silent for one in holders) and any(map(silent.is_protected, holders)):
+        found = replace(found, exclusive=True)
+    return LockList([found], end=True)
 
 
 def list_locks(tables: Tables, inode: int, after: int, count_max: int) -> LockList:
@@ -109,5 +121,5 @@ def _described(tables: Tables, lock: LockRecord, hosts: dict[int, str]) -> Lock:
         token=lock.token,
         ticket=0 if lock.token else lock.ticket,
         is_silent=lock.session in tables.sessions.silent,
-        is_protected=lock.exclusive and tables.sessions.silent.is_protected(lock.session),
+        is_protected=can_be_protected(lock) and tables.sessions.silent.is_protected(lock.session),
     )

@@ -1,8 +1,9 @@
 """What becomes of the locks of a session that ends, falls silent or is reclaimed.
 
 A silent session waits for no lock. Its locks yield to every conflicting request, with one
-exception: while the session is *protected*, its exclusive locks count as held for shared requests
-and for tests. So only a shared lock can wait for a silent session, and only for a protected one.
+exception: while the session is *protected*, its locks count as held for the requests of a reader:
+shared requests, tests, and upgrades that do not wait. So only a shared lock can wait for a silent
+session, and only for a protected one.
 """
 
 from collections.abc import Iterable
@@ -10,7 +11,7 @@ from collections.abc import Iterable
 from ....fs.messages.locks import LockKind
 from ..effects import Effect, LocksRevoked
 from ..tables.silent_sessions import SilentSessions
-from .ranges import LockRecord
+from .ranges import LockRecord, overlap
 from .table import Locks
 from .wait_queue import Arbiter, Resource, resource_of
 
@@ -44,32 +45,47 @@ def silence_locks(locks: Locks, session: int, token: int, *, is_protected: bool)
     return revoked + arbiter.effects()
 
 
-def holds_exclusive(locks: Locks, session: int) -> bool:
+def can_be_protected(lock: LockRecord) -> bool:
+    """Whether a reader's request can conflict with a held lock."""
+    return lock.kind is LockKind.RANGE or (lock.kind is LockKind.WHOLE and lock.exclusive)
+
+
+def needs_protection(locks: Locks, session: int) -> bool:
     """Whether a session has a lock that can be protected."""
     return any(
-        lock.session == session and lock.exclusive
+        lock.session == session and can_be_protected(lock)
         for inode in locks.inodes_of(session)
         for kind in _OF_APPLICATIONS
         for lock in locks.held(inode, kind)
     )
 
 
+def _is_of_reader(locks: Locks, wanted: LockRecord, *, waits: bool) -> bool:
+    """Whether a program that only reads may make this request.
+
+    An upgrade that does not wait asks whether its owner is the last user of the file. SQLite makes
+    one whenever it closes a database with a write-ahead log (``sqlite3WalClose`` in wal.c). Any
+    other exclusive request must revoke: if it is refused one, LMDB trusts a mapping that lacks the
+    silent holder's stores.
+    """
+    if not wanted.exclusive:
+        return True
+    if waits or wanted.kind is not LockKind.RANGE:
+        return False
+    return any(not own.exclusive and overlap(own, wanted) for own in Arbiter(locks).own(wanted))
+
+
 def silent_blockers(
     locks: Locks, silent: SilentSessions, wanted: LockRecord, *, waits: bool, is_test: bool = False
 ) -> list[int]:
     """The silent sessions that must lose their locks on the file of a request. None must for a
-    request that fails anyway.
-
-    Shared locks are never protected, not even from a test. With F_GETLK, SQLite asks whether
-    another process maintains the mapped index of a write-ahead log (``unixLockSharedMemory`` in
-    os_unix.c). After a yes, it would trust an index that lacks the silent holder's commits.
-    """
+    request that fails anyway."""
     if not silent:
         return []
-    spares = is_test or not wanted.exclusive
+    spares = is_test or _is_of_reader(locks, wanted, waits=waits)
     yielding, staying = set[int](), set[int]()
     for one in Arbiter(locks).blockers(wanted):
-        is_spared = spares and one.exclusive and silent.is_protected(one.session)
+        is_spared = spares and can_be_protected(one) and silent.is_protected(one.session)
         (yielding if one.session in silent and not is_spared else staying).add(one.session)
     if not waits:
         return [] if staying else sorted(yielding)

@@ -18,8 +18,8 @@ from ..entries import (
 from ..locks.session_end import (
     end_locks,
     grant_after_revocation,
-    holds_exclusive,
     move_locks,
+    needs_protection,
     revoke_locks,
     silence_locks,
 )
@@ -88,7 +88,7 @@ def silence_session(tables: Tables, request: SilenceSession, context: Context) -
         sessions.silent.add(silent, request.open_inodes)
         protects = request.protects and tables.totals.version >= LOCK_PROTECTION
         granted = silence_locks(tables.locks, session, context.log_index, is_protected=protects)
-        if protects and holds_exclusive(tables.locks, session):
+        if protects and needs_protection(tables.locks, session):
             sessions.silent.protect(session)
         _drop(tables, record, context, expired=True)
         context.effects.extend((SessionSilenced(session), *granted))

@@ -58,7 +58,7 @@ class SilentSessions:
         self._kv.put(keys.numbered(keys.SILENT_FILES, record.session), pack(open_inodes))
 
     def is_protected(self, session: int) -> bool:
-        """Whether the exclusive locks of a silent session exclude readers."""
+        """Whether readers cannot revoke the locks of a silent session."""
         is_valid = 0 < session <= keys.NUMBER_MAX
         return is_valid and self._kv.get(keys.numbered(keys.PROTECTED, session)) is not None
 

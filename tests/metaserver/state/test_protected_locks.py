@@ -1,4 +1,4 @@
-"""The exclusive locks of a protected session exclude readers, and yield to writers."""
+"""The locks of a protected session withstand readers, and yield to writers."""
 
 import pytest
 from tidefs.fs.errors import Code
@@ -44,14 +44,23 @@ def test_a_reader_is_refused_until_the_protection_ends(cluster):
     assert not holder.held(inode)
 
 
-@pytest.mark.parametrize(
-    ("exclusive", "byte", "revokes"),
-    [(SHARED, 0, False), (EXCLUSIVE, 0, False), (EXCLUSIVE, 1, True)],
-)
-def test_a_test_revokes_only_shared_locks(cluster, exclusive, byte, revokes):
+@pytest.mark.parametrize(("exclusive", "byte"), [(SHARED, 0), (EXCLUSIVE, 0), (EXCLUSIVE, 1)])
+def test_a_test_revokes_nothing_and_finds_an_exclusive_lock(cluster, exclusive, byte):
     inode, holder, ann, _ = protected(cluster)
     test = QueryLock(ann.session, inode, LockKind.RANGE, 1, exclusive, byte, byte + 1)
-    assert silent_holders(cluster.state.tables, test) == [holder.session] * revokes
+    assert silent_holders(cluster.state.tables, test) == []
+    assert ann.test(inode, exclusive, byte, byte + 1)[:3] == (EXCLUSIVE, byte, byte + 1)
+    cluster.do(EndProtection(holder.session))
+    assert silent_holders(cluster.state.tables, test) == [holder.session]
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_lock_is_reported_as_shared_only_if_a_live_session_shares_it(cluster, is_silent):
+    inode, _, ann, bob = protected(cluster)
+    bob.lock(inode, SHARED, 1, 2)
+    if is_silent:
+        cluster.do(SilenceSession(bob.session, [inode]))
+    assert ann.test(inode, EXCLUSIVE, 1, 2)[0] is is_silent
 
 
 @pytest.mark.parametrize("end", ["time", "eviction", "test", "limit", "heir with locks"])
@@ -111,11 +120,18 @@ def test_a_writer_that_waits_already_revokes_the_lock(cluster):
     assert granted(cluster) == [(ann.session, ticket)]
 
 
-def test_an_upgrade_is_an_exclusive_request(cluster):
+@pytest.mark.parametrize("request_", ["waits", "other byte", "no upgrade", "later"])
+def test_an_upgrade_that_does_not_wait_is_refused(cluster, request_):
     inode, holder, ann, _ = protected(cluster)
     assert ann.lock(inode, SHARED, 1, 2) == "held"
+    assert ann.lock(inode, EXCLUSIVE, 1, 2) is Code.WOULD_BLOCK
     assert holder.held(inode)
-    assert ann.lock(inode, EXCLUSIVE, 1, 2) == "held"
+    if request_ == "later":
+        cluster.do(EndProtection(holder.session))
+    elif request_ == "no upgrade":
+        ann.unlock(inode)
+    byte = 0 if request_ == "other byte" else 1
+    assert ann.lock(inode, EXCLUSIVE, byte, byte + 1, wait=request_ == "waits") == "held"
     assert not holder.held(inode)
 
 
@@ -136,9 +152,10 @@ def test_late_and_invalid_ends_change_nothing(cluster):
     assert cluster.everything() == before
 
 
-def test_a_session_without_exclusive_locks_is_not_protected(cluster):
+def test_a_session_whose_locks_no_reader_needs_is_not_protected(cluster):
     inode, holder, *_ = locked(cluster)
-    holder.unlock(inode, 0, 1)
+    holder.unlock(inode)
+    holder.flock(inode, SHARED)
     holder.lock(inode, EXCLUSIVE, kind=LockKind.APPEND)
     cluster.do(SilenceSession(holder.session, [inode], protects=True))
     assert cluster.state.tables.sessions.silent.protected() == []
