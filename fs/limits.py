@@ -134,6 +134,9 @@ LOCKS_LISTED_MAX = 2_048
 LOCK_POLL_MS = 3_000
 """The interval at which a client that waits for a lock polls the lock's state, because the
 notification of the grant can be lost."""
+LOCK_ORDER_MS = 1_000
+"""How long a request for a free lock waits behind an earlier request. It is granted within twice
+this time."""
 APPEND_LOCK_HOLD_MS = 50
 """How long a mount retains the append lock of a file if no other mount is waiting for it."""
 

@@ -22,6 +22,7 @@ from ..state.machine import State
 from .arbiter import GracePeriod
 from .directory_changers import DirectoryChangers
 from .leases import Leases
+from .lock_queues import end_long_waits
 from .open_files import OpenFiles
 from .orphan_reaper import OrphanReaper
 from .session_leases import SessionLeases
@@ -78,6 +79,7 @@ class SessionManager:
             nursery.start_soon(self._forget_longer_lease)
             nursery.start_soon(self.orphans.run)
             nursery.start_soon(self.silence.run)
+            nursery.start_soon(end_long_waits, self._state, self._driver)
 
     # --- session life cycle ------------------------------------------------------------------
 

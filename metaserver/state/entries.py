@@ -128,6 +128,13 @@ class EndProtection(Request[Done]):
     session: int
 
 
+@method(0x03A4)
+class GrantOutOfOrder(Request[Done]):
+    """Grant those of these locks that still wait, and that no held lock conflicts with."""
+
+    waits: list[tuple[int, int]]  # ticket, inode
+
+
 @method(0x0304)
 class Reap(Request[Done]):
     """Delete orphans that no session has open, with their contents. Other inodes are ignored."""

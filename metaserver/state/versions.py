@@ -92,3 +92,5 @@ REFERRALS = 5
 
 LOCK_PROTECTION = 6
 """The locks of a silent session can be protected from readers (``locks/session_end.py``)."""
+LOCKS_OUT_OF_ORDER = 6
+"""The leader can grant a waiting lock before earlier ones (``GrantOutOfOrder``)."""

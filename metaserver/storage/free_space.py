@@ -29,6 +29,7 @@ from ..state.entries import (
     EndProtection,
     EndSession,
     GrantChunk,
+    GrantOutOfOrder,
     InheritSession,
     NameTerm,
     Noop,
@@ -52,7 +53,7 @@ _ESSENTIAL = (
     *(RemoveVolume, Reap, ReleaseBudgets, EmptyBin, EndPins, PurgeHour, TrimFeed),
     # A leader begins its term, and clients come and go.
     *(NameTerm, Noop, ReserveHandles, AdmitServer, StartSession, EndSession),
-    *(SilenceSession, InheritSession, RevokeLocks, EndProtection),
+    *(SilenceSession, InheritSession, RevokeLocks, EndProtection, GrantOutOfOrder),
     # Readers wait until the chunks of failed writers and of truncations are settled.
     *(AddWriter, DropWriter, DoubtChunks, CutTail, GrantChunk, CopyOnWrite),
 )

@@ -239,15 +239,23 @@ class LockModel:
             for number in run:
                 own[number] = dataclasses.replace(own[number], token=token, after_loss=after_loss)
 
+    def grant_out_of_order(self, wish):
+        if wish in self.queue and not self.holders_against(wish):
+            self.serve(wish)
+            self.settle()
+
+    def serve(self, wish):
+        self.queue.remove(wish)
+        self.grant(wish)
+        self.granted.append((wish.owner[0], wish.ticket, self.index))
+
     def settle(self):
         """Grant every waiting request that can be granted, on any file, oldest first."""
         while True:
             wish = next((one for one in self.queue if self.may_have(one)), None)
             if wish is None:
                 return
-            self.queue.remove(wish)
-            self.grant(wish)
-            self.granted.append((wish.owner[0], wish.ticket, self.index))
+            self.serve(wish)
 
     # --- invariants
 

@@ -20,6 +20,7 @@ from tidefs.metaserver.state.effects import Applied, SessionStarted
 from tidefs.metaserver.state.entries import (
     EndProtection,
     EndSession,
+    GrantOutOfOrder,
     Entry,
     InheritSession,
     Reap,
@@ -41,7 +42,7 @@ from .loss_watch import losses_noted
 
 ABOUT_SESSIONS = (EndSession, SilenceSession, InheritSession, RevokeLocks, EndProtection)
 ABOUT_LOCKS = frozenset(
-    request.METHOD for request in (SetLock, Unlock, Withdraw, Reap, *ABOUT_SESSIONS)
+    request.METHOD for request in (SetLock, Unlock, Withdraw, GrantOutOfOrder, Reap, *ABOUT_SESSIONS)
 )
 
 

@@ -6,7 +6,7 @@ invariants must then hold:
 - no two owners hold conflicting locks;
 - the token of a grant is the index of its entry, so tokens increase;
 - a waiter is not overtaken by a later conflicting request, unless it waits for that request's
-  owner;
+  owner, or the leader has declared that request overdue;
 - no request waits without a cause, and there is no deadlock (among fcntl(2) locks);
 - only a silent session has its locks revoked, and no request waits for such a session, except
   that a shared request waits for a protected session, and revokes none of its locks.
@@ -58,6 +58,8 @@ class Ledger:
         self.held: list[Range] = []
         self.waiting: dict[int, Range] = {}
         """The waiting requests by ticket: the index of the requesting entry."""
+        self.overdue: set[int] = set()
+        """The tickets that may overtake others."""
         self._silent: set[int] = set()
         self._protected: set[int] = set()
         self._heirs: dict[int, int] = {}
@@ -92,7 +94,8 @@ class Ledger:
             yield f"session {session} is granted ticket {ticket}, which is {wanted}"
             return
         del self.waiting[ticket]
-        yield from self._overtaken(ticket, wanted)
+        if ticket not in self.overdue:
+            yield from self._overtaken(ticket, wanted)
         yield from self.granted(index, wanted, token)
 
     def unlocked(self, given: Range) -> None:

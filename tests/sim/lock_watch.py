@@ -18,6 +18,7 @@ from tidefs.metaserver.state.effects import Effect, LocksGranted, LocksRevoked, 
 from tidefs.metaserver.state.entries import (
     EndProtection,
     EndSession,
+    GrantOutOfOrder,
     InheritSession,
     Reap,
     RevokeLocks,
@@ -179,6 +180,8 @@ class LockWatch:
                 return self._end(request.session, expired=True)
             case InheritSession() | RevokeLocks() | EndProtection():
                 pass
+            case GrantOutOfOrder():
+                self.ledger.overdue.update(ticket for ticket, _ in request.waits)
             case Reap():
                 for inode in request.inodes:
                     self.ledger.gone(inode)

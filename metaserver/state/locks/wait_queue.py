@@ -9,6 +9,9 @@ the cycle leads to its own owner, and overtakes.
 An owner counts as waiting if any of its threads waits: the server does not know which threads could
 run. So a cycle may form without a waiting request: a process waits in one thread, and another
 thread acquires a lock. That is not a deadlock, as the second thread can release the lock.
+
+A process may also wait for another one by other means than a lock. So the leader ends every long
+wait for the locks ahead (`metaserver/sessions/lock_queues.py`).
 """
 
 from collections.abc import Iterable, Iterator
@@ -233,13 +236,23 @@ class Arbiter:
         waiting = [lock for resource in todo for lock in self.waiting(resource)]
         for lock in sorted(waiting, key=lambda lock: lock.ticket):
             if self.may_be_granted(lock):
-                self.drop_wait(lock)
-                _, moved = self._grant(lock, token)
-                self._granted.setdefault(lock.session, []).append((lock.ticket, token))
+                moved = self._serve(lock, token)
                 if moved:
                     todo |= moved
                     return False
         return True
+
+    def grant_out_of_order(self, lock: LockRecord, token: int) -> None:
+        """Grant a waiting lock if it is free, whichever locks are ahead of it."""
+        if self.is_free(lock):
+            self.grant_waiting(self._serve(lock, token), token)
+
+    def _serve(self, lock: LockRecord, token: int) -> set[Resource]:
+        """Grant a waiting lock. For the result, see ``_grant``."""
+        self.drop_wait(lock)
+        _, moved = self._grant(lock, token)
+        self._granted.setdefault(lock.session, []).append((lock.ticket, token))
+        return moved
 
     def effects(self) -> list[Effect]:
         """The effects that notify sessions of granted locks."""

@@ -14,13 +14,14 @@ from ....fs.replicated_limits import (
     LOCKS_PER_SESSION_MAX,
 )
 from ..effects import Context
+from ..entries import GrantOutOfOrder
 from ..locks.ranges import LockRecord, carve, cover, replace
 from ..locks.session_end import grant_after_revocation, revoke_locks, silent_blockers
 from ..locks.wait_queue import NEWEST, Arbiter, resource_of
 from ..tables.catalog import Tables
 from ..tables.inode import Inode
 from .checks import check_lock
-from .registry import Perform, session_operation
+from .registry import Perform, session_operation, unconditional
 
 
 @session_operation(SetLock)
@@ -141,6 +142,16 @@ def withdraw(tables: Tables, request: Withdraw, session: int) -> Perform:
         return _answer(inode, None)
 
     return _with_effects(arbiter, perform)
+
+
+@unconditional(GrantOutOfOrder)
+def grant_out_of_order(tables: Tables, request: GrantOutOfOrder, context: Context) -> None:
+    """Grant the waiting locks that the leader has chosen."""
+    arbiter = Arbiter(tables.locks)
+    for ticket, inode in request.waits:
+        if tables.inodes.get(inode) is not None and (lock := tables.locks.wait_of(inode, ticket)):
+            arbiter.grant_out_of_order(lock, context.log_index)
+    context.effects.extend(arbiter.effects())
 
 
 def _with_effects(arbiter: Arbiter, perform: Perform) -> Perform:

@@ -24,6 +24,7 @@ from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import (
     EndProtection,
     EndSession,
+    GrantOutOfOrder,
     GrantChunk,
     InheritSession,
     Reap,
@@ -100,6 +101,9 @@ def busy_log(cluster):
     cluster.do(SilenceSession(writer.session, [8], protects=True))
     reader.flock(8, False, wait=True)
     cluster.do(EndProtection(writer.session))
+    other, late = (Process(cluster, reader.session, owner) for owner in (10, 11))
+    other.flock(8, True, wait=True)
+    cluster.do(GrantOutOfOrder([(late.flock(8, False, wait=True), 8)]))
     reader.lock(8, True)
     cluster.do(SilenceSession(reader.session, [8], protects=True))
     return cluster.log

@@ -111,6 +111,7 @@ WITHOUT_EVENTS = {
     *("SetQuota", "ReserveBudgets", "ReleaseBudgets", "KeepFeed", "TrimFeed"),
     *("NameTerm", "PinChunks", "EndPins", "SilenceSession", "InheritSession", "RevokeLocks"),
     "EndProtection",
+    "GrantOutOfOrder",
     *("FormatCluster", "Noop", "StartSession", "EndSession", "SetSessionLease", "RaiseVersion"),
     *("Migrate", "PropagateSizes", "CorrectCounts", "CorrectUsage", "RaiseNumbers"),
     *("AdmitServer", "SetMembers", "DrainServers", "ForgetServers", "SetWindows"),

@@ -19,6 +19,7 @@ from tidefs.metaserver.state.effects import LocksGranted
 from tidefs.metaserver.state.entries import (
     EndProtection,
     EndSession,
+    GrantOutOfOrder,
     InheritSession,
     Reap,
     RevokeLocks,
@@ -159,6 +160,16 @@ class LocksMachine(RuleBasedStateMachine):
         tokens = self.model.withdraw(inode, session, ticket)
         assert reply.ticket == 0
         assert reply.token in tokens if tokens else reply.token == 0
+        self.told()
+
+    @precondition(lambda self: self.model.queue)
+    @rule(data=st.data())
+    def grant_out_of_order(self, data):
+        wishes = data.draw(st.lists(st.sampled_from(self.model.queue), min_size=1, max_size=3))
+        self.model.begin(self.cluster.index + 1)
+        self.cluster.do(GrantOutOfOrder([(one.ticket, one.place[0]) for one in wishes]))
+        for wish in wishes:
+            self.model.grant_out_of_order(wish)
         self.told()
 
     @rule(session=st.integers(0, 2), expired=st.booleans(), really=SELDOM)
