@@ -137,6 +137,11 @@ notification of the grant can be lost."""
 LOCK_ORDER_MS = 1_000
 """How long a request for a free lock waits behind an earlier request. It is granted within twice
 this time."""
+LOCK_STARVATION_MS = 500
+"""How long a mount polls for a lock before the next grant is reserved for it."""
+LOCK_RESERVATION_MAX_MS = 1_500
+"""The longest time for which a free lock is reserved for a mount that polls. A mount that polls at
+longer intervals gets no reservation."""
 APPEND_LOCK_HOLD_MS = 50
 """How long a mount retains the append lock of a file if no other mount is waiting for it."""
 

@@ -17,6 +17,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import BUSY_DELAY_MS, ENTRY_PAYLOAD_MAX_BYTES, SESSION_SLOTS
 from ...fs.messages.base import Message
+from ...fs.messages.locks import SetLock
 from ...fs.messages.meta import Change, Commit, Create, CreateUnnamed, Entry, Node, Publish
 from ...fs.messages.modlog import CREATING_CHANGES, Reintegrate, Reintegrated
 from ...fs.messages.snapshots import SetSchedule
@@ -28,6 +29,7 @@ from ..replication.pause_aware_clock import PauseAwareClock
 from ..replication.proposals import Origin
 from ..sessions.budget_recalls import BudgetRecalls
 from ..sessions.coherence import Coherence, PendingChange
+from ..sessions.lock_pollers import LockPollers
 from ..sessions.orphan_reaper import REAP_TIMEOUT_MS
 from ..sessions.session_manager import SessionManager
 from ..state.machine import State
@@ -91,6 +93,7 @@ class Mutations:
         self._volume_remover = volume_remover
         self._snapshot_scheduler = snapshot_scheduler
         self._budgets = budgets
+        self._pollers = LockPollers(state, clock.now_ns)
         self._in_flight: dict[tuple[int, int], _InFlight] = {}
         self._refused: dict[int, dict[int, _Refused]] = {}
         self._over_quota: dict[tuple[int, int], tuple[int, int]] = {}
@@ -174,11 +177,14 @@ class Mutations:
     ) -> Awaitable[None] | None:
         slot = mutation.session, mutation.slot
         validate(request)
+        if isinstance(request, SetLock):
+            self._pollers.check_turn(mutation.session, request)
         try:
             self._precheck(mutation, request, payload)
         except TideError as error:
             if self._coherence.can_precheck(mutation.session, request):
                 self._remember(mutation, error)
+                self._note_poll(mutation.session, request, error)
                 raise
         pending = self._coherence.begin(mutation.session, request)
         in_flight = _InFlight(mutation.sequence, pending, done)
@@ -211,6 +217,7 @@ class Mutations:
             if not isinstance(error, TideError):
                 raise
             self._remember(mutation, error)
+            self._note_poll(mutation.session, request, error)
             in_flight.answer(error)
 
     def _precheck(self, mutation: Mutation, request: Change[Any], payload: Buffer) -> None:
@@ -279,6 +286,7 @@ class Mutations:
                     directories = {directory for directory, _ in names}
                     now_ns = self._clock.now_ns()
                     self._sessions.changers.changed(mutation.session, directories, now_ns)
+            self._note_poll(mutation.session, request, outcome)
             guard = self._driver.space
             if isinstance(outcome, Reintegrated) and guard and guard.space().spare_bytes < 0:
                 outcome = replace(outcome, is_disk_full=True)
@@ -305,6 +313,14 @@ class Mutations:
         if error.code not in _RETRIED:
             slots = self._refused.setdefault(mutation.session, {})
             slots[mutation.slot] = _Refused(mutation.sequence, error)
+
+    def _note_poll(self, session: int, request: Change[Any], outcome: Message | TideError) -> None:
+        if not isinstance(request, SetLock):
+            return
+        if not isinstance(outcome, TideError):
+            self._pollers.granted(session, request)
+        elif outcome.code is Code.WOULD_BLOCK:
+            self._pollers.refused(session, request)
 
     def _applied(self, session: int, request: Change[Any], reply: Message) -> None:
         """Update the leader's tables after a change was applied, before it is answered."""

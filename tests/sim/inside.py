@@ -20,8 +20,8 @@ from tidefs.metaserver.state.effects import Applied, SessionStarted
 from tidefs.metaserver.state.entries import (
     EndProtection,
     EndSession,
-    GrantOutOfOrder,
     Entry,
+    GrantOutOfOrder,
     InheritSession,
     Reap,
     RevokeLocks,
@@ -42,7 +42,8 @@ from .loss_watch import losses_noted
 
 ABOUT_SESSIONS = (EndSession, SilenceSession, InheritSession, RevokeLocks, EndProtection)
 ABOUT_LOCKS = frozenset(
-    request.METHOD for request in (SetLock, Unlock, Withdraw, GrantOutOfOrder, Reap, *ABOUT_SESSIONS)
+    request.METHOD
+    for request in (SetLock, Unlock, Withdraw, GrantOutOfOrder, Reap, *ABOUT_SESSIONS)
 )
 
 

@@ -7,7 +7,10 @@ lock on a file region". ``own`` is always a list of such locks, sorted by start.
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ....fs.messages.locks import LockKind
+from ....fs.messages.locks import LockKind, SetLock, Unlock
+
+NEWEST = 1 << 64
+"""The ticket of a lock that has none yet. It sorts after all other tickets."""
 
 
 class Owner(NamedTuple):
@@ -40,6 +43,24 @@ class LockRecord(NamedTuple):
     @property
     def owner_key(self) -> Owner:
         return Owner(self.kind, self.session, self.owner)
+
+
+def requested(request: SetLock | Unlock, session: int) -> LockRecord:
+    """The lock that a request of a session names."""
+    exclusive, pid = (
+        (request.exclusive, request.pid) if isinstance(request, SetLock) else (False, 0)
+    )
+    return LockRecord(
+        request.inode,
+        request.kind,
+        exclusive,
+        request.start,
+        request.end,
+        session,
+        request.owner,
+        pid,
+        ticket=NEWEST,
+    )
 
 
 def by_start(lock: LockRecord) -> tuple[int, int, int]:

@@ -19,11 +19,8 @@ from typing import NamedTuple
 
 from ....fs.messages.locks import LockKind
 from ..effects import Effect, LocksGranted
-from .ranges import LockRecord, Owner, by_start, carve, conflict, overlap, replace
+from .ranges import NEWEST, LockRecord, Owner, by_start, carve, conflict, overlap, replace
 from .table import Locks
-
-NEWEST = 1 << 64
-"""The ticket of a lock that has none yet. It sorts after all other tickets."""
 
 
 class Resource(NamedTuple):

@@ -15,9 +15,9 @@ from ....fs.replicated_limits import (
 )
 from ..effects import Context
 from ..entries import GrantOutOfOrder
-from ..locks.ranges import LockRecord, carve, cover, replace
+from ..locks.ranges import LockRecord, carve, cover, replace, requested
 from ..locks.session_end import grant_after_revocation, revoke_locks, silent_blockers
-from ..locks.wait_queue import NEWEST, Arbiter, resource_of
+from ..locks.wait_queue import Arbiter, resource_of
 from ..tables.catalog import Tables
 from ..tables.inode import Inode
 from .checks import check_lock
@@ -36,7 +36,7 @@ def set_lock(tables: Tables, request: SetLock, session: int) -> Perform:
         inode = tables.inodes.file(request.inode)
     else:
         inode = tables.inodes.require(request.inode)
-    wanted = _wanted(request, session)
+    wanted = requested(request, session)
     decide = partial(_decide, tables, inode, wanted, wait=request.wait)
     decide = partial(_within_file_limit, tables, wanted, decide)
     silent = silent_blockers(tables.locks, tables.sessions.silent, wanted, waits=request.wait)
@@ -108,7 +108,7 @@ def unlock(tables: Tables, request: Unlock, session: int) -> Perform:
     check_lock(request, session)
     if tables.inodes.get(request.inode) is None:
         return lambda context: Done()
-    given = _wanted(request, session)
+    given = requested(request, session)
     return _within_file_limit(tables, given, partial(_decide_unlock, tables, given))
 
 
@@ -163,23 +163,6 @@ def _with_effects(arbiter: Arbiter, perform: Perform) -> Perform:
         return reply
 
     return perform_with_effects
-
-
-def _wanted(request: SetLock | Unlock, session: int) -> LockRecord:
-    exclusive, pid = (
-        (request.exclusive, request.pid) if isinstance(request, SetLock) else (False, 0)
-    )
-    return LockRecord(
-        request.inode,
-        request.kind,
-        exclusive,
-        request.start,
-        request.end,
-        session,
-        request.owner,
-        pid,
-        ticket=NEWEST,
-    )
 
 
 def _grant(arbiter: Arbiter, inode: Inode, wanted: LockRecord, context: Context) -> Message:

@@ -24,8 +24,8 @@ from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import (
     EndProtection,
     EndSession,
-    GrantOutOfOrder,
     GrantChunk,
+    GrantOutOfOrder,
     InheritSession,
     Reap,
     ReserveHandles,

@@ -10,7 +10,7 @@ from tidefs.metaserver.state.check.sessions import lock_findings
 from tidefs.metaserver.state.effects import LocksGranted, SessionEnded
 from tidefs.metaserver.state.entries import EndSession, Reap
 from tidefs.metaserver.state.locks.queries import list_locks, session_locks
-from tidefs.metaserver.state.locks.wait_queue import NEWEST
+from tidefs.metaserver.state.locks.ranges import NEWEST
 from tidefs.metaserver.state.operations import lock as operations
 
 from ..lockers import EXCLUSIVE, SHARED, Process, granted
