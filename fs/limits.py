@@ -430,6 +430,8 @@ SILENT_SESSIONS_MAX = 1_024
 SILENT_OPEN_FILES_MAX = 10_000
 """The maximum number of open files that a silent session retains across a failover. Files without
 a name come first."""
+KEEPALIVE_INODES_MAX = 1_000
+"""The maximum number of opened files, and of closed files, that one keep-alive reports."""
 RESUME_ITEMS_MAX = 10_000
 """The maximum number of inodes, and of chunks, in one ResumeSession request. A client with more
 sends several requests."""

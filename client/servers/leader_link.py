@@ -513,12 +513,13 @@ class LinkKeeper:
 
     async def _keep_alive(self, link: Link) -> None:
         """Renew the session lease periodically until the link ends."""
+        reported: set[int] = set()
         while not link.ended.is_set():
             with trio.move_on_after(self._keepalive_ms / 1000):
                 await link.ended.wait()
                 return
             try:
-                await self.renew(link, self._keepalive_ms)
+                await self._renew_and_report(link, reported)
             except TideError as error:
                 if error.code is Code.SESSION_EXPIRED:
                     self.expire(link.session)
@@ -527,6 +528,16 @@ class LinkKeeper:
                 elif error.code is not Code.BUSY:
                     log.warning("%s: %s", link.peer.name, error)
                     link.end(f"the session is not kept alive: {error}")
+
+    async def _renew_and_report(self, link: Link, reported: set[int]) -> None:
+        """Renew the session lease, and update the open files that the link has ``reported``. A
+        mount that is unreachable cannot announce the files that it has opened under a lease."""
+        is_needed = self._owner.leases and self._owner.reclaims
+        opened, closed = self._opens.changes_since(reported) if is_needed else ((), ())
+        request = KeepAlive(link.session.id, internal_errors(), opened, closed)
+        await self._alive(link.session, link.peer.call(request, timeout_ms=self._keepalive_ms))
+        reported.difference_update(closed)
+        reported.update(opened)
 
     async def _follow_history(self) -> None:
         while True:

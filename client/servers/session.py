@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import RESUME_ITEMS_MAX
+from ...fs.limits import KEEPALIVE_INODES_MAX, RESUME_ITEMS_MAX, SILENT_OPEN_FILES_MAX
 from ...fs.messages.base import METHODS, Request
 from ...fs.messages.locks import SetLock, Unlock, Withdraw
 from ...fs.messages.meta import (
@@ -196,6 +196,12 @@ class OpenInodes:
         """The inodes for ResumeSession, including closed inodes that the server has not
         released."""
         return sorted(self._counts.keys() | self._closed.keys())
+
+    def changes_since(self, reported: set[int]) -> tuple[tuple[int, ...], tuple[int, ...]]:
+        """The opened and the closed inodes for a KeepAlive."""
+        closed = sorted(reported - self._counts.keys())[:KEEPALIVE_INODES_MAX]
+        room = min(KEEPALIVE_INODES_MAX, SILENT_OPEN_FILES_MAX - len(reported) + len(closed))
+        return tuple(sorted(self._counts.keys() - reported)[:room]), tuple(closed)
 
     def forget_closed(self) -> None:
         """Drop the pending releases, after the session has expired."""

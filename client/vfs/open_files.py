@@ -2,7 +2,7 @@
 
 A leased file is opened without a request, since no other client can remove its last name before the
 lease is recalled. The open is announced to the metaservers on a recall, or before this mount
-removes the name.
+removes the name. For the case of an outage, each keep-alive also reports the open files.
 """
 
 from __future__ import annotations

@@ -487,10 +487,16 @@ class ResumeSession(Request[Alive]):
 
 @method(0x0122)
 class KeepAlive(Request[Alive]):
-    """Renew the session lease."""
+    """Renew the session lease.
+
+    ``opened`` and ``closed`` update the set of files that the session has open, which is empty
+    after ``ResumeSession``. If the session falls silent, it retains those on which it has a lease.
+    """
 
     session: int
     internal_errors: Since2[InternalErrors | None] = None
+    opened: Since2[tuple[int, ...]] = ()
+    closed: Since2[tuple[int, ...]] = ()
 
 
 @method(0x0123)

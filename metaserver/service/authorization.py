@@ -419,9 +419,9 @@ class PathAuthorization:
         """Whether the session holds a lease. The lease counts during its recall, while the session
         sends its changes and reports open files."""
         held = self._sessions.leases
-        recalls = [one for one in held.pending(NO_SESSION, (inode,)) if one.session == session]
         if not exclusive:
-            return bool(recalls) or session in held.holders(inode)
+            return held.is_held_by(session, inode)
+        recalls = [one for one in held.pending(NO_SESSION, (inode,)) if one.session == session]
         return inode not in self._unverified.get(session, ()) and (
             held.is_exclusive_to(session, inode) or any(inode in one.exclusive for one in recalls)
         )

@@ -566,6 +566,7 @@ class Service:
         self._authorization.check_continues(caller.peer, request.session)
         self._sessions.renew(request.session)
         self._sessions.internal_errors[request.session] = request.internal_errors
+        self._sessions.leased_opens.report(request.session, request.opened, request.closed)
         return self._alive()
 
     async def _close_session(self, request: meta.CloseSession, caller: Caller) -> Answer:

@@ -227,6 +227,11 @@ class Leases:
         """The sessions that hold a lease on the inode."""
         return self._others(NO_SESSION, inode)
 
+    def is_held_by(self, session: int, inode: int) -> bool:
+        """Whether the session's lease on the inode is held or being recalled."""
+        recalled = (one.session for one in self._pending.get(inode, ()))
+        return session in recalled or session in self.holders(inode)
+
     def exclusive_to(self, session: int) -> list[int]:
         """The inodes on which the session's write lease is held or being recalled."""
         found = {inode for inode in self._inodes.get(session, ()) if inode in self._exclusive}

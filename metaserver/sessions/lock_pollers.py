@@ -60,7 +60,7 @@ class LockPollers:
         self._swept_ns = 0
 
     def check_turn(self, session: int, request: SetLock) -> None:
-        """Raise BUSY while a request would take a free lock that is reserved for an earlier poll."""
+        """Raise BUSY if a request would take a free lock that is reserved for an earlier poll."""
         if request.inode not in self._polls or not _is_poll(request):
             return
         wanted, now_ns = requested(request, session), self._now_ns()

@@ -2,12 +2,15 @@
 
 After a failover the sessions report their open files again. No file may be deleted until all have
 done so. A file that a client opened under a lease is not in this table until the client announces
-it.
+it, or its session falls silent (``LeasedOpens``).
 """
 
 from collections.abc import Iterable
+from itertools import islice
 
+from ...fs.limits import SILENT_OPEN_FILES_MAX
 from .arbiter import GracePeriod
+from .leases import Leases
 
 
 class OpenFiles:
@@ -74,3 +77,27 @@ class OpenFiles:
         closed = self.release(session, list(self._inodes.get(session, ())))
         self._inodes.pop(session, None)
         return closed
+
+
+class LeasedOpens:
+    """The files that each live session had open at its last keep-alive. A report needs no Release,
+    because it counts only when the session falls silent."""
+
+    def __init__(self, leases: Leases) -> None:
+        self._leases = leases
+        self._reported: dict[int, set[int]] = {}
+
+    def report(self, session: int, opened: Iterable[int], closed: Iterable[int]) -> None:
+        """Apply the lists of a ``KeepAlive``."""
+        reported = self._reported.setdefault(session, set())
+        reported.difference_update(closed)
+        reported.update(islice(opened, SILENT_OPEN_FILES_MAX - len(reported)))
+
+    def of(self, session: int) -> list[int]:
+        """The reported files on which the session has a lease. The lease proves that it may open
+        them. When a lease ends, the client announces the open."""
+        reported = self._reported.get(session, ())
+        return [inode for inode in reported if self._leases.is_held_by(session, inode)]
+
+    def forget(self, session: int) -> None:
+        self._reported.pop(session, None)

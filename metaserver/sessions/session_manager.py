@@ -23,7 +23,7 @@ from .arbiter import GracePeriod
 from .directory_changers import DirectoryChangers
 from .leases import Leases
 from .lock_queues import end_long_waits
-from .open_files import OpenFiles
+from .open_files import LeasedOpens, OpenFiles
 from .orphan_reaper import OrphanReaper
 from .session_leases import SessionLeases
 from .silence import Silence
@@ -56,6 +56,7 @@ class SessionManager:
             state.sessions(), state.sessions_with_logs(), self.leases, state.totals.next_inode
         )
         self.open_files = OpenFiles(self.grace_period)
+        self.leased_opens = LeasedOpens(self.leases)
         self.session_leases = self._new_session_leases(lease_ms)
         self.orphans = OrphanReaper(state, driver, self.open_files, self.leases, clock.now_ns)
         self.silence = Silence(
@@ -106,6 +107,7 @@ class SessionManager:
         recorder.record(NO_INODE, "session resumed", session=session)
         self.renew(session)
         self.grace_period.reclaimed(session)
+        self.leased_opens.forget(session)
         self.orphans.reap(self.open_files.resume(session, open_inodes))
         self.orphans.sweep()
 
@@ -114,6 +116,7 @@ class SessionManager:
         self.session_leases.end(session)
         self.internal_errors.pop(session, None)
         self.changers.end(session)
+        self.leased_opens.forget(session)
         self.grace_period.reclaimed(session)
         if session in self._state.tables.sessions.silent:
             self.silence.began(session)
@@ -145,6 +148,7 @@ class SessionManager:
                     await before_expiry(session)
                     entry = self.silence.entry_for(
                         session,
+                        self.leased_opens.of(session),
                         has_resumed=not self.grace_period.is_missing(session),
                         has_hung_up=self._connections.has_hung_up(session),
                     )

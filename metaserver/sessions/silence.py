@@ -84,14 +84,16 @@ class Silence:
         return self._state.totals.version >= SILENT_SESSIONS and session not in self._excluded
 
     def entry_for(
-        self, session: int, *, has_resumed: bool, has_hung_up: bool
+        self, session: int, leased: Iterable[int], *, has_resumed: bool, has_hung_up: bool
     ) -> SilenceSession | EndSession:
-        """The entry for the end of a session lease. ``has_resumed``: its open files are known.
-        ``has_hung_up``: its machine has closed or reset its latest connection."""
+        """The entry for the end of a session lease. ``leased``: the files that it has open under a
+        lease. ``has_resumed``: its open files are known. ``has_hung_up``: its machine has closed or
+        reset its latest connection."""
         if not self.applies_to(session):
             return EndSession(session, expired=True)
         # A locked file is open, even if its client has opened it under a lease.
         opened = {*self._open_files.of(session), *self._state.tables.locks.inodes_of(session)}
+        opened.update(leased)
         inodes = sorted(opened, key=lambda one: (not self._state.is_orphan(one), one))
         if not has_resumed:
             orphans = islice(self._state.tables.inodes.orphans(), self._assumed_max)

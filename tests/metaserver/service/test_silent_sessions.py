@@ -490,3 +490,12 @@ async def test_a_silent_session_ends_with_its_access(tree):  # noqa: F811
     assert await silent(tree.owner) == [old.session]
     await tree.owner.change(RemoveAccess(USER.name))
     await wait_ended(tree.owner, old.session)
+
+
+async def test_a_reported_file_without_a_lease_is_not_retained(leader):
+    old, other = await mounts(leader, 2)
+    inode = await other.create("file")
+    await old.call(meta.KeepAlive(old.session, opened=(inode, 0, 2**63)))
+    await old.fall_silent()
+    await other.change(meta.Unlink(ROOT, b"file"))
+    await wait_deleted(other, inode)
