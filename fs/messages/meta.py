@@ -325,7 +325,8 @@ class KeepUpload(Request[Node]):
 
     INVALID unless the file has no name, and is open in this session or retained for this machine.
     Afterwards it is open in this session. The list is only in the leader's memory. An empty file is
-    retained only if it is linkable, so the source of a Publish is deleted when it is closed.
+    retained only if it is linkable, so the source of a Publish is deleted when it is closed. A file
+    that no live session has open is deleted early if a refused write needs its space.
     """
 
     inode: int

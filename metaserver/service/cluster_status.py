@@ -37,7 +37,7 @@ async def _space_when_known(leader: Leader, request: GetSpace) -> Answer:
 
 
 def space(leader: Leader, request: GetSpace) -> Space:
-    """The free space. It includes what the trash, the pins of backups and silent sessions give up
+    """The free space. It includes what the trash, the pins of backups and absent clients give up
     on demand."""
     tables, trash = leader.state.tables, leader.state.tables.trash
     number = live_inode_for(leader.state, request.inode)

@@ -241,11 +241,11 @@ class Mutations:
         check_files(self._state, request)
 
     def _makes_space(self, error: TideError) -> bool:
-        """Whether silent sessions give up the space for a change that exceeds a quota."""
+        """Whether absent clients give up the space for a change that exceeds a quota."""
         return isinstance(error, QuotaError) and self._sessions.silence.release_excess(error)
 
     def _make_space_for_batch(self, session: int, batch: Reintegrate, payload: Buffer) -> None:
-        """Raise BUSY while silent sessions give up space for a batch that no budget covers, because
+        """Raise BUSY while absent clients give up space for a batch that no budget covers, because
         its reply is final."""
         tables, silence = self._state.tables, self._sessions.silence
         log = tables.write_back_logs.get(batch.log) if silence.held.may_exist else None
@@ -273,7 +273,7 @@ class Mutations:
             self._coherence.end(in_flight.pending)
             if isinstance(outcome, ReservedError):
                 outcome = self._budgets.recall_budgets(outcome)
-            elif isinstance(outcome, QuotaError) and self._state.tables.sessions.silent:
+            elif isinstance(outcome, QuotaError) and self._state.repeats_quota_errors:
                 if self._makes_space(outcome):
                     outcome = TideError(Code.BUSY, outcome.detail, delay_ms=BUSY_DELAY_MS)
                 self._remember(mutation, outcome)

@@ -412,8 +412,7 @@ class Service:
         return await self._write_only.answer(request, session, checked)
 
     def _release(self, request: meta.Release, caller: Caller) -> Answer:
-        closed = self._sessions.open_files.release(self._session(caller), request.inodes)
-        self._sessions.orphans.reap(closed)
+        self._sessions.release(self._session(caller), request.inodes)
         return Answer(Done())
 
     def _keep_upload(self, request: meta.KeepUpload, caller: Caller) -> Answer:

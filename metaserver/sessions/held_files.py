@@ -1,4 +1,5 @@
-"""Tracks the deleted files that exist only because silent sessions have them open."""
+"""Tracks the files without a name that exist only for absent clients: those that silent sessions
+have open, and interrupted uploads."""
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -14,10 +15,16 @@ SUMS_TTL_NS = 10**9
 
 
 class HeldFile(NamedTuple):
-    """A file that is deleted when these silent sessions have ended. There may be none left."""
+    """A file that is deleted when these silent sessions have ended, and it is not retained as an
+    upload. Both may have happened already."""
 
     inode: Inode
     sessions: list[int]
+    is_upload: bool
+
+    @property
+    def is_released(self) -> bool:
+        return not (self.sessions or self.is_upload)
 
     @property
     def owners(self) -> tuple[Owner, ...]:
@@ -47,32 +54,37 @@ class HeldSums:
 
 
 class HeldFiles:
-    """The held files under one leader. ``silent`` is a live view of the silent sessions.
-    ``is_upload`` tests whether a file is retained without any session."""
+    """The held files under one leader. ``silent`` is a live view of the silent sessions, and
+    ``uploads`` of the files that are retained without any session."""
 
     def __init__(
         self,
         state: State,
         open_files: OpenFiles,
         silent: Collection[int],
-        is_upload: Callable[[int], bool],
+        uploads: Collection[int],
         now_ns: Callable[[], int],
     ) -> None:
         self._state = state
         self._open_files = open_files
         self._silent = silent
-        self._is_upload = is_upload
+        self._uploads = uploads
         self._now_ns = now_ns
         self._orphans: set[int] = set()
-        """The orphans that a silent session has or had open."""
+        """The orphans that a silent session has or had open, and the released uploads."""
         self._sums: HeldSums | None = None
         self._summed_ns = 0
         self._has_released = False
 
     def examine(self, inodes: Iterable[int]) -> None:
-        """Examine the open files of a session whose silence begins or ends."""
+        """Examine the files of a session whose silence begins or ends, or a released upload."""
         self._orphans.update(filter(self._state.is_orphan, {*inodes} - self._orphans))
         self._sums = None
+
+    def closed(self, inodes: Iterable[int]) -> None:
+        """Handle files that no session has open any more."""
+        if self._uploads and any(one in self._uploads for one in inodes):
+            self._sums = None
 
     def orphaned(self, inode: int) -> None:
         """Handle an inode that has just lost its last name."""
@@ -81,15 +93,16 @@ class HeldFiles:
 
     @property
     def may_exist(self) -> bool:
-        return bool(self._orphans)
+        return bool(self._orphans or self._uploads)
 
     def all(self) -> Iterator[HeldFile]:
         """The held files at this moment, by number."""
         self._orphans = {*filter(self._state.is_orphan, self._orphans)}
-        for number in sorted(self._orphans):
+        for number in sorted(self._orphans.union(filter(self._state.is_orphan, self._uploads))):
             sessions = self._open_files.holders(number)
-            if all(one in self._silent for one in sessions) and not self._is_upload(number):
-                yield HeldFile(self._state.tables.inodes.require(number), sessions)
+            if all(one in self._silent for one in sessions):
+                inode = self._state.tables.inodes.require(number)
+                yield HeldFile(inode, sessions, number in self._uploads)
 
     def is_under_quota(self) -> bool:
         """Whether a held file, or one that was just released, may count against a quota."""
@@ -100,10 +113,10 @@ class HeldFiles:
         )
 
     def sums(self) -> HeldSums:
-        """The usage of the files that still have a session. Cached, because statfs(2) needs it."""
+        """The usage of the files that are not released. Cached, because statfs(2) needs it."""
         if self._sums is None or self._now_ns() - self._summed_ns >= SUMS_TTL_NS:
             files = list(self.all())
-            self._sums = HeldSums(one for one in files if one.sessions)
-            self._has_released = not all(one.sessions for one in files)
+            self._sums = HeldSums(one for one in files if not one.is_released)
+            self._has_released = any(one.is_released for one in files)
             self._summed_ns = self._now_ns()
         return self._sums

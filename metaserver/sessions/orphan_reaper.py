@@ -3,11 +3,11 @@
 After a failover no orphan is deleted until the open files are known. Only *leftovers* are deleted
 immediately, because no session can have them open: the chunks truncated from long files, and the
 contents of removed snapshots. The staging file of an interrupted upload is retained for a limited
-time, so that the upload can resume. That is recorded in memory only.
+time, so that the upload can resume, unless its space is needed. That is recorded in memory only.
 """
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from itertools import islice
 
 import trio
@@ -90,9 +90,10 @@ class OrphanReaper:
             return False
         return True
 
-    def is_upload(self, inode: int) -> bool:
-        """Whether an inode is a staging file that is retained for any machine."""
-        return self._uploads.machine_of(inode) is not None
+    @property
+    def uploads(self) -> Collection[int]:
+        """A live view of the staging files that are retained for any machine."""
+        return self._uploads.inodes
 
     def is_retained_for(self, machine: int, inode: int) -> bool:
         """Whether an inode is a staging file that is retained for this machine."""
@@ -110,7 +111,11 @@ class OrphanReaper:
     def discard_upload(self, machine: int, inode: int) -> None:
         """Perform a ``DiscardUpload``."""
         if self.is_retained_for(machine, inode):
-            self.reap(self._uploads.discard(inode))
+            self.release_upload(inode)
+
+    def release_upload(self, inode: int) -> None:
+        """Stop retaining a staging file. Other inodes are ignored."""
+        self.reap(self._uploads.discard(inode))
 
     def wake(self) -> None:
         """Wake the task, because there may be leftovers."""
@@ -174,6 +179,7 @@ class RetainedUploads:
     def __init__(self) -> None:
         self._machines: dict[int, int] = {}
         """The machine of each inode."""
+        self.inodes: Collection[int] = self._machines.keys()
         self._until_ns: dict[int, dict[int, int]] = {}
         """The expiry times by machine and inode, the earliest first."""
 

@@ -108,7 +108,7 @@ class SessionManager:
         self.renew(session)
         self.grace_period.reclaimed(session)
         self.leased_opens.forget(session)
-        self.orphans.reap(self.open_files.resume(session, open_inodes))
+        self._closed(self.open_files.resume(session, open_inodes))
         self.orphans.sweep()
 
     def end(self, session: int) -> None:
@@ -130,7 +130,16 @@ class SessionManager:
         self.silence.ended(session)
         for inode in self.open_files.of(session) if heir else ():
             self.open_files.open(heir, inode)
-        self.orphans.reap(self.open_files.end(session))
+        self._closed(self.open_files.end(session))
+
+    def release(self, session: int, inodes: Iterable[int]) -> None:
+        """Perform a ``Release``."""
+        self._closed(self.open_files.release(session, inodes))
+
+    def _closed(self, inodes: list[int]) -> None:
+        """Handle files that no session has open any more."""
+        self.silence.held.closed(inodes)
+        self.orphans.reap(inodes)
 
     # --- expiry ------------------------------------------------------------------------------
 

@@ -54,7 +54,7 @@ class Silence:
         self._protection_ms = protection_ms
         self._protected_until_ns: dict[int, int] = {}
         """Each leader grants the whole time: no client can return while there is no leader."""
-        self.held = HeldFiles(state, open_files, self._since_ns, orphans.is_upload, now_ns)
+        self.held = HeldFiles(state, open_files, self._since_ns, orphans.uploads, now_ns)
         self._orphans = orphans
         self._first_new_inode = state.totals.next_inode
         self._assumed_max = ASSUMED_OPEN_MAX // max(1, len(state.sessions()))
@@ -189,19 +189,27 @@ class Silence:
         return True
 
     def _oldest_first(self, files: Iterable[HeldFile]) -> list[HeldFile]:
-        """Sort files by the newest session that must end. Files that need no more come first."""
+        """Sort files by the newest session that must end. Files that need no more come first, and
+        among them the uploads last, since the others are about to be deleted anyway."""
 
-        def since_ns(file: HeldFile) -> list[int]:
+        def cost(file: HeldFile) -> tuple[list[int], bool]:
             remaining = (one for one in file.sessions if one not in self._ending)
-            return sorted((self._since_ns[one] for one in remaining), reverse=True)
+            return sorted((self._since_ns[one] for one in remaining), reverse=True), file.is_upload
 
-        return sorted(files, key=since_ns)
+        return sorted(files, key=cost)
 
     def _release(self, file: HeldFile) -> None:
         """During the grace period a missing session may have the file open, so the request only
         waits."""
-        for session in file.sessions if self._open_files.settled else ():
-            self._end(session, "the space of its deleted files is needed")
+        if not self._open_files.settled:
+            return
+        if file.is_upload:
+            number = file.inode.number
+            log.warning("the interrupted upload in inode %d is deleted: space is needed", number)
+            self._orphans.release_upload(number)
+            self.held.examine([number])
+        for session in file.sessions:
+            self._end(session, "the space of its files without a name is needed")
 
     def _end(self, session: int, reason: str) -> None:
         if session not in self._ending:

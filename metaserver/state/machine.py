@@ -24,7 +24,7 @@ from .records import SlotRecord
 from .tables.catalog import Tables
 from .tables.quotas import QuotaError, ReservedError
 from .tables.sessions import cacheable
-from .versions import CHANGE_FEEDS
+from .versions import CHANGE_FEEDS, QUOTA_ERRORS_REPEATED
 from .volume_rules import FrozenError
 
 _PAST_STATES_MAX = 64
@@ -95,7 +95,7 @@ class State(Queries):
             return error
         reply = self._execute(entry, effects)
         if isinstance(reply, ReservedError | FrozenError) or (
-            isinstance(reply, QuotaError) and sessions.silent
+            isinstance(reply, QuotaError) and self.repeats_quota_errors
         ):
             return reply
         if isinstance(reply, TideError) and reply.data.is_moved:
@@ -103,6 +103,11 @@ class State(Queries):
         answer = cacheable(reply, self.tables.totals.version)
         sessions.remember(entry.session, entry.slot, entry.sequence, entry.method, answer)
         return reply
+
+    @property
+    def repeats_quota_errors(self) -> bool:
+        """Whether a change that ``apply`` refuses for a quota leaves its slot unused."""
+        return self.totals.version >= QUOTA_ERRORS_REPEATED or bool(self.tables.sessions.silent)
 
     def _execute(self, entry: Entry, effects: list[Effect]) -> Message | TideError:
         try:

@@ -94,3 +94,6 @@ LOCK_PROTECTION = 6
 """The locks of a silent session can be protected from readers (``locks/session_end.py``)."""
 LOCKS_OUT_OF_ORDER = 6
 """The leader can grant a waiting lock before earlier ones (``GrantOutOfOrder``)."""
+QUOTA_ERRORS_REPEATED = 6
+"""No slot stores a refusal for a quota, so the change can be repeated once an interrupted upload
+has been deleted. In version 5, that holds only while a session is silent."""

@@ -1,6 +1,7 @@
 """The end of a session, sessions that copies share, and user code beside the client's thread."""
 
 import asyncio
+import errno
 import gc
 import logging
 import pickle
@@ -17,6 +18,7 @@ from tidefs import admin
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.meta import CloseSession, GetAttributes, GetReply
+from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.waiting import wait_until
 
@@ -66,6 +68,28 @@ def test_open_files_of_other_modes_survive_the_session(mode, fs, connect, live):
             second.write(b"x")
             expire(live, writer, mode)
     assert fs.read_bytes("a") == fs.read_bytes("b") == b"xxx"
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("writes_more", [False, True])
+def test_a_staged_file_that_has_yielded_its_quota_fails(writes_more, fs, connect, live):
+    other = connect()
+    top = other.stat(".").st_ino
+    name = f"yields-{writes_more}"
+    volume = CreateVolume(name, top, b"v", 0o777, 0, 0, Settings(bytes_max=4 * MIB))
+    other._connected().loop.run(meta_of(other).call, volume)
+    fs.put("v/staged", b"old")
+    staged = fs.stage("v/staged")
+    staged.write(bytes(3 * MIB))
+    fs.fsync(staged)
+    session = meta_of(fs).session
+    with paused(fs):
+        other._connected().loop.run(meta_of(other).call, CloseSession(session))
+        other.put("v/other", bytes(2 * MIB))
+    with pytest.raises(OSError) as caught, staged:  # noqa: PT011
+        staged.write(b"tail" * writes_more)
+    assert caught.value.errno == errno.ESTALE, caught.value
+    assert fs.read_bytes("v/staged") == b"old"
 
 
 @pytest.mark.parametrize("closes", [False, True])

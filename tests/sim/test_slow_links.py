@@ -11,7 +11,9 @@ from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.coda.disconnected.servers import DisconnectableServers
 from tidefs.client.wholefile import frozen
 from tidefs.fs.errors import TideError
+from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import KIB, MIB
+from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.metaserver.sessions import orphan_reaper
 from tidefs.tests.tiers import full
 
@@ -290,6 +292,24 @@ def test_an_upload_that_expired_starts_again(run: Run, monkeypatch: pytest.Monke
         await laptop.has("sent", MIB // 2)
         laptop.cut()
         await until(lambda: not orphans(laptop.stage.cluster))
+        laptop.mend()
+        await laptop.delivers(CONTENT[:MIB])
+
+    run(scene)
+
+
+def test_an_upload_that_has_yielded_its_quota_starts_again(run: Run) -> None:
+    async def scene(laptop: Laptop) -> None:
+        await laptop.office.vfs.core.meta.call(SetVolume(ROOT, Settings(bytes_max=2 * MIB)))
+        await laptop.write_offline(CONTENT[:MIB])
+        await laptop.has("sent", 3 * MIB // 4)
+        laptop.cut()
+        await trio.sleep(AWAY_S)
+        assert orphans(laptop.stage.cluster)
+        await put(laptop.office, CONTENT[: 2 * MIB], (b"other",))
+        await laptop.office.sync_directory(())
+        assert (await laptop.office.read_all((b"other",)))[1] == CONTENT[: 2 * MIB]
+        await laptop.office.unlink((b"other",))
         laptop.mend()
         await laptop.delivers(CONTENT[:MIB])
 

@@ -377,19 +377,45 @@ async def test_a_quota_ends_only_the_sessions_that_make_a_change_fit(leader):
     assert await silent(writer) == [*sessions[:3], sessions[5]]
 
 
-@pytest.mark.parametrize("obstacle", ["second quota", "upload"])
+@pytest.mark.parametrize("obstacle", ["second quota", "resumed upload"])
 async def test_no_session_ends_in_vain(leader, obstacle):
     old, writer = await mounts(leader, 2)
     inode = await old.unnamed(100, uid=7)
     await writer.change(SetVolume(ROOT, Settings(bytes_max=100)))
-    if obstacle == "upload":
-        await old.call(meta.KeepUpload(inode))
+    await old.call(meta.KeepUpload(inode))
+    if obstacle == "resumed upload":
+        await writer.call(meta.KeepUpload(inode))
     else:
         await writer.change(SetQuota(ROOT, OwnerKind.GROUP, ANNA, 10, None))
     await old.fall_silent()
     with pytest.raises(TideError, match="quota"):
         await writer.unnamed(50)
     assert await silent(writer) == [old.session]
+
+
+@pytest.mark.parametrize("absence", ["silent", "ended", "closed"])
+async def test_a_quota_deletes_only_the_interrupted_uploads_that_make_a_change_fit(leader, absence):
+    await FakeChunkserver(leader, 1).start()
+    writer, *uploaders = await mounts(leader, 4)
+    await writer.change(SetVolume(ROOT, Settings(bytes_max=300)))
+    uploads = [await one.unnamed(100) for one in uploaders]
+    for one, upload in zip(uploaders, uploads, strict=True):
+        await one.call(meta.KeepUpload(upload))
+    assert (await writer.call(meta.GetSpace())).free_bytes == 0
+    for one, upload in zip(uploaders[1:], uploads[1:], strict=True):
+        if absence == "silent":
+            await one.fall_silent()
+        elif absence == "ended":
+            await one.call(meta.CloseSession(one.session))
+        else:
+            await one.call(meta.Release([upload]))
+    assert (await writer.call(meta.GetSpace())).free_bytes == 200
+    inode = await writer.unnamed()
+    with pytest.raises(TideError, match="quota"):
+        await writer.write(inode, 201)
+    await writer.write(inode, 100)
+    found = [await error(writer, meta.GetAttributes(upload)) for upload in uploads]
+    assert found == [None, Code.STALE_HANDLE, None]
 
 
 async def test_a_file_that_is_deleted_later_counts_as_free_and_enters_the_trash(leader):
@@ -410,9 +436,14 @@ async def test_a_file_that_is_deleted_later_counts_as_free_and_enters_the_trash(
     await eventually(is_in_trash)
 
 
+@pytest.mark.parametrize("is_upload", [False, True])
 @pytest.mark.parametrize("way", ["concurrently", "transaction"])
-async def test_changes_that_exceed_a_quota_only_together_get_space(leader, way):
-    [writer], (_, kept) = await mounts(leader, 1), await holders(leader, (0, ANNA), (0, ANNA))
+async def test_changes_that_exceed_a_quota_only_together_get_space(leader, way, is_upload):
+    [writer] = await mounts(leader, 1)
+    for _ in range(2 * is_upload):
+        await writer.call(meta.KeepUpload(upload := await writer.unnamed(1)))
+        await writer.call(meta.Release([upload]))
+    found = [] if is_upload else await holders(leader, (0, ANNA), (0, ANNA))
     await writer.change(SetQuota(ROOT, OwnerKind.USER, ANNA, None, 3))
     if way == "transaction":
         log = await writer.change(modlog.BeginLog(0))
@@ -423,7 +454,7 @@ async def test_changes_that_exceed_a_quota_only_together_get_space(leader, way):
         async with trio.open_nursery() as nursery:
             for slot, name in enumerate((b"a", b"b")):
                 nursery.start_soon(writer.change, replace(create(ROOT), name=name), (), slot)
-    assert await silent(writer) == [kept.session]
+    assert await silent(writer) == [one.session for one in found[1:]]
 
 
 async def test_a_full_chunkserver_ends_only_a_session_that_frees_a_replica(tmp_path, nursery):
