@@ -86,9 +86,9 @@ def test_a_staged_file_that_has_yielded_its_quota_fails(writes_more, fs, connect
     with paused(fs):
         other._connected().loop.run(meta_of(other).call, CloseSession(session))
         other.put("v/other", bytes(2 * MIB))
-    with pytest.raises(OSError) as caught, staged:  # noqa: PT011
+    with pytest.raises(OSError, match="write the file again") as caught, staged:
         staged.write(b"tail" * writes_more)
-    assert caught.value.errno == errno.ESTALE, caught.value
+    assert caught.value.errno == errno.ESTALE
     assert fs.read_bytes("v/staged") == b"old"
 
 

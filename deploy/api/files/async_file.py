@@ -8,7 +8,7 @@ import logging
 import operator
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -96,10 +96,14 @@ class AsyncFile(trio.abc.AsyncResource):
         if (reads and not self.is_readable) or (writes and not self.is_writable):
             raise io.UnsupportedOperation(f"File not open for {'reading' if reads else 'writing'}")
 
+    def _storing(self) -> AbstractContextManager[None]:
+        """Convert the errors of a call that stores data."""
+        return os_errors(self.name)
+
     @asynccontextmanager
     async def _changing(self) -> AsyncIterator[None]:
         self._check(writes=True)
-        with os_errors(self.name):
+        with self._storing():
             async with self._cluster.changing(self._inode), self._fence.changing(self):
                 core = self._vfs.core
                 if (self._appends or core.mode.write_through) and core.locks.in_doubt():
@@ -209,7 +213,7 @@ class AsyncFile(trio.abc.AsyncResource):
     async def flush(self) -> None:
         """Commit all written data, so that it outlasts this process."""
         self._check()
-        with os_errors(self.name):
+        with self._storing():
             async with self._cluster.changing(self._inode):
                 self._check()
                 await settled(self._vfs.flush(self._handle, PROCESS))
@@ -218,7 +222,7 @@ class AsyncFile(trio.abc.AsyncResource):
     async def fsync(self) -> None:
         """Put all written data on stable storage on every replica."""
         self._check()
-        with os_errors(self.name):
+        with self._storing():
             await settled(self._vfs.fsync(self._handle, False))
 
     async def aclose(self) -> None:

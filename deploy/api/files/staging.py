@@ -11,7 +11,7 @@ import inspect
 import os
 import re
 from collections.abc import AsyncIterable, Iterable, Iterator, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing, contextmanager, suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
@@ -28,7 +28,7 @@ from ....fs.messages.meta import DiscardUpload, KeepUpload
 from ....fs.messages.replace import Replace
 from .async_file import AsyncFile, copy_contents
 from .clusters import Cluster
-from .errors import ConflictError, MovedError, is_error
+from .errors import ConflictError, MovedError, is_error, os_errors
 from .opening import FILE_PERMISSIONS, checked_file, open_path, place_to_create
 from .paths import AnyPath, Place
 from .permissions import creation_mode, current_caller, inherited_mode, is_in_group, is_superuser
@@ -45,6 +45,10 @@ LINK_CHECK_S = 1.0
 RENEWAL_S = 600.0
 _RACES = (Code.EXISTS, Code.LAYOUT_CHANGED)
 """Another client has changed the name since it was looked up."""
+_DELETED = (
+    "the servers have deleted the unfinished file or its directory, as when another write needs the"
+    " space while this client is unreachable; write the file again"
+)
 
 
 class Readable(Protocol):
@@ -114,6 +118,16 @@ class AsyncStagedFile(AsyncFile):
         self._attributes = attributes
         self._goal = goal
         self._may_have_name = False
+
+    @contextmanager
+    def _storing(self) -> Iterator[None]:
+        with os_errors(self.name):
+            try:
+                yield
+            except TideError as error:
+                if error.code is not Code.STALE_HANDLE or error.data.is_moved:
+                    raise
+                raise TideError(error.code, _DELETED) from None
 
     async def _retain(self, task_status: trio.TaskStatus[None]) -> None:
         """Renew the retention before it expires, and on each link: a new leader lacks it."""
