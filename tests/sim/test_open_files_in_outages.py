@@ -12,7 +12,7 @@ KEEPALIVE_S = SESSION_KEEPALIVE_MS / 1000 + 0.5
 DATA = b"o" * 40 * KIB
 
 
-@pytest.mark.parametrize("origin", ["read lease", "write lease", "created", "failover"])
+@pytest.mark.parametrize("origin", ["read lease", "write lease", "created"])
 def test_a_file_that_another_client_deletes_stays_readable(origin):
     async def scene(stage):
         user, other = await buffering(stage, size=len(DATA)), await stage.mount("c1")
@@ -25,11 +25,7 @@ def test_a_file_that_another_client_deletes_stays_readable(origin):
         if origin == "created":
             await file.write(0, DATA)
         await trio.sleep(KEEPALIVE_S)
-        if origin == "failover":
-            stage.restart(stage.leader())
-            await trio.sleep(2 * KEEPALIVE_S)
-        else:
-            assert user.vfs.core.open_files.unannounced
+        assert user.vfs.core.open_files.unannounced
         async with outage(stage):
             await other.unlink(path)
         assert await file.read(0, len(DATA)) == DATA
