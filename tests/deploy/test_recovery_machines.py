@@ -196,6 +196,7 @@ def test_a_replacement_that_is_in_progress_is_completed(stage, command):
     alpha, beta, gamma, file = founder(stage), stage / "beta", stage / "gamma", stage / "backup"
     add(alpha, join(alpha, beta, *BOTH), join(alpha, gamma, "--metaserver"))
     join(alpha, offline := stage / "offline", "--chunkserver")
+    wait_chunkservers(alpha, 3)  # the cluster records the key of a server at its first contact
     call("down", offline)
     old = authority(alpha)
     with subprocess.Popen([*TIDEFS, "access", "replace-authority", alpha, "--yes"]) as waiting:
