@@ -9,13 +9,17 @@ import os
 import msgspec
 
 from ..testbed.time_source import now_s
-from .model import TAKEOVER, Fault, Harm
+from .checkers.costs import Costs
+from .model import TAKEOVER, Fault
 
 
 class FaultLog:
-    """The log in the file ``path``, which is created if it does not exist. Thread-safe."""
+    """The log in the file ``path``, which is created if it does not exist. Thread-safe.
 
-    def __init__(self, path: str) -> None:
+    A reader sees only the costs that concern ``directory``, with paths relative to it."""
+
+    def __init__(self, path: str, directory: str = ".") -> None:
+        self._directory = directory
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
         self._cached: tuple[int, list[Fault]] = (0, [])
 
@@ -31,9 +35,9 @@ class FaultLog:
         """Record that a fault has been repaired."""
         self._append(msgspec.structs.replace(fault, ended_s=now_s()))
 
-    def assess(self, fault: Fault, harm: Harm) -> None:
-        """Record the harm of an outage."""
-        self._append(msgspec.structs.replace(fault, harm=harm))
+    def assess(self, fault: Fault, costs: Costs | None) -> None:
+        """Record the costs of an outage."""
+        self._append(msgspec.structs.replace(fault, costs=costs, is_pending=False))
 
     def _append(self, fault: Fault) -> None:
         os.write(self._descriptor, msgspec.json.encode(fault) + b"\n")
@@ -50,8 +54,13 @@ class FaultLog:
             lines = os.pread(self._descriptor, size, 0).split(b"\n")[:-1]
             records = [msgspec.json.decode(line, type=Fault) for line in lines]
             latest = {(fault.began_s, fault.description): fault for fault in records}
-            cached = self._cached = size, [*latest.values()]
+            cached = self._cached = size, [*map(self._as_seen, latest.values())]
         return cached[1]
+
+    def _as_seen(self, fault: Fault) -> Fault:
+        return msgspec.structs.replace(
+            fault, costs=fault.costs and fault.costs.within(self._directory)
+        )
 
     def since(self, moment_s: float) -> list[Fault]:
         """The faults that had not ended by ``moment_s``."""

@@ -15,9 +15,10 @@ from msgspec.structs import replace
 from ....fs.errors import TideError
 from ...exits import Failure
 from ..testbed.time_source import now_s
+from .checkers.costs import Costs
 from .fault_log import FaultLog
 from .faults import ISOLATION_S, Injection, Part, Variant
-from .model import Fault, Harm
+from .model import Fault
 
 FAULT_S = (1.0, 4.0)
 CALM_S = (1.0, 2.0)
@@ -54,7 +55,7 @@ class Schedule:
     """Injects the kinds of fault in ``variants``. ``must_repair``: the cluster outlives the test,
     so a cancellation waits for the repair. ``is_broken``: whether further faults are pointless.
     ``recover`` waits until the servers work again, so that the workloads advance between faults.
-    ``assess`` finds the harm of a repaired outage; None if the servers record nothing.
+    ``assess`` finds the costs of a repaired outage; None if the servers record nothing.
     ``repeats_stalls``: a round can have several faults that stall the mounts."""
 
     def __init__(
@@ -64,7 +65,7 @@ class Schedule:
         recover: Callable[[], Awaitable[object]],
         is_broken: Callable[[], bool],
         must_repair: bool,
-        assess: Callable[[Fault], Awaitable[Harm]] | None = None,
+        assess: Callable[[Fault], Awaitable[Costs | None]] | None = None,
         repeats_stalls: bool = False,
     ) -> None:
         self._kinds = Deck([(kind, Deck(cards)) for kind, cards in variants.items()])
@@ -99,7 +100,7 @@ class Schedule:
 
     async def _assess_outages(self, log: FaultLog) -> None:
         for fault in log.faults():
-            if self._assess is not None and fault.harm is Harm.PENDING:
+            if self._assess is not None and fault.is_pending:
                 with trio.move_on_after(REPAIR_MAX_S) as scope:
                     log.assess(fault, await self._assess(fault))
                 if scope.cancelled_caught:
@@ -149,7 +150,7 @@ class Schedule:
     async def _inject(self, injection: Injection, log: FaultLog, over: trio.Event) -> None:
         fault = replace(injection.fault, began_s=now_s())
         if fault.isolates and self._assess is not None:
-            fault = replace(fault, harm=Harm.PENDING)
+            fault = replace(fault, is_pending=True)
         log.begin(fault)
         with trio.move_on_after(REPAIR_MAX_S) as scope:
             scope.shield = self._must_repair

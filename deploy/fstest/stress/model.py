@@ -4,11 +4,12 @@ All times are seconds of the monotonic clock, which the processes of one machine
 """
 
 from collections.abc import Iterable
-from enum import Enum, IntEnum
+from enum import Enum
 from pathlib import PurePath
 
 from msgspec import Struct
 
+from .checkers.costs import Costs, Harm
 from .checkers.excuses import Scope, Usage
 
 DIRECTORY_PREFIX = "tidefs-stress-"
@@ -87,27 +88,14 @@ COMMAND = "command"
 """The kind of fault of ``--fault-command``. Its effects end when the repair command returns."""
 
 
-class Harm(IntEnum):
-    """The most that an outage can have cost a mount, according to the leader's flight recorder."""
-
-    NONE = 0
-    DELAY = 1
-    """Another client has read an inode whose write lease had expired."""
-    LOSS = 2
-    """Another client has changed such an inode, or the leader has revoked a lock or the session."""
-    PENDING = 3
-    """The recorder has not been read yet."""
-    UNKNOWN = 4
-    """The servers record nothing, the mount is in mode ``coda``, or the fault is no outage."""
-
-
 class Fault(Struct, frozen=True):
     """One injected fault. ``kind``: a value of ``--fault``. ``ended_s``: None while it lasts.
 
     ``restarts``: the mounts whose client is killed and mounted again. ``isolates``: the mounts that
     lose contact with the servers for so long that their sessions can expire. ``loses_power``: the
     servers lose what they have not synced. ``fills_disk``: calls can fail with ENOSPC.
-    ``harm``: what the isolation has cost.
+    ``costs``: what the isolation has cost; None if that is not known, as on servers that record
+    nothing and in mode ``coda``. ``is_pending``: the costs are still to be read.
     """
 
     kind: str
@@ -118,11 +106,23 @@ class Fault(Struct, frozen=True):
     isolates: tuple[str, ...] = ()
     loses_power: bool = False
     fills_disk: bool = False
-    harm: Harm = Harm.UNKNOWN
+    costs: Costs | None = None
+    is_pending: bool = False
 
-    def harms(self, mount: str, least: Harm) -> bool:
-        """Whether the fault isolates the mount, and can have done at least this harm."""
-        return mount in self.isolates and self.harm >= least
+    def harms(self, mount: str, least: Harm, file: str | PurePath) -> bool:
+        """Whether the fault isolates the mount, and can have done at least this harm to a file, or
+        to anything in a directory."""
+        return mount in self.isolates and (self.costs is None or self.costs.harm_to(file) >= least)
+
+    def fails_calls(self, mount: str, file: str | PurePath, began_s: float) -> bool:
+        """Whether the isolation can fail a call on a file or in a directory, which began then."""
+        is_in_flight = self.ended_s is None or began_s <= self.ended_s
+        ends_session = mount in self.isolates and self.costs is not None and self.costs.ends_session
+        return self.harms(mount, Harm.CONFLICT, file) or (ends_session and is_in_flight)
+
+    def lost_locks(self, mount: str, directory: str | PurePath = ".") -> list[str]:
+        """The files in a directory whose locks the mount is known to have lost."""
+        return self.costs.locks_in(directory) if self.costs and mount in self.isolates else []
 
 
 class Step(Struct):

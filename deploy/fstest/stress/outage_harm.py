@@ -1,37 +1,139 @@
-"""Finds in the flight recorders what an outage can have cost a mount (docs/design/outages.md)."""
+"""Finds the files that an outage has harmed, in the flight recorders and in the mount's record of
+losses (docs/design/outages.md)."""
 
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import PurePath
 
-from ....fs.flight_recorder import Detail, Event
+from ....client.salvage import Outcome
+from ....client.salvage_format import SavedChange
+from ....fs.flight_recorder import NAMED, Detail, Event, name_as_text
+from ....fs.ids import ROOT
+from .checkers.costs import Cost, Costs, Harm
 from .checkers.exposure import RECOVERY_S
-from .model import Harm
 
 WRITE_LEASES = "write lease granted", "write lease reclaimed or implied"
+WORKLOAD_DEPTH = 2
+"""The directory of a workload is in that of its round."""
 
 
-def harm_of(began_s: float, of_client: Sequence[Event], of_leaders: Sequence[Event]) -> Harm:
-    """The harm of an outage, from events in the order of time. PENDING: the client has not
-    returned yet."""
+class NotReturnedError(Exception):
+    """The client has not reclaimed its silent session yet."""
+
+
+@dataclass
+class _Causes:
+    """What the leader has recorded about the inodes of the expired sessions."""
+
+    read: set[int] = field(default_factory=set)
+    changed: set[int] = field(default_factory=set)
+    revoked: set[int] = field(default_factory=set)
+    ends_session: bool = False
+
+
+class _Paths:
+    """Resolves inodes by the recorded names, which also finds removed files."""
+
+    def __init__(self, events: Iterable[Event]) -> None:
+        self._entries: defaultdict[int, dict[tuple[int, str], None]] = defaultdict(dict)
+        for event in events:
+            if event.kind == NAMED and event.details["name"] not in (".", ".."):
+                entry = int(event.details["parent"]), str(event.details["name"])
+                self._entries[event.inode][entry] = None
+
+    def of(self, inode: int) -> set[PurePath]:
+        """Each name that an inode has had, below the first path of that name's directory."""
+        if inode == ROOT:
+            return {PurePath()}
+        return {path for entry in self._entries[inode] for path in self._of_entry(*entry)}
+
+    def of_change(self, change: SavedChange) -> set[PurePath]:
+        """The path in the record, and the other paths of the change's inode."""
+        names = [name_as_text(name) for name in change.names]
+        return self.of(change.inode) | {top.joinpath(*names) for top in self.of(change.top or ROOT)}
+
+    def _of_entry(self, directory: int, name: str) -> Iterator[PurePath]:
+        path, visited = PurePath(name), set[int]()
+        while directory != ROOT:
+            if directory in visited or not self._entries.get(directory):
+                return
+            visited.add(directory)
+            directory, name = next(iter(self._entries[directory]))
+            path = name / path
+        yield path
+
+
+def costs_of(
+    began_s: float,
+    of_client: Sequence[Event],
+    of_others: Sequence[Event],
+    of_leaders: Sequence[Event],
+    recorded: Iterable[SavedChange],
+) -> Costs | None:
+    """The costs of an outage, from events in the order of time and from the changes that the mount
+    has ``recorded`` since. ``of_others``: of the other clients. None: the recorders have
+    overwritten the name of a harmed file. Raises NotReturnedError.
+
+    A loss that the mount reports counts only with a cause in the leader's events.
+    """
+    causes = _causes_of(began_s, of_client, of_leaders)
+    paths = _Paths([*of_leaders, *of_client, *of_others])
+    if not all(map(paths.of, causes.read | causes.changed | causes.revoked)):
+        return None
+
+    def costs(inodes: set[int], harm: Harm, *, is_lock: bool = False) -> set[Cost]:
+        return {Cost(str(path), harm, is_lock) for inode in inodes for path in paths.of(inode)}
+
+    conflicts = costs(causes.changed, Harm.CONFLICT)
+    found = costs(causes.read, Harm.DELAY) | conflicts
+    found |= costs(causes.revoked, Harm.LOSS, is_lock=True)
+    unlocked = {
+        one.inode for one in of_client if one.kind == "lock lost" and one.at_ns >= began_s * 1e9
+    }
+    losses = [paths.of_change(one) for one in recorded if one.outcome in _LOSSES]
+    # A process that loses a lock has crashed, and a process stays within its workload.
+    crashed = {path.parts[:WORKLOAD_DEPTH] for one in causes.revoked for path in paths.of(one)}
+
+    def has_cause(path: PurePath) -> bool:
+        is_contested = any(conflict.harm_to(path) for conflict in conflicts)
+        return is_contested or causes.ends_session or path.parts[:WORKLOAD_DEPTH] in crashed
+
+    for names in losses:
+        if any(map(has_cause, names)):
+            found |= {Cost(str(path), Harm.LOSS) for path in names}
+    # A lost change also costs its process its locks.
+    crashed |= {
+        PurePath(cost.path).parts[:WORKLOAD_DEPTH] for cost in found if cost.harm is Harm.LOSS
+    }
+    unlocked = {inode for inode in unlocked if any(map(has_cause, paths.of(inode)))}
+    found |= costs(unlocked, Harm.LOSS, is_lock=True)
+    ordered = sorted(found, key=lambda cost: (cost.path, cost.harm, cost.is_lock))
+    return Costs(tuple(ordered), causes.ends_session)
+
+
+_LOSSES = Outcome.LOST, Outcome.COPIED
+
+
+def _causes_of(began_s: float, of_client: Sequence[Event], events: Sequence[Event]) -> _Causes:
     sessions = {one.details["session"] for one in of_client if "session" in one.details}
-    expiries = [
-        one
-        for one in of_leaders
-        if one.kind == "session ended" and one.details["session"] in sessions
-        if one.at_ns >= began_s * 1e9
-    ]
-    harms = (_harm_of_expiry(one, began_s, sessions, of_leaders) for one in expiries)
-    return max(harms, default=Harm.NONE)
+    causes = _Causes()
+    for one in events:
+        is_expiry = one.kind == "session ended" and one.details["session"] in sessions
+        if is_expiry and one.at_ns >= began_s * 1e9:
+            _add_expiry(causes, one, began_s, sessions, events)
+    return causes
 
 
-def _harm_of_expiry(
-    expiry: Event, began_s: float, sessions: set[Detail], events: Sequence[Event]
-) -> Harm:
+def _add_expiry(
+    causes: _Causes, expiry: Event, began_s: float, sessions: set[Detail], events: Sequence[Event]
+) -> None:
     own = [one for one in events if one.details.get("session") == expiry.details["session"]]
     end = next((one for one in own if one.kind == "silence ended"), None)
     if end is None:
-        return Harm.PENDING
-    if not end.details["heir"] or any(one.kind == "locks revoked" for one in own):
-        return Harm.LOSS
+        raise NotReturnedError
+    causes.ends_session |= not end.details["heir"]
+    causes.revoked |= {one.inode for one in own if one.kind == "locks revoked"}
     # The leader ends a lease when it sends the recall, which can be shortly before the outage.
     recent = [one for one in own if one.at_ns >= (began_s - RECOVERY_S) * 1e9]
     leased = {one.inode for one in own if one.kind in WRITE_LEASES}
@@ -46,7 +148,7 @@ def _harm_of_expiry(
         {one.inode: one.details["change"] for one in stored if one.at_ns < limit.at_ns}
         for limit in (expiry, end)
     )
-    if before != after or any(one.kind in WRITE_LEASES for one in of_others):
-        return Harm.LOSS
-    is_recalled = any(one.kind == "recall complete" for one in later)
-    return Harm.DELAY if of_others or is_recalled else Harm.NONE
+    causes.changed |= {inode for inode in after if before.get(inode) != after[inode]}
+    causes.changed |= {one.inode for one in of_others if one.kind in WRITE_LEASES}
+    causes.read |= {one.inode for one in of_others}
+    causes.read |= {one.inode for one in later if one.kind == "recall complete"}

@@ -34,7 +34,9 @@ from ..testbed.process import Process
 from ..testbed.recordings import Recorded
 from ..testbed.servers import TEMPORARY, Servers
 from ..testbed.spare_space import spare_space
+from ..testbed.time_source import now_s, wall_s
 from .channel import JANITOR
+from .checkers.costs import Costs
 from .checkers.exposure import RECOVERY_S
 from .child import command
 from .cluster_checks import ClusterChecks, repeated_if_unknown
@@ -49,15 +51,15 @@ from .model import (
     MOUNTS,
     Check,
     Fault,
-    Harm,
     Mount,
     Plan,
     Setting,
     Verdict,
 )
-from .outage_harm import harm_of
+from .outage_harm import NotReturnedError, costs_of
 from .workload_process import COMPLETES
 from .workloads.catalogue import HOLE_BYTES, MIXED, RUN
+from .workloads.file_calls import sync_directory
 
 WORKER_BYTES, WORKER_INODES = 10 * MIB, 1_000
 """What one workload on one mount creates in a round, including the files that it deletes."""
@@ -243,19 +245,29 @@ class Testbed:
             repeats_stalls=checks_only_a_command or self._plan.faults == [KILL_CLIENT],
         )
 
-    async def _assess(self, outage: Fault) -> Harm:
-        """Wait until the client has returned, and has had time to send its buffered changes."""
-        assert self._servers is not None
+    async def _assess(self, outage: Fault) -> Costs | None:
+        """Wait until the client has returned, and has sent or recorded its buffered changes."""
         (client,) = (one for one in self._clients if one.name in outage.isolates)
-        harm = Harm.UNKNOWN if mode_named(client.mode).disconnects else Harm.PENDING
-        directories = [one.directory for one in (client, *self._servers.all)]
-        while harm is Harm.PENDING:
+        if mode_named(client.mode).disconnects:
+            return None
+        while True:
             await trio.sleep(RECOVERY_S)
-            found = await trio.to_thread.run_sync(recordings.read, directories)
-            of_client = [one.event for one in found if one.process == client.name]
-            of_leaders = [one.event for one in found if one.process != client.name]
-            harm = harm_of(outage.began_s, of_client, of_leaders)
-        return harm
+            with suppress(NotReturnedError):
+                return await trio.to_thread.run_sync(
+                    self._read_costs, outage, client, abandon_on_cancel=True
+                )
+
+    def _read_costs(self, outage: Fault, client: Client) -> Costs | None:
+        assert self._servers is not None
+        with suppress(OSError):  # only the wait for the write-back log matters
+            sync_directory(Path(client.point))
+        of_client, of_others, of_leaders = (
+            [one.event for one in recordings.read(process.directory for process in processes)]
+            for processes in ([client], set(self._clients) - {client}, self._servers.all)
+        )
+        since_ns = (wall_s() - now_s() + outage.began_s) * 1e9
+        recorded = [one.saved for one in client.record() if one.batch.time_ns >= since_ns]
+        return costs_of(outage.began_s, of_client, of_others, of_leaders, recorded)
 
     async def _start_temporary(self) -> None:
         self._servers = await Servers.temporary(

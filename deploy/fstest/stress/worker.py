@@ -6,8 +6,9 @@ import os
 import random
 import threading
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from math import inf
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from .checkers.call_errors import NO_ERRORS, Call, CallErrors
 from .checkers.excuses import ExcuseLedger
 from .fault_log import FaultLog
 from .latencies import Histogram
-from .model import CannotContinueError, Fault, Harm, Mount, Setting, Step, ViolationError
+from .model import CannotContinueError, Fault, Mount, Setting, Step, ViolationError
 
 RECENT_STEPS = 12
 POLL_S = 0.05
@@ -82,7 +83,7 @@ class Worker:
         self.recent: deque[Step] = deque(maxlen=RECENT_STEPS)
         self.succeeded = 0
         self._meter = meter
-        self._presumed: list[tuple[set[float], Harm, ViolationError]] = []
+        self._presumed: list[tuple[set[float], Callable[[Fault], bool], ViolationError]] = []
         self._has_space = setting.plan.is_temporary  # the testbed has checked the free space
         self._mounted_since_s = now_s()
 
@@ -129,7 +130,8 @@ class Worker:
                 one for one in self.log.faults() if self.errors.explains(step.error, call, [one])
             ]
             if excuse := self.errors.accept(step.error, call, causes):
-                self.presume(causes, Harm.LOSS, violation)
+                explains = partial(self.errors.still_explains, step.error, call)
+                self.presume(causes, explains, violation)
                 self.ledger.use(excuse, step.scope(file))
                 raise InterruptedByFaultError(step, restarted=False) from None
             if step.error in (errno.ENOSPC, errno.EDQUOT) and not self._has_space:
@@ -140,16 +142,19 @@ class Worker:
             raise
         self._end(step, file, failed=False, counted=counted)
 
-    def presume(self, causes: list[Fault], least: Harm, otherwise: ViolationError) -> None:
-        """Note that an excuse holds only if one of its causes proves to have done this harm."""
+    def presume(
+        self, causes: list[Fault], explains: Callable[[Fault], bool], otherwise: ViolationError
+    ) -> None:
+        """Note that an excuse holds only if one of its causes still ``explains`` the result when
+        the costs of the outages are known."""
         if causes and self.mount.mode != "coda":  # any fault can take such a mount offline
-            self._presumed.append(({one.began_s for one in causes}, least, otherwise))
+            self._presumed.append(({one.began_s for one in causes}, explains, otherwise))
 
     def check_presumed(self) -> None:
-        """ViolationError if the leader's records refute an excuse."""
-        for starts_s, least, violation in self._presumed:
-            if all(one.harm < least for one in self.log.faults() if one.began_s in starts_s):
-                violation.detail += "\nThe leader recorded no revocation or conflicting change."
+        """ViolationError if the costs of the outages refute an excuse."""
+        for starts_s, explains, violation in self._presumed:
+            if not any(explains(one) for one in self.log.faults() if one.began_s in starts_s):
+                violation.detail += "\nNo conflict or lost lock of these files was recorded."
                 raise violation
 
     def _end(self, step: Step, file: str | Path, *, failed: bool, counted: bool) -> None:

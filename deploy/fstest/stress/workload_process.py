@@ -36,7 +36,7 @@ class Runner:
         self._directory = os.path.join(setting.directory, name)
         self._meter = Meter()
         self._stopping = threading.Event()
-        kind, log = load(name), FaultLog(setting.fault_log)
+        kind, log = load(name), FaultLog(setting.fault_log, self._directory)
         self._workers = [
             Worker(name, mount, setting, log, self._meter, self._stopping)
             for mount in kind.mounts(setting)

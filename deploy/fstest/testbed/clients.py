@@ -10,6 +10,8 @@ import trio
 
 from ....client.coda.disconnected.connectivity import Order
 from ....client.coda.disconnected.phases import State
+from ....client.salvage_record import RecordedChange, record_of
+from ....client.wholefile.cache_dir import directory_of
 from ....fs.limits import DISK_CACHE_MIN_BYTES
 from ....fs.messages.mount import OrderConnection
 from ...admin.mounts.client import MountClient, with_mount
@@ -50,7 +52,8 @@ class Client(Process):
         self.disturbed_s = -math.inf
         """When the last fault of this client ended."""
         self._source = source
-        self._options = [] if uses_cache_home else [f"-ocache_dir={self.directory}/cache"]
+        self._cache = None if uses_cache_home else f"{self.directory}/cache"
+        self._options = [f"-ocache_dir={self._cache}"] if self._cache else []
         self._options += [f"-o{option}" for option in options]
         if disk_cache:
             self._options += [
@@ -61,6 +64,10 @@ class Client(Process):
         self.directory.mkdir(mode=0o700, parents=True)
         (self.directory / RINGS).mkdir()
         layout.point(name).mkdir()
+
+    def record(self) -> list[RecordedChange]:
+        """The changes that `tidefs salvage` would list."""
+        return record_of(directory_of(self._cache, self.point))
 
     async def start(self) -> None:
         """Mount, in place of the mount of a killed client. Failure with the client's reason."""

@@ -4,6 +4,7 @@ import os
 import threading
 from contextlib import contextmanager
 
+from tidefs.deploy.fstest.stress.checkers.costs import Cost, Costs
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
 from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting
 from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError, Meter, Worker
@@ -21,7 +22,7 @@ class LocalRound:
         points = [Mount(f"m{at + 1}", str(directory), mode) for at in range(mounts)]
         scratch, log = str(directory), str(directory / "faults")
         setting = Setting(plan, 1, points, None, "round", "", scratch, log)
-        self.log = FaultLog(log)
+        self.log = FaultLog(log, f"round/{name}")
         self.workers = [
             Worker(name, mount, setting, self.log, Meter(), threading.Event()) for mount in points
         ]
@@ -51,6 +52,13 @@ class LocalRound:
     def fault(self, **effects):
         """Record a fault that has been repaired."""
         self.log.end(Fault("test", "a fault", now_s(), **effects))
+
+    def outage(self, harm, file, *, is_repaired=True):
+        """Record an outage of all mounts that has harmed a file of the workload."""
+        costs = Costs((Cost(os.path.normpath(f"round/{self.top.name}/{file}"), harm),))
+        mounts = tuple(worker.mount.name for worker in self.workers)
+        outage = Fault("test", "an outage", now_s(), isolates=mounts, costs=costs)
+        (self.log.end if is_repaired else self.log.begin)(outage)
 
     def excuses(self):
         """The names of the excuses that were needed."""

@@ -10,8 +10,9 @@ from math import inf
 import pytest
 from tidefs.deploy.fstest.stress.checkers import excused
 from tidefs.deploy.fstest.stress.checkers.call_errors import Call, CallErrors
+from tidefs.deploy.fstest.stress.checkers.costs import Cost, Costs, Harm
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
-from tidefs.deploy.fstest.stress.model import Fault, Harm, Mount, Plan, Setting, ViolationError
+from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting, ViolationError
 from tidefs.deploy.fstest.stress.worker import STATS, InterruptedByFaultError, Meter, Worker
 from tidefs.deploy.fstest.stress.workloads.mixed.actor import Actor
 from tidefs.deploy.fstest.testbed.time_source import now_s
@@ -73,19 +74,42 @@ def test_a_repaired_fault_excuses_one_report_by_each_file_that_was_in_use(error,
         assert errors.accept(error, call, faults) == expected, call
 
 
-@pytest.mark.parametrize("harm", [Harm.NONE, Harm.DELAY, Harm.LOSS])
-def test_an_outage_excuses_an_error_only_after_a_loss(worker, harm):
-    """One error precedes the reading of the leader's records, and one follows it."""
-    outage = Fault("pause-client", "", now_s(), isolates=("mount-1",), harm=Harm.PENDING)
+@pytest.mark.parametrize(
+    ("costs", "is_excused"),
+    [
+        (Costs(), False),
+        (Costs((Cost("d/file", Harm.DELAY),)), False),
+        (Costs((Cost("d/file", Harm.CONFLICT),)), True),
+        (Costs((Cost("d/file", Harm.LOSS),)), True),
+        (Costs((Cost("d/file-2", Harm.LOSS),)), False),
+        (Costs((Cost("d", Harm.CONFLICT),)), False),
+        (Costs((Cost("d", Harm.LOSS),)), True),
+        (Costs((Cost("own-lock", Harm.LOSS, is_lock=True),)), True),
+        (Costs((Cost("other-lock", Harm.LOSS, is_lock=True),)), False),
+        (Costs(ends_session=True), True),
+    ],
+)
+def test_an_outage_excuses_an_error_only_of_a_file_that_it_has_harmed(worker, costs, is_excused):
+    """One error precedes the reading of the records, and one follows it."""
+    with worker.operation("lock", file="own-lock"):
+        pass
+    outage = Fault("pause-client", "", now_s(), isolates=("mount-1",), is_pending=True)
     worker.log.begin(outage)
-    with pytest.raises(InterruptedByFaultError), worker.operation("write"):
+    with pytest.raises(InterruptedByFaultError), worker.operation("write", file="d/file"):
         raise OSError(errno.EIO, "lost")
-    worker.log.assess(outage, harm)
-    with nullcontext() if harm is Harm.LOSS else pytest.raises(ViolationError, match="write"):
+    worker.log.assess(outage, costs)
+    with nullcontext() if is_excused else pytest.raises(ViolationError, match="write"):
         worker.check_presumed()
-    outcome = InterruptedByFaultError if harm is Harm.LOSS else ViolationError
-    with pytest.raises(outcome), worker.operation("write"):
+    outcome = InterruptedByFaultError if is_excused else ViolationError
+    with pytest.raises(outcome), worker.operation("write", file="d/file"):
         raise OSError(errno.EIO, "lost")
+
+
+def test_the_end_of_a_session_excuses_only_the_calls_in_progress():
+    errors = CallErrors(Mount("m", "", "strict"))
+    faults = [Fault("test", "", 10, 15, isolates=("m",), costs=Costs(ends_session=True))]
+    assert errors.accept(errno.EIO, Call("file", 14), faults) == excused.EXPIRED
+    assert errors.accept(errno.EIO, Call("file", 16), faults) is None
 
 
 def test_an_old_fault_does_not_explain_that_a_mount_is_offline():

@@ -6,7 +6,7 @@ from math import inf
 from pathlib import PurePath
 from typing import NamedTuple
 
-from ..model import Fault, Harm, Mount
+from ..model import Fault, Mount
 from . import excused
 from .excuses import Excuse
 from .exposure import AFTERMATH_S, RECOVERY_S, overlaps
@@ -56,7 +56,7 @@ class CallErrors:
             is_near = any(overlaps(fault, call.began_s - AFTERMATH_S, inf) for fault in faults)
             return excused.NOT_CACHED if is_near else None
         for fault in faults:
-            if self._causes(fault, error) and overlaps(fault, call.began_s - RECOVERY_S, inf):
+            if self._causes(fault, error, call) and overlaps(fault, call.began_s - RECOVERY_S, inf):
                 return excused.FULL_DISK if error == errno.ENOSPC else excused.EXPIRED
             if _fails_sync(fault, error, call) and overlaps(fault, call.began_s, inf):
                 return excused.LATE_ERROR
@@ -67,15 +67,26 @@ class CallErrors:
         return [
             fault
             for fault in faults
-            if (call.reports and self._causes(fault, error)) or _fails_sync(fault, error, call)
+            if (call.reports and self._causes(fault, error, call))
+            or _fails_sync(fault, error, call)
             if overlaps(fault, used_s - RECOVERY_S, inf)
             and (fault.began_s, call.file) not in self._reported
         ]
 
-    def _causes(self, fault: Fault, error: int) -> bool:
+    def _causes(self, fault: Fault, error: int, call: Call) -> bool:
         if error == errno.ENOSPC:
             return fault.fills_disk
-        return error == errno.EIO and fault.harms(self._mount.name, Harm.LOSS)
+        return error == errno.EIO and self._fails(fault, call)
+
+    def _fails(self, outage: Fault, call: Call) -> bool:
+        """All changes of a process fail once it has lost a lock (docs/reference/locks.md)."""
+        mount = self._mount.name
+        is_fenced = any(file in self._first_use_s for file in outage.lost_locks(mount))
+        return is_fenced or outage.fails_calls(mount, call.file, call.began_s)
+
+    def still_explains(self, error: int, call: Call, fault: Fault) -> bool:
+        """Whether a fault that ``explains`` an error does so after its costs are known."""
+        return error != errno.EIO or fault.loses_power or self._fails(fault, call)
 
 
 def _fails_sync(fault: Fault, error: int, call: Call) -> bool:

@@ -7,7 +7,8 @@ from math import inf
 from typing import NamedTuple
 
 from .....fs.limits import INLINE_MAX_BYTES
-from ..model import Fault, Harm, Step
+from ..model import Fault, Step
+from .costs import Harm
 from .exposure import AFTERMATH_S, overlaps
 
 UNSYNCED_S = 10
@@ -22,7 +23,7 @@ class Delivery:
     processed it by then. ``is_complete``: all calls succeeded. ``is_void``: the first call failed,
     and changed nothing. ``is_direct``: the mount was connected throughout. ``is_doubtful``: a fault
     may have undone or damaged the change. ``syncs_data``: the file was synced, and not only its
-    directory.
+    directory. ``directory``: where the change is made.
     """
 
     step: Step
@@ -34,6 +35,7 @@ class Delivery:
     is_direct: bool = False
     is_doubtful: bool = False
     syncs_data: bool = True
+    directory: str = "."
 
     def overlaps(self, began_s: float, ended_s: float) -> bool:
         """Whether the change may have reached the servers within the period."""
@@ -53,7 +55,7 @@ class Delivery:
             return True
         if fault.loses_power and self.size > INLINE_MAX_BYTES:
             return self.overlaps(fault.began_s - UNSYNCED_S, ended_s)
-        is_isolated = self.is_direct and fault.harms(self.step.mount, Harm.DELAY)
+        is_isolated = self.is_direct and fault.harms(self.step.mount, Harm.DELAY, self.directory)
         return is_isolated and self.overlaps(fault.began_s, ended_s)
 
 

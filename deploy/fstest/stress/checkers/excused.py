@@ -31,7 +31,7 @@ KILLED = Excuse(
 )
 EXPIRED = Excuse(
     "expired-session",
-    "a call fails with EIO after an outage in which its mount has lost a lock or a change",
+    "a call fails with EIO after an outage with a conflict or a lost lock in its own file",
     "reference/guarantees.md#errors",
 )
 FULL_DISK = Excuse(

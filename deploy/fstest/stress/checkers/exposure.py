@@ -8,8 +8,9 @@ from dataclasses import dataclass, field
 from math import inf
 
 from .....fs.limits import NFS_TTL_MAX_MS
-from ..model import Fault, Harm, Mount, Step
+from ..model import Fault, Mount, Step
 from . import excused
+from .costs import Harm
 from .excuses import Excuse, ExcuseLedger
 
 WHOLE_FILE_MODES = ("afs", "coda")
@@ -29,7 +30,7 @@ class Change:
 
     ``committed_s``: the change survives the failure of its client. ``synced_s``: it survives a
     power loss of the servers. ``failed``: a call on the mount failed before the change was
-    committed, and that error may have reported the loss of the change.
+    committed, and that error may have reported the loss of the change. ``file``: what it changes.
     """
 
     mount: Mount
@@ -37,6 +38,7 @@ class Change:
     committed_s: float = inf
     synced_s: float = inf
     failed: bool = False
+    file: str = "."
 
 
 def overlaps(fault: Fault, began_s: float, ended_s: float) -> bool:
@@ -47,26 +49,32 @@ def overlaps(fault: Fault, began_s: float, ended_s: float) -> bool:
 @dataclass(frozen=True)
 class Exposure:
     """The faults of a round. ``was_connected``: whether a mount, by name, is known to have worked
-    online throughout a period. ``ledger`` receives the excuses that checkers need."""
+    online throughout a period. ``ledger`` receives the excuses that checkers need. ``least``: an
+    outage counts for a file only if it has done this harm to the file."""
 
     faults: Sequence[Fault] = ()
     was_connected: Callable[[str, float, float], bool] = lambda mount, began_s, ended_s: True
     ledger: ExcuseLedger = field(default_factory=ExcuseLedger)
+    least: Harm = Harm.DELAY
 
     def kills(self, mount: Mount, began_s: float, ended_s: float) -> list[Fault]:
         """The faults that killed the client in the period."""
         killing = (fault for fault in self.faults if mount.name in fault.restarts)
         return [fault for fault in killing if overlaps(fault, began_s, ended_s)]
 
-    def isolations(self, mount: Mount, began_s: float, ended_s: float) -> list[Fault]:
-        """The outages that can have lost or delayed changes of a running client in the period."""
-        isolating = (fault for fault in self.faults if fault.harms(mount.name, Harm.DELAY))
-        return [one for one in isolating if overlaps(one, began_s - RECOVERY_S, ended_s)]
+    def isolations(self, change: Change) -> list[Fault]:
+        """The outages that can have lost or delayed the change of a running client."""
+        return [
+            fault
+            for fault in self.faults
+            if fault.harms(change.mount.name, self.least, change.file)
+            and overlaps(fault, change.began_s - RECOVERY_S, change.committed_s)
+        ]
 
     def client_faults(self, change: Change) -> list[Fault]:
         """The faults that hit the client before it had committed the change."""
-        period = change.mount, change.began_s, change.committed_s
-        return self.kills(*period) + self.isolations(*period)
+        kills = self.kills(change.mount, change.began_s, change.committed_s)
+        return kills + self.isolations(change)
 
     def storage_faults(self, change: Change) -> list[Fault]:
         """The power losses and full disks before the change was synced. They endanger only data on

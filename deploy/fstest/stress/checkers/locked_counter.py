@@ -77,11 +77,11 @@ def _has_later_token(first: Increment, second: Increment) -> bool:
 
 
 def _held_until_read(increment: Increment, exposure: Exposure) -> bool:
-    read, mount = increment.read, increment.change.mount
+    read, change = increment.read, increment.change
     if read is None or read.ended_s is None:
         return False
     # A fault can delay the reply to a lock request beyond the end of the session.
-    return exposure.is_certain(Change(mount, increment.change.began_s, read.ended_s))
+    return exposure.is_certain(Change(change.mount, change.began_s, read.ended_s, file=change.file))
 
 
 def _check_exclusion(name: str, first: Increment, second: Increment, exposure: Exposure) -> None:

@@ -5,8 +5,9 @@ from dataclasses import replace
 from itertools import count
 
 from ..checkers.appended import COMPLETE, INTACT, ORDERED, Append, AppendChecker, Contents, record
+from ..checkers.costs import Harm
 from ..checkers.exposure import WHOLE_FILE_MODES
-from ..model import Check, Harm, Setting, Verdict
+from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload
 from .file_calls import write_all
@@ -43,7 +44,7 @@ class Appends(Workload):
         name, number = rng.choice([*FILES]), next(self._numbers)
         handle = self._shared.open(worker, name, os.O_WRONLY | os.O_APPEND)
         data = record(number, rng.randrange(PADDING_MAX_BYTES))
-        change = self._shared.begin_change(worker, handle)
+        change = self._shared.begin_change(worker, name, handle)
         with worker.operation(f"append record {number} to {name}", file=name, reports=True) as step:
             self._appends[name].append((Append(number, len(data), step, change), handle))
             write_all(handle.descriptor, data, None)

@@ -11,9 +11,10 @@ from collections.abc import Callable
 from typing import ClassVar
 
 from ...testbed.time_source import now_s
+from ..checkers.costs import Harm
 from ..checkers.exposure import RECOVERY_S, STALE_MAX_S, WHOLE_FILE_MODES
 from ..fault_log import FaultLog
-from ..model import TAKEOVER, Check, Harm, Mount, Plan, Setting, ViolationError
+from ..model import TAKEOVER, Check, Mount, Plan, Setting, ViolationError
 from ..worker import InterruptedByFaultError, Worker
 
 
@@ -92,18 +93,19 @@ def may_go_offline(plan: Plan) -> bool:
     return plan.guarantees == "coda" and any(kind != TAKEOVER for kind in plan.faults)
 
 
-def may_withhold(log: FaultLog, mount: str, since_s: float) -> bool:
-    """Whether a fault can have lost or delayed changes that the mount has buffered since then."""
+def may_withhold(log: FaultLog, file: str, mount: str, since_s: float) -> bool:
+    """Whether a fault can have lost or delayed changes of a file, or in a directory, that the mount
+    has buffered since then."""
     return any(mount in fault.restarts for fault in log.since(since_s)) or any(
-        fault.harms(mount, Harm.DELAY) or fault.fills_disk
+        fault.harms(mount, Harm.DELAY, file) or fault.fills_disk
         for fault in log.since(since_s - RECOVERY_S)
     )
 
 
-def may_lose(log: FaultLog, mount: str, since_s: float) -> bool:
+def may_lose(log: FaultLog, file: str, mount: str, since_s: float) -> bool:
     """Whether a fault can have lost data that the mount has written since then and not synced."""
     lost_power = any(fault.loses_power for fault in log.since(since_s))
-    return lost_power or may_withhold(log, mount, since_s)
+    return lost_power or may_withhold(log, file, mount, since_s)
 
 
 def once_caches_expire(plan: Plan, verify: Callable[[], None]) -> None:

@@ -15,6 +15,7 @@ from .programs import (
     LAST_S,
     NOT_EXECUTABLE,
     NOT_FOUND,
+    SHARED,
     Job,
     JobRunner,
     execute,
@@ -119,7 +120,7 @@ class Commands(Workload):
 
     def prepare(self) -> None:
         with self.workers[0].operation("mkdir shared", counted=False):
-            (self.workers[0].directory / "shared").mkdir()
+            (self.workers[0].directory / SHARED).mkdir()
         self._runner.prepare()
 
     def step(self, worker: Worker) -> None:
@@ -154,7 +155,7 @@ class Commands(Workload):
         command = plan.commands[turn % len(plan.commands)]
         line = ["sh", "-c", anchored(command, plan.origin)]
         variables = {
-            "TIDEFS_STRESS_SHARED": str(worker.directory / "shared"),
+            "TIDEFS_STRESS_SHARED": str(worker.directory / SHARED),
             "TIDEFS_STRESS_MOUNT": worker.mount.point,
             "TIDEFS_STRESS_SEED": str(worker.rng.randrange(1, 1 << 31)),
             ORIGIN: self.setting.plan.origin,

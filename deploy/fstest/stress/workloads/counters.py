@@ -7,8 +7,9 @@ import struct
 from contextlib import suppress
 from functools import partial
 
+from ..checkers.costs import Harm
 from ..checkers.locked_counter import EXCLUSIVE, NO_LOST_UPDATE, TOKENS, Increment, check_counter
-from ..model import Check, Harm, Setting, Verdict
+from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload, after_late_error
 from .sharing import SharedFiles, commit
@@ -47,7 +48,7 @@ class Counters(Workload):
 
     def _increment(self, worker: Worker, name: str) -> None:
         handle = self._shared.open(worker, name, os.O_RDWR)
-        descriptor, change = handle.descriptor, self._shared.begin_change(worker, handle)
+        descriptor, change = handle.descriptor, self._shared.begin_change(worker, name, handle)
         with worker.operation(f"lock {name}", file=name, reports=True) as step:
             self._lock(name, descriptor, release=False)
         increment = Increment(change, step)

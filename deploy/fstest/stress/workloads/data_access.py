@@ -14,9 +14,10 @@ from .....fs.limits import CHECKSUM_BLOCK_BYTES, INLINE_MAX_BYTES
 from .....fs.linux import fallocate
 from ...testbed.time_source import now_s
 from ..checkers import excused
+from ..checkers.costs import Harm
 from ..checkers.exposure import RECOVERY_S, Change, Exposure
 from ..fault_log import FaultLog
-from ..model import Harm, Mount, Setting, Step, ViolationError
+from ..model import Fault, Mount, Setting, Step, ViolationError
 from ..worker import Worker
 from . import file_calls
 from .base import has_sessions, may_lose, shows_writes_at_once
@@ -68,7 +69,9 @@ class FileModel:
     def at_risk(self, mounts: list[Mount]) -> list[Change]:
         """The oldest unsynced change of each mount that has one."""
         since_s = self._at_risk_since_s
-        return [Change(one, since_s[one.name]) for one in mounts if one.name in since_s]
+        return [
+            Change(one, since_s[one.name], file=self.name) for one in mounts if one.name in since_s
+        ]
 
     def retract(self) -> None:
         """Forget the last change, which the file system does not support."""
@@ -76,7 +79,9 @@ class FileModel:
 
     def note_faults(self, log: FaultLog) -> None:
         """Put the file in doubt if a fault can have lost one of its changes."""
-        self.in_doubt |= any(may_lose(log, *risk) for risk in self._at_risk_since_s.items())
+        self.in_doubt |= any(
+            may_lose(log, self.name, *risk) for risk in self._at_risk_since_s.items()
+        )
 
     def note_sync(self, mount: str, *, is_local: bool) -> None:
         """Record an fsync, which covers the changes of one mount. ``is_local``: the data is on the
@@ -385,7 +390,13 @@ class Access:
         ]
         detail = f"{read.what} on {self._mount} returned an earlier version"
         violation = ViolationError(READS, detail, self.file.steps, [self.file.name])
-        self._worker.presume(causes, Harm.DELAY, violation)
+        mounts = [change.mount.name for change in self.file.at_risk(self._mounts)]
+
+        def explains(fault: Fault) -> bool:
+            is_harmed = any(fault.harms(mount, Harm.DELAY, self.file.name) for mount in mounts)
+            return is_harmed or not fault.isolates
+
+        self._worker.presume(causes, explains, violation)
         self._worker.ledger.use(excused.LOST_CHANGE, read.scope(self.file.name))
 
     def _allowed(self, *, is_settled: bool) -> list[bytes]:

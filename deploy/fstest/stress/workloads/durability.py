@@ -234,7 +234,9 @@ class Durability(Workload):
             record.judge(found, record.synced)
         except ViolationError as error:
             step = record.steps[-1]
-            if has_sessions(plan) and may_withhold(worker.log, record.writer, record.began_s):
+            if has_sessions(plan) and may_withhold(
+                worker.log, record.name, record.writer, record.began_s
+            ):
                 worker.ledger.use(excused.LOST_CHANGE, step.scope(record.name))
             elif may_go_offline(plan):
                 self._old_reads.append((record, step, error))

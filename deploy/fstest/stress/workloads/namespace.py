@@ -160,7 +160,7 @@ class PrivateTree:
         try:
             self.verify(worker)
         except ViolationError:
-            if not may_withhold(worker.log, self.owner.mount.name, self._synced_s):
+            if not may_withhold(worker.log, self.name, self.owner.mount.name, self._synced_s):
                 raise
             worker.ledger.use(excused.LOST_CHANGE, self._steps[-1].scope(self.name))
 

@@ -17,13 +17,13 @@ from typing import NamedTuple
 from ...testbed.process_group import ending, running, with_output
 from ...testbed.time_source import now_s
 from ..checkers import excused
+from ..checkers.costs import Harm
 from ..checkers.exposure import AFTERMATH_S, RECOVERY_S
 from ..model import (
     COMMAND,
     CannotContinueError,
     Check,
     Fault,
-    Harm,
     Mount,
     Setting,
     Step,
@@ -34,6 +34,8 @@ from ..worker import POLL_S, InterruptedByFaultError, Worker
 from .base import Workload
 from .file_calls import remove_tree, sync_directory
 
+SHARED = "shared"
+"""The directory that the runs on all mounts may use."""
 FINISH_S = 30
 """The time that a running program gets after the end of the load."""
 LAST_S = 120
@@ -145,7 +147,8 @@ class JobRunner:
         Returns the guarantees whose latest complete run is still a failure."""
         for run in [*self._latest[worker].values()]:
             faults = worker.log.since(run.began_s)
-            if run.has_failed or any(can_cause_errors(one, worker.mount) for one in faults):
+            is_hit = any(can_cause_errors(one, worker.mount, run.began_s, ".") for one in faults)
+            if run.has_failed or is_hit:
                 wait_for_recovery(worker)
                 directory = self._new_directory(worker, next(self._numbers[worker]))
                 self._run(worker, run.number, directory, is_last=True)
@@ -210,10 +213,13 @@ class JobRunner:
                 self._leftovers[worker].remove(directory)
 
 
-def can_cause_errors(fault: Fault, mount: Mount) -> bool:
-    """Whether a correct program on the mount can fail because of the fault. A power loss can undo
-    unsynced writes, and any fault can take a ``coda`` mount offline."""
-    is_affected = mount.name in fault.restarts or fault.harms(mount.name, Harm.LOSS)
+def can_cause_errors(fault: Fault, mount: Mount, began_s: float, *directories: str | Path) -> bool:
+    """Whether a correct program on the mount can fail because of the fault, if it began then and
+    uses these directories. A power loss can undo unsynced writes, and any fault can take a ``coda``
+    mount offline."""
+    is_affected = mount.name in fault.restarts or any(
+        fault.fails_calls(mount.name, directory, began_s) for directory in directories
+    )
     return is_affected or fault.fills_disk or fault.loses_power or mount.mode == "coda"
 
 
@@ -221,8 +227,13 @@ def _excuse(worker: Worker, step: Step, directory: Path, failure: ViolationError
     """InterruptedByFaultError if a fault explains the failure of a run."""
     recent = [one for one in worker.log.since(step.began_s - AFTERMATH_S) if one.kind != COMMAND]
     faults = recent + worker.log.since(step.began_s)
-    if causes := [one for one in faults if can_cause_errors(one, worker.mount)]:
-        worker.presume(causes, Harm.LOSS, failure)
+
+    def explains(fault: Fault) -> bool:
+        own = directory.relative_to(worker.directory)
+        return can_cause_errors(fault, worker.mount, step.began_s, own, SHARED)
+
+    if causes := [*filter(explains, faults)]:
+        worker.presume(causes, explains, failure)
         scope = step.scope(directory.relative_to(worker.directory))
         worker.ledger.use(excused.FAILED_PROGRAM, scope, {failure.guarantee: failure.detail})
         raise InterruptedByFaultError(step, restarted=False)
@@ -231,7 +242,9 @@ def _excuse(worker: Worker, step: Step, directory: Path, failure: ViolationError
 def wait_for_recovery(worker: Worker) -> None:
     """Wait until all faults have been repaired, and can no longer make a call fail."""
     while any(
-        fault.ended_s is None or fault.fills_disk or fault.harms(worker.mount.name, Harm.LOSS)
+        fault.ended_s is None
+        or fault.fills_disk
+        or fault.harms(worker.mount.name, Harm.CONFLICT, ".")
         for fault in worker.log.since(now_s() - RECOVERY_S)
     ):
         threading.Event().wait(POLL_S)

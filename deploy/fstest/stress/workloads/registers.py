@@ -91,7 +91,7 @@ class Registers(Workload):
         """Give each register its first value."""
         first = self.workers[0]
         for name, (size, _) in FILES.items():
-            value, change = next(self._values), self._shared.begin_change(first)
+            value, change = next(self._values), self._shared.begin_change(first, name)
             step = self._shared.create(name, encoded(value, size))
             step.what += f" with {value}"
             commit([change], synced=True)
@@ -157,7 +157,7 @@ class Registers(Workload):
 
     def _write(self, worker: Worker, name: str, handle: Handle) -> None:
         value, file = next(self._values), handle.file
-        change = self._shared.begin_change(worker, handle)
+        change = self._shared.begin_change(worker, name, handle)
         with worker.operation(f"write {value} to {name}", file=name, reports=True) as step:
             file.latest = WriteCall(value, step, change, file)
             self._registers[name].writes.append(file.latest)
@@ -174,7 +174,7 @@ class Registers(Workload):
     # --- names and attributes --------------------------------------------------------------------
 
     def _write_name(self, worker: Worker, name: str, expected: Collection[int] = ()) -> None:
-        value, change = next(self._values), self._shared.begin_change(worker)
+        value, change = next(self._values), self._shared.begin_change(worker, name)
         path, new = worker.directory / name, worker.directory / f"new-{value}"
         data = encoded(value, WORD_BYTES)
         if name != XATTR:

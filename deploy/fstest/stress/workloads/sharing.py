@@ -7,9 +7,10 @@ from math import inf
 from pathlib import Path
 
 from ...testbed.time_source import now_s
+from ..checkers.costs import Harm
 from ..checkers.exposure import WHOLE_FILE_MODES, Change, Exposure
 from ..checkers.shared_register import OpenFile
-from ..model import Harm, Step
+from ..model import Step
 from ..worker import Connection, Worker
 from .file_calls import sync_directory
 
@@ -54,23 +55,24 @@ class SharedFiles:
             connection.probe()
 
     def exposure(self, least: Harm = Harm.DELAY) -> Exposure:
-        """The faults and the connected periods so far, without outages below the ``least`` harm."""
+        """The faults and the connected periods so far. For ``least``, see ``Exposure``."""
         return Exposure(
-            [fault for fault in self._first.log.faults() if fault.harm >= least],
+            self._first.log.faults(),
             lambda mount, began_s, ended_s: self._connections[mount].was_connected(
                 began_s, ended_s
             ),
             self._first.ledger,
+            least,
         )
 
-    def begin_change(self, worker: Worker, handle: Handle | None = None) -> Change:
+    def begin_change(self, worker: Worker, name: str, handle: Handle | None = None) -> Change:
         """Return the record of a change that the worker is about to make.
 
         In ``coda``, a change through a descriptor is exposed to every fault since the open: after a
         conflict, the open file and its locks belong to the conflict copy
         (docs/reference/offline.md).
         """
-        change = Change(worker.mount, now_s())
+        change = Change(worker.mount, now_s(), file=name)
         if handle is not None:
             handle.changes.append(change)
             if worker.mount.mode == "coda":

@@ -109,7 +109,7 @@ class Transfers(Workload):
         what = f"transfer {number}: {amount} from account {source} to {target}"
         with self._connected(worker, DATABASE, what) as (connection, step):
             connection.execute("begin immediate")
-            change = self._shared.begin_change(worker)
+            change = self._shared.begin_change(worker, DATABASE)
             self._transfers.append(_Transfer(number, step, change))
             connection.executemany(
                 "update accounts set balance = balance + ? where id = ?",

@@ -124,7 +124,7 @@ class Actor:
         """One operation of the worker in ``directory``, which is relative to the workload's. The
         laptop also expects ENONET."""
         errors = [*expected, *[errno.ENONET] * self.is_laptop]
-        file = os.path.relpath(self.worker.directory / directory, self.worker.directory)
+        file = self._relative(directory)
         try:
             with (
                 self.worker.operation(what, errors, file=file, syncs_since_s=syncs_since_s) as step,
@@ -136,6 +136,9 @@ class Actor:
             if error.errno == errno.ENONET:
                 self._check_disconnection(step, file)
             raise
+
+    def _relative(self, directory: Path) -> str:
+        return os.path.relpath(self.worker.directory / directory, self.worker.directory)
 
     def _check_disconnection(self, step: Step, file: str) -> None:
         """ENONET needs a mount that was not connected, or a fault."""
@@ -168,6 +171,7 @@ class Actor:
         """As ``calls``, and sync the directory afterwards. ``since_s``: when the reads began on
         which the change depends."""
         opened: Directory | None = None
+        delivery.directory = self._relative(directory)
         try:
             with self.calls(delivery.step.what, directory, user, expected, now_s()) as opened:
                 delivery.step = self.worker.recent[-1]

@@ -17,12 +17,12 @@ from ..... import probes
 from .....exits import Failure
 from .....user_ids import acting_as
 from ....testbed.time_source import now_s
+from ...checkers.costs import Harm
 from ...checkers.exposure import RECOVERY_S, SESSION_EXPIRY_S
 from ...model import (
     CannotContinueError,
     Check,
     Fault,
-    Harm,
     Mount,
     Setting,
     Verdict,
@@ -152,10 +152,11 @@ class Reference(Workload):
                 try:
                     found = self._comparer.compare(site, programs)
                 except OSError:
-                    if not self._is_explained(site, step.began_s):
+                    if not self._is_explained(site, step.began_s, ["."]):
                         raise
                 else:
-                    if not (found and self._is_explained(site, step.began_s)):
+                    names = [difference.name for difference in found]
+                    if not (found and self._is_explained(site, step.began_s, names)):
                         self._count_outages(site, step.began_s)
                         return found
                 raise InterruptedByFaultError(step, restarted=False)
@@ -172,14 +173,30 @@ class Reference(Workload):
         faults = self.workers[0].log.since(since_s)
         return [one for one in faults if any(view.mount in one.isolates for view in site.views)]
 
-    def _is_explained(self, site: Site, began_s: float) -> bool:
-        """Whether a fault explains a difference. Only a second mount can notice a delay."""
+    def _is_explained(self, site: Site, began_s: float, names: list[str]) -> bool:
+        """Whether faults explain a difference in each of these directories of the site. Only a
+        second mount can notice a delay. The programs share their processes, so a lost lock can fail
+        any of them."""
         if self._is_disturbed(site, began_s):
             return True
-        since_s, least = began_s - RECOVERY_S, Harm.DELAY if len(site.views) > 1 else Harm.LOSS
-        while Harm.PENDING in (harms := [one.harm for one in self._outages(site, since_s)]):
+        since_s = began_s - RECOVERY_S
+        while any(outage.is_pending for outage in self._outages(site, since_s)):
             threading.Event().wait(POLL_S)
-        return any(harm >= least for harm in harms)
+        top = site.views[0].directory.name
+
+        def explains(outage: Fault, mount: str, directory: PurePath) -> bool:
+            is_late = len(site.views) > 1 and outage.harms(mount, Harm.DELAY, directory)
+            is_fenced = bool(outage.lost_locks(mount, top))
+            return is_late or is_fenced or outage.fails_calls(mount, directory, began_s)
+
+        return all(
+            any(
+                explains(outage, view.mount, PurePath(top, name))
+                for outage in self._outages(site, since_s)
+                for view in site.views
+            )
+            for name in names
+        )
 
     def _count_outages(self, site: Site, since_s: float) -> None:
         for outage in self._outages(site, since_s):
