@@ -6,7 +6,7 @@ from enum import IntEnum
 from typing import Any, NamedTuple, Protocol
 
 from ..fs.errors import Code, TideError
-from ..fs.messages.meta import Change, MakeSymlink, Rename, SetAttributes
+from ..fs.messages.meta import Change, MakeSymlink, RemoveXattr, Rename, SetAttributes, SetXattr
 
 
 class Outcome(IntEnum):
@@ -127,6 +127,10 @@ def arguments_of(request: Change[Any]) -> str:
             return f"The old name is {quoted(request.name)}"
         case MakeSymlink():
             return f"The target is {quoted(request.target)}"
+        case SetXattr():  # the notation of setfattr(1)
+            return f"It sets {quoted(request.name)} to 0x{request.value.hex()}"
+        case RemoveXattr():
+            return f"It removes {quoted(request.name)}"
         case SetAttributes() if values := new_attributes(request):
             return f"It sets {', '.join(values)}"
     return ""

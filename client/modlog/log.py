@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from ...fs import acl
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
@@ -41,10 +42,12 @@ from ...fs.messages.meta import (
     Publish,
     Removed,
     RemoveDirectory,
+    RemoveXattr,
     Rename,
     RenameDone,
     RenameFlags,
     SetAttributes,
+    SetXattr,
     Unlink,
 )
 from ...fs.messages.modlog import CREATING_CHANGES, Ancestor, BatchedChange, BatchedClose
@@ -128,6 +131,8 @@ _CALLS: dict[type, str] = {
     RemoveDirectory: "rmdir",
     Rename: "rename",
     SetAttributes: "setattr",
+    SetXattr: "setxattr",
+    RemoveXattr: "removexattr",
     Commit: "write",
     Publish: "write",
 }
@@ -175,6 +180,9 @@ class Record(msgspec.Struct, eq=False):
     """The directories above a deleted name, whose names and permissions the trash records."""
     is_append: bool = False
     """Whether all writes of the change were made with O_APPEND."""
+    has_own_acl: bool = False
+    """For a creation: a later call has set or removed an ACL, and has logged no more than a chmod,
+    because the inode was to inherit the right entries."""
     linked_from: int = 0
     """For a link, a directory in which its inode already has a name; 0: unknown."""
     opened: tuple[Attributes, ...] = ()
@@ -310,10 +318,17 @@ class Record(msgspec.Struct, eq=False):
         return self.before is not None and not written.gaps(0, self.before.size)
 
     @property
+    def changes_acl(self) -> bool:
+        """Whether the change sets or removes the access ACL of a file."""
+        return isinstance(self.request, SetXattr | RemoveXattr) and self.request.name == acl.ACCESS
+
+    @property
     def restricts(self) -> bool:
-        """Whether the change takes readers from its inode, and leaves the contents alone."""
+        """Whether the change may take readers from its inode, and leaves the contents alone."""
         if self.before is None or self.changes_contents:
             return False
+        if self.changes_acl:
+            return True
         before, after = Permissions.of(self.before, {}), Permissions.of(self.after[0], {})
         return before.exceeds(after)
 
@@ -365,7 +380,7 @@ class Record(msgspec.Struct, eq=False):
             return f"a write to inode {self.after[0].inode}"
         what = type(self.request).__name__
         name = getattr(self.request, "name", None)
-        if name is None:
+        if name is None or isinstance(self.request, SetXattr | RemoveXattr):
             return f"{what} of inode {self.after[0].inode}"
         shown = name.decode(errors="backslashreplace")
         return f"{what} of {shown!r} in directory {getattr(self.request, 'parent', 0)}"
@@ -436,7 +451,7 @@ class WriteBackLog:
         self._touched: dict[int, int] = {}
         self.touches: Callable[[int], bool] = self._touched.__contains__
         """Whether the log has a change of the inode."""
-        self._made: set[int] = set()
+        self._made: dict[int, Record] = {}
         self.is_new: Callable[[int], bool] = self._made.__contains__
         """Whether the log creates the inode, so that it does not exist on the servers yet."""
         self.kept: dict[int, int] = {}
@@ -492,13 +507,18 @@ class WriteBackLog:
             self._written[inode] = record
             self.kept[inode] = self.kept.get(inode, 0) + 1
         elif record.before is None:
-            self._made.add(inode)
+            self._made[inode] = record
         elif inode in self.kept and record.changes_owner:
             self._transferred.add(inode)
 
     def note_append(self) -> None:
         """Set ``Record.is_append`` of the last change."""
         self._records[-1].is_append = True
+
+    def note_own_acl(self, inode: int) -> None:
+        """Set ``Record.has_own_acl`` of the creation of an inode, if the log has that."""
+        if inode in self._made:
+            self._made[inode].has_own_acl = True
 
     def merge(self, request: SetAttributes, record: Record) -> Attributes | None:
         """Merge a change of the mode, owner or mtime into the last record, if that sets attributes
@@ -639,7 +659,7 @@ class WriteBackLog:
         """Give inodes numbers that the log does not use yet."""
         for record in self._records:
             record.renumber(numbers)
-        made = [numbers.get(inode, inode) for inode in self._made]
+        made = {numbers.get(inode, inode): record for inode, record in self._made.items()}
         self._made.clear()
         self._made.update(made)
         self._transferred = {numbers.get(inode, inode) for inode in self._transferred}
@@ -656,6 +676,10 @@ class WriteBackLog:
         self._mergeable = None
         for record in islice(self._records, REINTEGRATED_AT_ONCE_MAX):
             size_bytes += len(record.payload)
+            if type(record.request) is SetXattr:  # these fields travel in the header of the frame
+                size_bytes += len(record.request.value)
+            elif type(record.request) is MakeSymlink:
+                size_bytes += len(record.request.target)
             if batch and size_bytes > REINTEGRATED_BYTES_MAX:
                 break
             batch.append(record)
@@ -674,7 +698,7 @@ class WriteBackLog:
             if record.request is None:
                 _count_down(self.kept, record.after)
             elif record.before is None:
-                self._made.discard(record.after[0].inode)
+                self._made.pop(record.after[0].inode, None)
             _count_down(self._touched, record.after)
             if record.ancestors:
                 _count_down(self._ancestors, record.ancestors)

@@ -29,11 +29,14 @@ from ...fs.messages.meta import (
     Publish,
     Removed,
     RemoveDirectory,
+    RemoveXattr,
     Rename,
     RenameDone,
     RenameFlags,
     SetAttributes,
+    SetXattr,
     Unlink,
+    XattrFlags,
 )
 from ...fs.messages.modlog import Ancestor
 from ..cache.attributes import ROOT_SCOPE, AttributesCache
@@ -41,6 +44,7 @@ from ..cache.dentries import ABSENT, Absence, DentryCache
 from .openings import leased_below
 
 SYMLINK_MODE = 0o777
+_USER, _RESERVED = b"user.", b"user.tidefs."
 
 
 class ExclusiveView:
@@ -52,13 +56,16 @@ class ExclusiveView:
         attributes: AttributesCache,
         names: DentryCache,
         is_inline: Callable[[int], bool],
+        logs_xattrs: Callable[[int], bool],
         *,
         shows_xattrs: bool,
     ) -> None:
         """``is_inline``: whether the data of a file is certainly stored in its inode.
+        ``logs_xattrs``: whether the log may take a change of an inode's extended attributes.
         ``shows_xattrs`` is false in a mode that can work offline: its persistent cache learns ACLs
         only from the servers."""
-        self._shows_xattrs = shows_xattrs
+        self.shows_xattrs = shows_xattrs
+        self._logs_xattrs = logs_xattrs
         self.is_inline = is_inline
         self.is_valid = attributes.has_session_lease
         self.attributes = attributes.predictable
@@ -78,19 +85,29 @@ class ExclusiveView:
         known = self._attributes.peek(inode)
         if known is not None and not known.attributes.has_xattrs:
             return ABSENT
-        if known is None or not (self._shows_xattrs and known.knows(name)):
+        if known is None or not (self.shows_xattrs and known.knows(name)):
             return None
         value = known.xattrs.get(name)
         return ABSENT if value is None else value
 
+    def changeable_xattrs(self, inode: int) -> dict[bytes, bytes] | None:
+        """All extended attributes of an inode, if they are cached and their changes may be
+        predicted."""
+        known = self._attributes.peek(inode)
+        if known is None or not (known.xattrs_complete and self.shows_xattrs):
+            return None
+        if not self._logs_xattrs(inode):
+            return None
+        return {name: value for name, value in known.xattrs.items() if value is not None}
+
     def lacks_default_acl(self, directory: int) -> bool:
         """Whether creations in a directory can be predicted once its default ACL is fetched."""
-        is_predictable = self._shows_xattrs and self.attributes(directory) is not None
+        is_predictable = self.shows_xattrs and self.attributes(directory) is not None
         return is_predictable and self.xattr(directory, acl.DEFAULT) is None
 
     def shows_acls(self, inode: Attributes) -> bool:
         """Whether changes of an inode may be predicted, although they can change its ACLs."""
-        return self._shows_xattrs or not inode.has_xattrs
+        return self.shows_xattrs or not inode.has_xattrs
 
     def directory_of(self, inode: int) -> int:
         """The directory in which an inode was last found; 0: unknown."""
@@ -400,6 +417,84 @@ def _publish(view: ExclusiveView, request: Publish, now_ns: int, number: int) ->
     return _of_inode(inode, after, ctime_after_write(inode.ctime_ns, request.written_ns, now_ns))
 
 
+# --- requests that change extended attributes ----------------------------------------------------
+
+
+def _is_ordinary(name: bytes) -> bool:
+    """Whether every file and directory can have this attribute, without any side effect."""
+    return name.startswith(_USER) and name != _USER and not name.startswith(_RESERVED)
+
+
+def stored_access_acl(value: bytes) -> bytes | None:
+    """What the servers store for a valid access ACL: nothing if the mode can express it."""
+    access = acl.decode(value)
+    return acl.encode(access) if access and not acl.is_minimal(access) else None
+
+
+def equivalent_mode(view: ExclusiveView, request: SetXattr) -> int | None:
+    """The mode for a chmod(2) that has the effect of a new access ACL (acl(5)), if there is one."""
+    inode = view.attributes(request.inode)
+    if inode is None or request.name != acl.ACCESS or request.flags or inode.kind is Kind.SYMLINK:
+        return None
+    old, new = view.xattr(inode.inode, acl.ACCESS), acl.decode(request.value)
+    if old is None or not (new and view.shows_xattrs):
+        return None
+    if request.kill_set_group_id and inode.mode & acl.SET_GROUP_ID:
+        return None
+    mode = (inode.mode & ~acl.PERMISSIONS) | acl.mode_bits(new)
+    is_same = acl.is_minimal(new) if old is ABSENT else acl.with_mode(acl.decode(old), mode) == new
+    # A client with limited access may keep the set-id bits of a file, but not set them.
+    has_privileges = inode.kind is not Kind.DIRECTORY and mode & ~acl.PERMISSIONS
+    return mode if is_same and not has_privileges else None
+
+
+def certainly_lacks(view: ExclusiveView, number: int, name: bytes) -> bool:
+    """Whether an inode could have an extended attribute, and its write lease shows that it has
+    not."""
+    inode = view.attributes(number)
+    if inode is None or inode.kind not in (Kind.FILE, Kind.DIRECTORY):
+        return False
+    acls = acl.NAMES if inode.kind is Kind.DIRECTORY else (acl.ACCESS,)
+    is_possible = (name in acls and view.shows_xattrs) or _is_ordinary(name)
+    return is_possible and view.xattr(number, name) is ABSENT and view.is_valid()
+
+
+def _change_xattr(
+    view: ExclusiveView, request: SetXattr | RemoveXattr, now_ns: int, number: int
+) -> Prediction | None:
+    """Only for regular files: the ACLs of a directory also protect the later changes below it."""
+    inode, name = view.attributes(request.inode), request.name
+    xattrs = view.changeable_xattrs(request.inode)
+    if inode is None or xattrs is None or inode.kind is not Kind.FILE:
+        return None
+    if not (name == acl.ACCESS or _is_ordinary(name)):
+        return None
+    exists, mode = xattrs.pop(name, None) is not None, inode.mode
+    if isinstance(request, RemoveXattr):
+        if not exists:
+            return None
+    else:
+        flags = XattrFlags.NONE, XattrFlags.REPLACE if exists else XattrFlags.CREATE
+        if request.flags not in flags or not _fits(xattrs | {name: request.value}):
+            return None
+        value: bytes | None = request.value
+        if name == acl.ACCESS:
+            value = stored_access_acl(request.value)
+            if access := acl.decode(request.value):
+                mode = (mode & ~acl.PERMISSIONS) | acl.mode_bits(access)
+                if request.kill_set_group_id:
+                    mode &= ~acl.SET_GROUP_ID
+        if value is not None:
+            xattrs[name] = value
+    return _of_inode(inode, replace(inode, mode=mode, has_xattrs=bool(xattrs)), now_ns)
+
+
+def _fits(xattrs: dict[bytes, bytes]) -> bool:
+    """The log holds no more of a file's attributes than of its data, far below the limit of the
+    servers."""
+    return sum(len(name) + 1 + len(value) for name, value in xattrs.items()) <= INLINE_MAX_BYTES
+
+
 PREDICTORS: dict[type[Change[Any]], Predictor] = {
     Create: _create,
     MakeDirectory: _mkdir,
@@ -411,4 +506,6 @@ PREDICTORS: dict[type[Change[Any]], Predictor] = {
     SetAttributes: _set_attributes,
     Commit: _commit,
     Publish: _publish,
+    SetXattr: _change_xattr,
+    RemoveXattr: _change_xattr,
 }

@@ -21,7 +21,8 @@ _PERMISSION_FIELDS = ("mode", "uid", "gid")
 
 
 def permissions_of(attributes: Attributes) -> Permissions:
-    """Without the ACL: a log does not record it, and never changes its entries."""
+    """Without the ACL: a log does not record it. A change of its entries applies only to a file
+    that nothing else has touched (``Rule._change_xattr``)."""
     return Permissions.of(attributes, {})
 
 

@@ -19,6 +19,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ...fs import acl
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import (
@@ -27,9 +28,11 @@ from ...fs.messages.meta import (
     Link,
     MakeDirectory,
     Publish,
+    RemoveXattr,
     Rename,
     RenameFlags,
     SetAttributes,
+    SetXattr,
 )
 from ..cache.dentries import path_in
 from ..conflict_names import conflict_date, conflict_name
@@ -154,7 +157,7 @@ class Rule:
             return False
         if any(one.inode in self.copies or self._is_removed(one) for one in record.subjects):
             return False
-        if self._may_have_escaped(record):
+        if self._may_have_escaped(record) or self._may_inherit(record):
             return False
         return record.before is None or not self._conflicts(record, record.before)
 
@@ -166,8 +169,22 @@ class Rule:
         if isinstance(record.request, SetAttributes):
             changed = versions.revised, versions.rewritten, self._limited
             return any(inode in one for one in changed) or self._opens_their_work(record)
+        if isinstance(record.request, SetXattr | RemoveXattr):
+            return self._is_changed(before) or (record.changes_acl and self._is_withheld(before))
         is_unseen = bool(record.deletes_in) and self._is_changed(record.subjects[-1])
         return is_unseen or self._moves_their_data(record)
+
+    def _may_inherit(self, record: Record) -> Attributes | None:
+        """The directory of a new inode whose author has stated its ACLs, if another client may have
+        changed what the inode inherits."""
+        if not record.has_own_acl or record.after[1].inode not in self.versions.revised:
+            return None
+        now = self._now(record.after[1])
+        return now if now is not None and now.has_xattrs else None
+
+    def _is_withheld(self, before: Attributes) -> bool:
+        """Whether a file must get no more readers, or is not as its author has made it."""
+        return self._number(before) in self._limited or before.inode in self.damaged
 
     def _number(self, before: Attributes) -> int:
         return self.copies.get(before.inode, before.inode)
@@ -249,6 +266,11 @@ class Rule:
         assert request is not None
         if isinstance(request, SetAttributes):
             return self._set_attributes(record, request, facts)
+        if isinstance(request, SetXattr | RemoveXattr):
+            return self._change_xattr(record, request, facts)
+        return self._change_names(record, request, facts)
+
+    def _change_names(self, record: Record, request: Change[Any], facts: Facts) -> Decision:
         if record.source is not None:
             return self._take_name(record, request, record.source, facts)
         if record.before is not None:  # a link
@@ -302,6 +324,8 @@ class Rule:
         inode = self._number(record.after[0])
         send = Send((request,), inode, name, self._copy_notices(record, inode, target, name))
         is_opened = self._is_opened(directory) or self._has_escaped(record, record.after[0], facts)
+        if not is_opened and (revised := self._may_inherit(record)):
+            is_opened = facts.xattr(revised, acl.DEFAULT) is not None
         return self._concealed(record, send) if is_opened else send
 
     def _may_merge(self, record: Record, theirs: Attributes, facts: Facts) -> bool:
@@ -371,6 +395,25 @@ class Rule:
         cause = f"{CHANGED}, so it has no readers that either side has excluded"
         notice = _notice(inode, Outcome.RESTRICTED, cause, None)
         return Send((merged,), notices=(notice._replace(arguments=record.arguments),))
+
+    def _change_xattr(
+        self, record: Record, request: SetXattr | RemoveXattr, facts: Facts
+    ) -> Decision:
+        """An ACL may both add and remove readers. If it cannot apply, only the owner has access."""
+        before = record.subjects[0]
+        inode, now = self._number(before), self._now(before)
+        if now is None:
+            return Drop()
+        is_escaped = self._has_escaped(record, record.after[0], facts)
+        if not (is_escaped or self._conflicts(record, before)):
+            return Send((replace(request, inode=inode),))
+        if not record.changes_acl:
+            return _conflict(CHANGED)
+        self._limited.add(inode)
+        cause = "its new ACL could give readers to data that was not meant for them, so only its"
+        notice = _notice(inode, Outcome.RESTRICTED, f"{cause} owner has access", None)
+        private = SetAttributes(inode, mode=now.mode & ~OTHERS)
+        return Send((private,), notices=(notice._replace(arguments=record.arguments),))
 
     def _change_contents(self, record: Record, facts: Facts) -> Decision | None:
         before, request = record.subjects[0], record.request
@@ -513,7 +556,10 @@ class Rule:
             self._uncreated.add(inode)
         if isinstance(record.request, Link):
             self._unlinked[inode] = error
-        if record.changes_contents:
+        if record.changes_acl:  # a later chmod would enable the entries that it was to remove
+            self._limited.add(self._number(record.after[0]))
+            is_unfit = True
+        elif record.changes_contents:
             is_unfit = error.code is not Code.STALE_VERSION or not self._only_empties(record)
         else:  # later data could be read in the old directory
             is_unfit = record.before is None or (

@@ -165,7 +165,7 @@ class WriteBack:
         self.touches, self.relies_on = changes.touches, changes.relies_on
         self.parked = changes.parked
         self.is_new = changes.is_new
-        self.note_append = changes.note_append
+        self.note_append, self.note_own_acl = changes.note_append, changes.note_own_acl
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)
         self._sender = BatchSender(meta)

@@ -83,6 +83,14 @@ class InodeAttributes:
         ended = self._metadata.begin_change([inode])
         return finally_(then(done, learn, lambda error: self._metadata.failed(inode, error)), ended)
 
+    def chmod_locally(self, inode: int, mode: int) -> bool:
+        """Change the mode in the write-back log. False: that is not possible now."""
+        request = SetAttributes(inode, mode)
+        reply = self._local_changes.change_locally(request)
+        if reply is not None:
+            self._learn(request, reply)
+        return reply is not None
+
     def _request_for(self, inode: int, new: NewAttributes) -> SetAttributes:
         size, atime_ns, mtime_ns, mtime_now = new.size, new.atime_ns, new.mtime_ns, new.mtime_now
         if size is not None and size > FILE_MAX_BYTES:

@@ -17,6 +17,7 @@ from ...fs.attributes import Attributes
 from ...fs.errors import TideError
 from ...fs.limits import CACHE_BYTES
 from ...fs.messages.meta import Link, Rename
+from ...fs.messages.modlog import XATTRS_VERSION
 from ...fs.ports.clock import Clock
 from ..cache.atimes import AtimeUpdates
 from ..cache.dentries import Places
@@ -137,6 +138,7 @@ class Core:
             self.metadata.attributes,
             self.metadata.names,
             self.files.is_inline,
+            lambda inode: changes.is_new(inode) and meta.cluster_version >= XATTRS_VERSION,
             shows_xattrs=not mode.disconnects,
         )
         self.write_back = WriteBack(
@@ -253,6 +255,8 @@ class Core:
             meta,
             self.metadata,
             self.local_changes,
+            exclusive,
+            self.attributes,
             mount_xattrs,
             DirectoryModes(meta, self.metadata, self.attributes, self.local_changes, self.kernel),
             SnapshotXattrs(meta, environment.emulation),

@@ -266,7 +266,7 @@ class LocalChanges:
         self._metadata = metadata
         self._write_leases = write_leases
         self._write_back = write_back
-        self.is_new = write_back.is_new
+        self.is_new, self.note_own_acl = write_back.is_new, write_back.note_own_acl
 
     def before_deletion(self, directory: int) -> Awaitable[None] | None:
         """Acquire leases on the ancestors of a directory under a write lease, because the trash

@@ -25,6 +25,7 @@ from ..cache.attributes import Cached
 from ..feed.closes import FeedLink
 from ..feed.relay import relayed
 from ..modes import mode_named
+from ..modlog.predict import ExclusiveView, certainly_lacks, equivalent_mode, stored_access_acl
 from ..servers.future import settled
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -119,6 +120,8 @@ class ExtendedAttributes:
         meta: MetaServers,
         metadata: Metadata,
         local_changes: LocalChanges,
+        exclusive: ExclusiveView,
+        inodes: InodeAttributes,
         mount_xattrs: MountXattrs,
         directory_modes: DirectoryModes,
         snapshots: SnapshotXattrs,
@@ -129,6 +132,8 @@ class ExtendedAttributes:
         self._metadata = metadata
         self._attributes = metadata.attributes
         self._local_changes = local_changes
+        self._exclusive = exclusive
+        self._inodes = inodes
         self._mount_xattrs = mount_xattrs
         self._directory_modes = directory_modes
         self._snapshots = snapshots
@@ -185,20 +190,29 @@ class ExtendedAttributes:
 
         def learn(reply: Node) -> None:
             self._metadata.absorb(reply.attributes, own=True)
+            stored: bytes | None = value
             if name in acl.NAMES:
-                # The server does not store an ACL that is equivalent to the mode.
-                self._metadata.forget_xattr(inode, name)
                 self._metadata.permissions_changed(reply.attributes)
-            else:
-                self._metadata.keep_xattr(inode, reply.attributes.change, name, value)
+                if name == acl.ACCESS or not acl.decode(value):
+                    stored = stored_access_acl(value)
+            self._metadata.keep_xattr(inode, reply.attributes.change, name, stored)
 
         request = SetXattr(inode, name, value, flags, kill_set_group_id)
+        mode = equivalent_mode(self._exclusive, request)
+        if mode is not None and self._inodes.chmod_locally(inode, mode):
+            self._local_changes.note_own_acl(inode)
+            return None
         return self._local_changes.change(inode, request, learn)
 
     def removexattr(self, inode: int, name: bytes, *, uid: int = 0) -> MaybeAwaitable[None]:
         if name == MODE_XATTR:
             return self._directory_modes.remove(inode, uid)
         self._check_may_change(name)
+        if certainly_lacks(self._exclusive, inode, name):
+            if name in acl.NAMES:  # as on the servers
+                self._local_changes.note_own_acl(inode)
+                return None
+            raise _no_attribute(inode, name)
 
         def learn(reply: Node) -> None:
             self._metadata.absorb(reply.attributes, own=True)

@@ -45,7 +45,8 @@ LOGGABLE_CHANGES = (
 
 CREATING_CHANGES = (Create, MakeDirectory, MakeSymlink)
 XATTR_CHANGES = (SetXattr, RemoveXattr)
-"""The further changes that a transaction may have."""
+"""The further changes that a transaction may have, and any batch from XATTRS_VERSION on."""
+XATTRS_VERSION = 6
 TRANSACTIONS_VERSION = 4
 """The cluster version that has transactions and durable logs."""
 

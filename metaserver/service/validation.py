@@ -25,7 +25,7 @@ from ...fs.messages.access import Access
 from ...fs.messages.base import Message, Request
 from ...fs.messages.check import ListDamage
 from ...fs.messages.meta import Change, Publish, ReturnGrants
-from ...fs.messages.modlog import XATTR_CHANGES, BatchedChange, Reintegrate
+from ...fs.messages.modlog import BatchedChange, Reintegrate
 from ...fs.messages.replace import Replace
 from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.replicated_limits import GUARDS_MAX
@@ -115,8 +115,6 @@ def _check_batch(batch: Reintegrate) -> None:
                 Code.INVALID, f"the time {logged.time_ns} ns since 1970 is out of range"
             )
         change = logged.request
-        if batch.guards is None and isinstance(change, XATTR_CHANGES):
-            raise TideError(Code.MALFORMED, f"{type(change).__name__} outside a transaction")
         for name in (getattr(change, "name", b""), getattr(change, "new_name", b"")):
             if len(name) > NAME_MAX_BYTES:
                 raise TideError(Code.NAME_TOO_LONG, f"a name of {len(name)} bytes in a batch")

@@ -97,3 +97,5 @@ LOCKS_OUT_OF_ORDER = 6
 QUOTA_ERRORS_REPEATED = 6
 """No slot stores a refusal for a quota, so the change can be repeated once an interrupted upload
 has been deleted. In version 5, that holds only while a session is silent."""
+BUFFERED_XATTRS = 6
+"""A batch that is no transaction can change extended attributes."""

@@ -42,7 +42,7 @@ from ..tables.catalog import Tables
 from ..tables.quotas import ReservedError
 from ..tables.sessions import cacheable
 from ..tables.write_back_logs import WriteBackLogRecord, last_reply
-from ..versions import APPENDS_CONFLICT, STATED_ANCESTORS
+from ..versions import APPENDS_CONFLICT, BUFFERED_XATTRS, STATED_ANCESTORS
 from ..volume_rules import check_batch
 from .feeds import check_closes
 from .registry import Perform, decide, operation, session_operation
@@ -80,7 +80,8 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
     if tables.volume_states.any:
         check_batch(tables, request)
     todo = [(batched, batched.request) for batched in request.changes]
-    if request.guards is None and any(isinstance(one, XATTR_CHANGES) for _, one in todo):
+    takes_xattrs = request.guards is not None or tables.totals.version >= BUFFERED_XATTRS
+    if not takes_xattrs and any(isinstance(one, XATTR_CHANGES) for _, one in todo):
         raise TideError(Code.MALFORMED, "an extended attribute outside a transaction")
 
     def run(tables: Tables, log: WriteBackLogRecord, context: Context) -> _Result:
