@@ -253,9 +253,14 @@ class Testbed:
         while True:
             await trio.sleep(RECOVERY_S)
             with suppress(NotReturnedError):
-                return await trio.to_thread.run_sync(
+                costs = await trio.to_thread.run_sync(
                     self._read_costs, outage, client, abandon_on_cancel=True
                 )
+                if costs is None:
+                    self.omitted["check of single files after an outage"] = (
+                        "the flight recorders have overwritten a name; give fewer workloads"
+                    )
+                return costs
 
     def _read_costs(self, outage: Fault, client: Client) -> Costs | None:
         assert self._servers is not None
