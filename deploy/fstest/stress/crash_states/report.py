@@ -15,7 +15,7 @@ from .user_commands import OUTPUT_VARIABLE
 LAST_CALLS_SHOWN = 8
 LOST_CALLS_SHOWN = 6
 _NO_OUTPUT = (
-    f"Warning: the check reads ${OUTPUT_VARIABLE}, but the program has printed nothing to standard"
+    f"the check reads ${OUTPUT_VARIABLE}, but the program has printed nothing to standard"
     " output, so no acknowledgement was tested. To include standard error, add 2>&1 to --run."
 )
 _NO_GLOBAL_SYNC = "sync(2) and syncfs(2) do not reach a mount, so they are not among the calls."
@@ -37,13 +37,17 @@ def lines(outcome: CrashOutcome) -> list[str]:
         ["UNKNOWN", *indented_text(outcome.obstacle)] if outcome.obstacle else [],
         [
             *wrapped([_NO_GLOBAL_SYNC] if _loses_calls(outcome) else []),
-            *wrapped([_NO_OUTPUT] if outcome.misses_output else []),
+            *wrapped([f"Warning: {warning}" for warning in _warnings(outcome)]),
             *wrapped([_sampling_note(outcome)]),
             *command_lines("To repeat the test:", _command(plan)),
             _verdict_sentence(outcome),
         ],
     ]
     return [line for block in blocks if block for line in ("", *block)][1:]
+
+
+def _warnings(outcome: CrashOutcome) -> list[str]:
+    return [_NO_OUTPUT] if outcome.misses_output else []
 
 
 def _title(judgement: Judgement) -> str:
@@ -151,6 +155,7 @@ def as_json(outcome: CrashOutcome) -> dict[str, Any]:
         },
         "calls": outcome.calls,
         "obstacle": outcome.obstacle or None,
+        "warnings": _warnings(outcome),
         "crash_states": [
             {
                 "rules": one.rules,
