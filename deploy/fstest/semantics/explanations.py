@@ -53,6 +53,10 @@ _RULES = {
     CODA: _SESSION,
 }
 _OF_OFFLINE = "An offline machine uses only its cache, and sends its changes when it reconnects."
+_OF_REMOVAL = (
+    "Line {} deletes {}, and line {} writes it on another machine: this is a remove/update"
+    " conflict, in which the write takes precedence over the removal."
+)
 _OF_CRASH = "A crash loses the writes that the machine has not sent or synced."
 
 
@@ -123,13 +127,41 @@ def _is_local(run: Run, step: Step | ServerRead) -> bool:
     return not any(event.began_us <= one.at_us <= event.ended_us for one in requests)
 
 
+def _removal_conflicts(test: Litmus) -> Iterator[str]:
+    """The files that one machine deletes and another writes, while one of the two is offline."""
+    offline: set[int] = set()
+    opened: dict[tuple[int, object], object] = {}
+    unseen: list[tuple[Step, object, set[int]]] = []
+    """Each change with its file, and the machines that have been offline ever since."""
+    for step in test.steps:
+        method, arguments = step.action.method, step.action.arguments
+        if method in ("disconnect", "cut_off"):
+            offline.add(step.who)
+        elif method == "reconnect":
+            for machines in (offline, *(since for *_, since in unseen)):
+                machines.discard(step.who)
+        elif method == "open":
+            opened[step.who, arguments[2]] = arguments[0]
+        elif method in (*WRITING, "delete"):
+            is_open_file = method in ("write", "store")
+            file = opened.get((step.who, arguments[0])) if is_open_file else arguments[0]
+            for earlier, other_file, since in unseen:
+                removal, write = (step, earlier) if method == "delete" else (earlier, step)
+                is_pair = removal.action.method == "delete" and write.action.method in WRITING
+                is_concurrent = earlier.who != step.who and since & {earlier.who, step.who}
+                if is_pair and is_concurrent and other_file == file:
+                    yield _OF_REMOVAL.format(removal.line, file, write.line)
+                    return
+            unseen.append((step, file, set(offline)))
+
+
 def _rule(result: Result, topic: int) -> str:
     """The rule of the mode that has run. That of another file system is unknown."""
     if result.mode not in _RULES:
         return ""
     rules, test = [_RULES[result.mode][topic]], result.test
     if result.mode == CODA and test.uses("disconnect", "cut_off"):
-        rules.append(_OF_OFFLINE)
+        rules += [_OF_OFFLINE, *_removal_conflicts(test)]
     if test.uses("crash", "go_down"):
         rules.append(_OF_CRASH)
     return " ".join(rules)

@@ -4,7 +4,7 @@ import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
-from ..pages.tables import aligned, folded
+from ..pages.tables import Values, aligned, folded, values_in
 from .comparison import SETTING, differs
 from .explanations import explanation
 from .fit import fit_of
@@ -21,6 +21,7 @@ _DIFFERS = "*"
 _LEGEND = f"{_DIFFERS} differs from {SEMANTICS[STRICT]}"
 _GAP = "  "
 _NARROW = len("ENOTEMPTY,")
+_STEPS_NARROW = len("B opens, reads and closes x")
 
 
 def lesson(results: Sequence[Result]) -> Iterator[str]:
@@ -147,14 +148,23 @@ def _outcomes(row: Sequence[Result]) -> list[str]:
 
 
 def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
-    """The first column is folded last, so that its steps can be copied into a file."""
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    """The other columns are folded first, between their values, so that the steps in the first can
+    be copied into a file. A value is folded only if the first column would get too narrow."""
+    columns = [*zip(*rows, strict=True)]
+    widths = [max(map(len, column)) for column in columns]
+    longest = [max(len(one) for cell in column for one in values_in(cell)) for column in columns]
+    narrowest = [max(len(head), _NARROW) for head in rows[0]]
+    whole = [_STEPS_NARROW, *map(max, longest[1:], narrowest[1:])]
     while sum(widths) + len(_GAP) * (len(widths) - 1) > WIDTH:
-        wide = [
-            at for at, head in enumerate(rows[0]) if at and widths[at] > max(len(head), _NARROW)
-        ]
+        others = range(1, len(widths))
+        wide = (
+            [at for at in others if widths[at] > whole[at]]
+            or [0] * (widths[0] > whole[0])
+            or [at for at in others if widths[at] > narrowest[at]]
+        )
         widths[max(wide or range(len(widths)), key=widths.__getitem__)] -= 1
-    lines = [line for row in rows for line in folded(row, widths, at_hyphens=True)]
+    cells = ([step, *map(Values, values)] for step, *values in rows)
+    lines = [line for row in cells for line in folded(row, widths, at_hyphens=True)]
     return map(str.rstrip, aligned(lines, _GAP, widths))
 
 

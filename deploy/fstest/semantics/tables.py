@@ -5,7 +5,7 @@ import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
 
-from ..pages.tables import aligned, folded
+from ..pages.tables import Values, aligned, folded
 from .formatting import (
     ALLOWED,
     FORBIDDEN,
@@ -96,7 +96,7 @@ def _cells(result: Result) -> list[str]:
 
 def _row(cells: Sequence[str]) -> Iterator[str]:
     widths = [width for _, width in _COLUMNS]
-    cells = [*map(printable, cells)]
+    cells = [Values(printable(cell)) for cell in cells]
     return map(str.rstrip, aligned(folded(cells, widths, at_hyphens=True), "  ", widths))
 
 
