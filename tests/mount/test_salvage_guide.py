@@ -20,7 +20,7 @@ pytestmark = [
 GUIDE = (ROOT / "docs/guides/salvage.md").read_text()
 NOTIFY = """-oon_conflict=sh -c 'printf "%s\\n" "$@" >>$XDG_RUNTIME_DIR/notified' notify"""
 LAPTOP = """
-import os, sys, time
+import json, os, sys
 from pathlib import Path
 
 def overwrite(name, offset, data):
@@ -31,6 +31,9 @@ def overwrite(name, offset, data):
 def append(name, data):
     with open(name, "ab") as file:
         file.write(data)
+
+def has_write_lease(name):
+    return json.loads(os.getxattr(name, "user.tidefs.why"))["attributes"]["exclusive"]
 
 def lose():
     Path("drafts/report").write_text("precious")
@@ -49,14 +52,16 @@ def diverge():
 os.chdir("files")
 os.mkdir("drafts")
 os.mkdir("private", 0o700)
-for _ in range(6):  # repeated changes earn the write leases
+leased = 0
+while leased < 2:  # repeated changes earn the write leases; one whole round must have had them
     for name in ("app.log", "table", "stays", "notes", "drafts/old", "private/old"):
         Path(name).write_bytes(b"o" * 4096)
     os.remove("drafts/old")
     os.fsync(os.open("notes", os.O_RDONLY))
     for name in (".", "drafts", "private"):
         os.listdir(name)
-    time.sleep(0.3)
+    needed = ".", "drafts", "private", "app.log", "table", "stays", "notes"
+    leased = leased + 1 if all(map(has_write_lease, needed)) else 0
 print(flush=True)
 input()
 for scene in sys.argv[1:]:
