@@ -1,7 +1,7 @@
 """Write-back: the servers reach the client's state, and no client sees a partial result."""
 
 import os
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 
 import pytest
 import trio
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from tidefs.client.conflict_names import is_conflict_name
 from tidefs.client.file_io.dirty_ranges import WRITE_RANGES_MAX
 from tidefs.client.vfs import takeover
-from tidefs.client.vfs.interface import Caller, LockRange, NewAttributes
+from tidefs.client.vfs.interface import LockRange, NewAttributes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import (
@@ -24,59 +24,19 @@ from tidefs.fs.limits import (
 )
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import Reintegrate
+from tidefs.tests.client.file_io.write_back_scenes import (
+    ME,
+    ROOT,
+    RW,
+    calls,
+    compare,
+    has_alone,
+    make,
+    on_alone,
+)
 from tidefs.tests.depth import deep
 
-ME = Caller(1000, 1000, 1, 0o022)
-RW = os.O_RDWR
-ROOT = 1
-
-
-@pytest.fixture
-def on_alone(on):
-    """Mounts in mode ``strict`` by default; the first holds a write lease on the root."""
-
-    @asynccontextmanager
-    async def mount(*modes):
-        async with on(*(modes or ("strict",)), write_back=True) as found:
-            await has_alone(found[0] if isinstance(found, list) else found)
-            yield found
-
-    return mount
-
-
-async def has_alone(mount):
-    """Acquire a write lease on the root by changing the directory repeatedly."""
-    for _ in range(10):
-        await mount.mknod(ROOT, b"first", Kind.FILE, 0o644, 0, ME)
-        await mount.unlink(ROOT, b"first")
-        await trio.testing.wait_all_tasks_blocked()
-        await trio.sleep(0.1)
-    assert mount.vfs.attributes.has_write_lease(ROOT)
-    await mount.vfs.beforehand.flush()
-    mount.cluster.calls.clear()
-
-
-def calls(cluster):
-    found = [type(call).__name__ for call in cluster.calls]
-    cluster.calls.clear()
-    return found
-
-
-async def make(mount, name=b"file", data=b"bytes", parent=ROOT):
-    with suppress(TideError):
-        await mount.lookup(parent, name)
-    known, opened = mount.known_to_answer("create", parent, name, 0o644, RW | os.O_CREAT, ME)
-    if data:
-        assert mount.known_to_answer("write", opened.handle, 0, data) == len(data)
-    mount.known_to_answer("flush", opened.handle)
-    return known.attributes.inode, opened.handle
-
-
-def compare(cluster, mount):
-    """Assert that all attributes cached under a write lease match the servers' attributes."""
-    for inode in cluster.state.tables.inodes.all():
-        if mount.vfs.attributes.has_write_lease(inode.number):
-            assert mount.vfs.attributes.peek(inode.number).attributes == inode.attributes()
+__all__ = ["has_alone", "on_alone"]
 
 
 async def test_changes_under_a_write_lease_send_no_requests(autojump_clock, cluster, on_alone):

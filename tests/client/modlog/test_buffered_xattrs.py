@@ -11,7 +11,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import FRAME_HEADER_MAX_BYTES, INLINE_MAX_BYTES, SYMLINK_MAX_BYTES
 from tidefs.fs.messages.meta import XattrFlags
 from tidefs.fs.messages.modlog import XATTRS_VERSION, Reintegrate
-from tidefs.tests.client.file_io.test_written_back import ME, ROOT, calls, compare, make, on_alone
+from tidefs.tests.client.file_io.write_back_scenes import ME, ROOT, calls, compare, make, on_alone
 
 __all__ = ["on_alone"]
 
