@@ -24,6 +24,7 @@ from ..errors import Code, TideError
 from ..limits import FREE_SPACE_RESERVE_PARTS, KIB
 from . import ballast
 from .disk import DiskSpace
+from .free_inodes import free_inodes_of
 
 T = TypeVar("T")
 
@@ -412,9 +413,9 @@ class RealDisk:
             found = os.statvfs(self._root)
         except OSError:
             return False
-        # A file system without inode counts, such as btrfs, reports 0 for both (statfs(2)).
         reserve = min(INODE_RESERVE, found.f_files // FREE_SPACE_RESERVE_PARTS)
-        return found.f_files > 0 and 0 <= found.f_favail <= reserve
+        free_inodes = free_inodes_of(found)
+        return free_inodes is not None and free_inodes <= reserve
 
     def boot_id(self) -> str:
         with contextlib.suppress(OSError), open(BOOT_ID, encoding="ascii") as file:

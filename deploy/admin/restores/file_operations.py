@@ -35,7 +35,8 @@ class FreeSpace(NamedTuple):
     """What a directory can still store. ``by_quota``: a quota is known to be the limit."""
 
     free_bytes: int
-    inodes: int
+    inodes: int | None
+    """None: there is no known limit."""
     by_quota: bool
 
 

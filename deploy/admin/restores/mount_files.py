@@ -15,6 +15,7 @@ from typing import BinaryIO
 from ....fs import linux
 from ....fs.attributes import OWN_MODE_XATTR
 from ....fs.permissions import User
+from ....fs.ports.free_inodes import free_inodes_of
 from ....fs.snapshot_inodes import NAME, TRASH_NAME
 from ..leader.paths import shown
 from ..mounts.call import check_connected, mount_of, sync
@@ -76,7 +77,7 @@ class MountFiles:
 
     def free_space(self, directory: Path) -> FreeSpace:
         space = os.statvfs(directory)
-        return FreeSpace(space.f_bavail * space.f_frsize, space.f_favail, by_quota=False)
+        return FreeSpace(space.f_bavail * space.f_frsize, free_inodes_of(space), by_quota=False)
 
     def snapshots_of(self, directory: Path) -> list[str]:
         hidden = directory / os.fsdecode(NAME)

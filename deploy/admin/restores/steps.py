@@ -140,7 +140,7 @@ class RestoreChecks:
         space, inodes = self._files.free_space(self._directory), self._new_inodes + self._replaces
         if self._new_bytes > space.free_bytes:
             needed, free = format_size(self._new_bytes), format_size(space.free_bytes)
-        elif inodes > space.inodes:
+        elif space.inodes is not None and inodes > space.inodes:
             needed, free = count(inodes, "more file"), f"{space.inodes:,}"
         else:
             return

@@ -15,6 +15,7 @@ from ....fs.errors import TideError
 from ....fs.limits import MIB
 from ....fs.messages.meta import GetSpace, GetStatus
 from ....fs.messages.volumes import ListVolumes
+from ....fs.ports.free_inodes import free_inodes_of
 from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from ....metaserver.service.trash_purger import FREE_PARTS
@@ -80,7 +81,7 @@ def spare_space(directory: Path, wanted_bytes: int) -> Spare:
     status = os.statvfs(directory)
     # A file system that has no figure for a total reports 0.
     free_bytes = status.f_bavail * status.f_frsize if status.f_blocks else math.inf
-    free_inodes = status.f_favail if status.f_files else math.inf
+    free_inodes = math.inf if (counted := free_inodes_of(status)) is None else counted
     if not is_connected:
         return Spare(free_bytes, free_inodes)
     spare_bytes, trash_inodes = _without_trash(directory, free_bytes, wanted_bytes)
