@@ -472,6 +472,15 @@ slow or unmeasured link."""
 WRITE_WINDOW_MAX_BYTES = 32 * MIB
 """The maximum amount of data that a mount has in flight to the chunkservers. The write-back log can
 hold as much data of new files above 16 KiB, if the link delivers that data within a second."""
+UNSENT_MS = 2_000
+"""A write waits while its file has more unsent data than the link delivers in this time. A recall
+and an fsync(2) of another file wait for that data."""
+UNSENT_MIN_BYTES = 256 * KIB
+"""The unsent data that a file may have on the slowest link."""
+UNSENT_FIRST_BYTES = 1 * MIB
+"""The unsent data that a file may have until the mount has measured its link."""
+UNSENT_PROBE_MS = 10_000
+"""How long a write waits for the first measurement of the link. The servers may be down."""
 PUSHES_IN_FLIGHT_MIN = 8
 """The number of concurrent writes from a client to the chunkservers on a slow or unmeasured
 link."""
@@ -556,6 +565,10 @@ DISK_CACHE_BYTES = 8 * GIB
 """The default size of a disk cache."""
 DISK_CACHE_MIN_BYTES = 64 * MIB
 """The smallest size of a disk cache."""
+DISK_CACHE_RESERVE_BYTES = 1 * GIB
+"""The space that a disk cache leaves free on its disk; at most a twentieth of the disk."""
+DISK_CACHE_RESERVE_INODES = 10_000
+"""The inodes that a disk cache leaves free on its disk; at most a twentieth of all."""
 DISK_CACHE_PART_BYTES = 4 * MIB
 """The range of a chunk that one file of a disk cache stores, which is the unit of eviction."""
 DISK_CACHE_QUEUE_BYTES = 32 * MIB
@@ -615,6 +628,10 @@ MOUNT_SYNC_TIMEOUT_MS = 50_000
 have sent their buffered changes."""
 MOUNT_SYNC_SILENCE_MS = 10_000
 """The time after which that wait ends for a mount that is stopped, or cannot reach its servers."""
+DIAGNOSIS_TIMEOUT_MS = 5_000
+"""How long a diagnostic command, such as `tidefs stats`, waits for a call on a mount."""
+UNMOUNT_IDLE_MS = 15_000
+"""How long `tidefs umount` waits for a client that has nothing to send and continues to serve."""
 FORCED_UNMOUNT_MS = 5_000
 """The time for which a mount still sends its buffered writes after a second SIGTERM or SIGINT."""
 KERNEL_READ_AHEAD_BYTES = 1 * MIB
