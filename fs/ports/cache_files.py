@@ -40,6 +40,7 @@ class CacheFiles(Protocol):
         ...
 
     async def evict(self) -> None:
-        """Delete the least recently used files above the size limit, unless another process is
-        doing so."""
+        """Delete the least recently used files above the size limit, and those that the disk
+        lacks for its reserve, unless another process is doing so. Fails if the disk is too full
+        even for an empty cache."""
         ...

@@ -3,6 +3,9 @@
 The size of the file ``tidefs-written`` counts the blocks that all processes have written since the
 last eviction, so short-lived processes keep the limit too. Its lock selects the process that
 evicts. Every call opens and checks the directories again, because they may be deleted at any time.
+
+The cache leaves a reserve of blocks and inodes on its disk. An eviction begins when a write leaves
+less than one and a half reserves, and restores two. Writes stop at one.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import heapq
+import math
 import os
 import re
 import stat
@@ -24,8 +28,15 @@ from xxhash import xxh64_hexdigest
 
 from ..chunk_blocks import BLOCK_BYTES, blocks_below
 from ..errors import Code, TideError
-from ..limits import DISK_CACHE_THREADS_MAX
+from ..limits import (
+    DISK_CACHE_PART_BYTES,
+    DISK_CACHE_RESERVE_BYTES,
+    DISK_CACHE_RESERVE_INODES,
+    DISK_CACHE_THREADS_MAX,
+    FREE_SPACE_RESERVE_PARTS,
+)
 from .cache_files import Part, Stored
+from .free_inodes import free_inodes_of
 
 T = TypeVar("T")
 
@@ -37,6 +48,8 @@ EVICTION_PARTS = 20
 VICTIMS_MAX = 100_000
 """The number of files that one scan remembers."""
 TOUCH_AFTER_S = 10
+WRITE_INODES = 3
+"""The most inodes that a write creates: a directory, its marker and a file."""
 
 _CLUSTER_NAME = re.compile(r"[0-9a-f]{16}")
 _PART_NAME = re.compile(r"[0-9a-f]{16}\.[0-9]{1,2}")
@@ -52,6 +65,23 @@ class _Cached(NamedTuple):
     name: str
 
 
+class _Amount(NamedTuple):
+    """An amount of disk space. It may be negative."""
+
+    size_bytes: float
+    inodes: float
+
+    @property
+    def is_any(self) -> bool:
+        return self.size_bytes > 0 or self.inodes > 0
+
+    def less(self, other: _Amount) -> _Amount:
+        return _Amount(self.size_bytes - other.size_bytes, self.inodes - other.inodes)
+
+
+_LARGEST_WRITE = _Amount(DISK_CACHE_PART_BYTES, WRITE_INODES)
+
+
 class RealCacheFiles:
     """See ``CacheFiles``. ``point``: the mount point that this process serves, if any."""
 
@@ -60,6 +90,8 @@ class RealCacheFiles:
         self._size_bytes = size_bytes
         self._point = point
         self._resolved = ""
+        self._refusal: OSError | None = None
+        """Why the disk refused a write although statvfs(3) showed space, as under a quota."""
         self._threads = trio.CapacityLimiter(DISK_CACHE_THREADS_MAX)
 
     async def prepare(self) -> None:
@@ -126,18 +158,22 @@ class RealCacheFiles:
         blocks, due = blocks_below(len(data)), self._size_bytes // EVICTION_PARTS // BLOCK_BYTES
         with self._top(create=True) as top, _counter(top) as counter:
             written = os.fstat(counter).st_size
-            if written and written + blocks > 2 * due:
+            space, needed = os.fstatvfs(top), _Amount(len(data), WRITE_INODES)
+            is_over_size = written and written + blocks > 2 * due
+            if is_over_size or _shortage(space, 1, needed).is_any:
                 return Stored(is_done=False, needs_eviction=True)
-            with suppress(FileExistsError):
-                os.mkdir(_directory_name(part), 0o700, dir_fd=top)
-            with (
-                _opened(_directory_name(part), os.O_DIRECTORY, top) as directory,
-                _opened(MARKER, os.O_CREAT, directory),
-                _opened(_file_name(part), os.O_WRONLY | os.O_CREAT, directory) as file,
-            ):
-                _write_blocks(file, offset, data)
-            os.write(counter, bytes(blocks))
-        return Stored(is_done=True, needs_eviction=written + blocks >= due)
+            try:
+                _write_part(top, part, offset, data)
+                os.write(counter, bytes(blocks))
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+                self._refusal = error
+                return Stored(is_done=False, needs_eviction=True)
+        # Only the write that crosses the mark counts: other programs may keep the disk below it.
+        was_ample = not _shortage(space, 1.5, _Amount(0, 0)).is_any
+        becomes_tight = was_ample and _shortage(space, 1.5, needed).is_any
+        return Stored(is_done=True, needs_eviction=becomes_tight or written + blocks >= due)
 
     def _evict(self) -> None:
         with self._top(create=True) as top, _counter(top) as counter, ExitStack() as closing:
@@ -149,9 +185,40 @@ class RealCacheFiles:
             closing.callback(fcntl.flock, counter, fcntl.LOCK_UN)
             written = os.fstat(counter).st_size
             directories = list(_marked_directories(top, closing))
-            while not _delete_oldest(directories, self._size_bytes):
-                pass
+            space, size_bytes = os.fstatvfs(top), self._size_bytes
+            refusal, self._refusal = self._refusal, None
+            if refusal is not None:
+                used_bytes = sum(part.size_bytes for part in _cached_files(directories))
+                if not used_bytes:
+                    raise refusal
+                size_bytes = min(size_bytes, used_bytes - max(1, used_bytes // EVICTION_PARTS))
+            freed = _delete_oldest(directories, size_bytes, _shortage(space, 2, _LARGEST_WRITE))
             os.ftruncate(counter, max(0, os.fstat(counter).st_size - written))
+            if _shortage(space, 1, _LARGEST_WRITE).less(freed).is_any:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def _shortage(space: os.statvfs_result, reserves: float, needed: _Amount) -> _Amount:
+    """What a disk lacks for ``needed`` beside this many reserves. An unknown figure is no limit."""
+    total_bytes, free_inodes = space.f_blocks * space.f_frsize, free_inodes_of(space)
+    reserve_bytes = min(DISK_CACHE_RESERVE_BYTES, total_bytes // FREE_SPACE_RESERVE_PARTS)
+    reserve_inodes = min(DISK_CACHE_RESERVE_INODES, space.f_files // FREE_SPACE_RESERVE_PARTS)
+    wanted = _Amount(
+        reserves * reserve_bytes + needed.size_bytes, reserves * reserve_inodes + needed.inodes
+    )
+    free_bytes = space.f_bavail * space.f_frsize if total_bytes else math.inf
+    return wanted.less(_Amount(free_bytes, math.inf if free_inodes is None else free_inodes))
+
+
+def _write_part(top: int, part: Part, offset: int, data: bytes) -> None:
+    with suppress(FileExistsError):
+        os.mkdir(_directory_name(part), 0o700, dir_fd=top)
+    with (
+        _opened(_directory_name(part), os.O_DIRECTORY, top) as directory,
+        _opened(MARKER, os.O_CREAT, directory),
+        _opened(_file_name(part), os.O_WRONLY | os.O_CREAT, directory) as file,
+    ):
+        _write_blocks(file, offset, data)
 
 
 def _directory_name(part: Part) -> str:
@@ -212,7 +279,12 @@ def _marked_directories(top: int, closing: ExitStack) -> Iterator[int]:
             yield directory
 
 
-def _cached_files(directory: int) -> Iterator[_Cached]:
+def _cached_files(directories: list[int]) -> Iterator[_Cached]:
+    for directory in directories:
+        yield from _files_in(directory)
+
+
+def _files_in(directory: int) -> Iterator[_Cached]:
     with os.scandir(directory) as entries:
         for entry in entries:
             with suppress(FileNotFoundError):
@@ -222,21 +294,32 @@ def _cached_files(directory: int) -> Iterator[_Cached]:
                     yield _Cached(found.st_mtime_ns, found.st_blocks * 512, directory, entry.name)
 
 
-def _delete_oldest(directories: list[int], size_bytes: int) -> bool:
-    """Delete up to VICTIMS_MAX files. Returns whether the others fit into the size."""
-    excess_bytes = -size_bytes
+def _delete_oldest(directories: list[int], size_bytes: int, shortage: _Amount) -> _Amount:
+    """Delete files until the others fit into the size, and ``shortage`` is freed or no file is
+    left. Returns what was freed."""
+    freed = _Amount(0, 0)
+    while True:
+        victims, used_bytes = _oldest(directories)
+        for victim in victims:
+            if used_bytes <= size_bytes and not shortage.less(freed).is_any:
+                return freed
+            with suppress(FileNotFoundError):
+                os.unlink(victim.name, dir_fd=victim.directory)
+            used_bytes -= victim.size_bytes
+            freed = _Amount(freed.size_bytes + victim.size_bytes, freed.inodes + 1)
+        if len(victims) < VICTIMS_MAX:
+            return freed
+
+
+def _oldest(directories: list[int]) -> tuple[list[_Cached], int]:
+    """Up to VICTIMS_MAX files, the least recently used first, and the size of all files."""
+    used_bytes = 0
 
     def counted() -> Iterator[_Cached]:
-        nonlocal excess_bytes
-        for directory in directories:
-            for one in _cached_files(directory):
-                excess_bytes += one.size_bytes
-                yield one
+        nonlocal used_bytes
+        for part in _cached_files(directories):
+            used_bytes += part.size_bytes
+            yield part
 
-    for victim in heapq.nsmallest(VICTIMS_MAX, counted()):
-        if excess_bytes <= 0:
-            break
-        with suppress(FileNotFoundError):
-            os.unlink(victim.name, dir_fd=victim.directory)
-        excess_bytes -= victim.size_bytes
-    return excess_bytes <= 0
+    victims = heapq.nsmallest(VICTIMS_MAX, counted())
+    return victims, used_bytes

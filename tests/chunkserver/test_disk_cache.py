@@ -1,8 +1,10 @@
 """A disk cache in real files: damage, eviction, refused directories and hung calls."""
 
+import errno
 import os
 import random
 import shutil
+import subprocess
 import threading
 
 import pytest
@@ -91,6 +93,60 @@ async def test_three_times_the_limit_leaves_the_limit(tmp_path, nursery, monkeyp
     used_bytes = sum(one.stat().st_blocks * 512 for one in parts(tmp_path))
     assert 0.9 * LIMIT_BYTES <= used_bytes <= 1.1 * LIMIT_BYTES
     assert await cache.read(Part(CLUSTER, blocks - 1, 0), 0, BLOCK_BYTES) == BLOCK
+
+
+@pytest.fixture
+def small_disk(tmp_path):
+    def mount(options):
+        subprocess.run(["mount", "-t", "tmpfs", f"-omode=700,{options}", "t", tmp_path], check=True)
+
+    yield mount
+    subprocess.run(["umount", "-l", tmp_path], check=True)
+
+
+async def fill(cache, handles, data):
+    for handle in range(handles):
+        await cache.store(Part(CLUSTER, handle, 0), 0, [data])
+        await cache.flush()
+    return await cache.read(Part(CLUSTER, handles - 1, 0), 0, len(data)) == data
+
+
+@pytest.mark.requires("mounts")
+@pytest.mark.parametrize(("inodes", "data"), [(0, BLOCK * 8), (40, BLOCK)], ids=["bytes", "inodes"])
+async def test_a_small_disk_keeps_its_reserve(small_disk, tmp_path, nursery, inodes, data):
+    small_disk(f"size=20M,nr_inodes={inodes}")
+    cache = await started(tmp_path, nursery, size_bytes=100 * MIB)
+    assert await fill(cache, 60, data)
+    space = os.statvfs(tmp_path)
+    assert space.f_bavail >= space.f_blocks // 20
+    assert space.f_favail >= inodes // 20
+    assert len(parts(tmp_path)) > 20
+    assert not cache.counters.bypasses
+
+
+@pytest.mark.requires("mounts")
+async def test_the_cache_yields_a_disk_that_others_fill(small_disk, tmp_path, nursery):
+    small_disk("size=20M")
+    cache = await started(tmp_path, nursery, size_bytes=100 * MIB)
+    assert await fill(cache, 4, BLOCK)
+    (tmp_path / "other").write_bytes(bytes(shutil.disk_usage(tmp_path).free))
+    assert not await fill(cache, 1, BLOCK)
+    assert "No space left on device" in cache.trouble
+    assert not parts(tmp_path)
+
+
+async def test_a_quota_causes_evictions(tmp_path, nursery, monkeypatch):
+    write_part = cache_files_real._write_part
+
+    def within_quota(*arguments):
+        if len(parts(tmp_path)) >= 5:
+            raise OSError(errno.EDQUOT, os.strerror(errno.EDQUOT))
+        write_part(*arguments)
+
+    monkeypatch.setattr(cache_files_real, "_write_part", within_quota)
+    cache = await started(tmp_path, nursery)
+    assert await fill(cache, 10, BLOCK)
+    assert not cache.counters.bypasses
 
 
 async def test_eviction_deletes_only_its_own_least_recently_read_files(tmp_path):
