@@ -101,7 +101,7 @@ class DeferredWrites:
         is_whole = was_deferred or file.data.valid.covers(0, file.server_size)
         if not (is_whole if is_new else file.inline is False):
             return False
-        if (not was_deferred and file.modified) or not self._writer.has_space(len(data)):
+        if (not was_deferred and file.modified) or not self._writer.may_buffer(file, len(data)):
             return False
         known = write_back.may_buffer(file, offset, offset + len(data))
         if known is None:

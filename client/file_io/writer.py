@@ -4,7 +4,7 @@
     close, fsync ──> push all ──> (fsync: SyncChunk on every replica) ──> Commit
 
 On a fast link (`write_window.py`), sequential data is pushed in up to 4 MiB, and deferred data is
-committed after up to 32 MiB.
+committed after up to 32 MiB. On a slow link, a write waits for the unsent data of its file.
 
 Data stays in the cache until its Commit is acknowledged, so it can be pushed again after any
 earlier failure (of a replica, a layout, or a session with its reservations). A small file is stored
@@ -102,6 +102,36 @@ class Writer:
             if not candidates:
                 return
             await self._flush_quietly(max(candidates, key=lambda file: file.writes.changes.bytes))
+
+    def may_buffer(self, file: File, length: int) -> bool:
+        """Like ``has_space``, for a write(2): the link must also keep up with the file. That limit
+        is per file, so a file that waits for its servers delays no other."""
+        return not self._is_ahead_of_link(file) and self.has_space(length)
+
+    async def wait_to_buffer(self, file: File, length: int) -> None:
+        """Like ``wait_space``, for a write(2)."""
+        if self._is_ahead_of_link(file):
+            await self._wait_for_link(file)
+        await self.wait_space(length)
+
+    def _is_ahead_of_link(self, file: File) -> bool:
+        changes = file.writes.changes
+        unsent_bytes = changes.dirty.bytes + changes.pushing.bytes
+        return unsent_bytes >= self._window.unsent_max_bytes and file.writes.failure is None
+
+    async def _wait_for_link(self, file: File) -> None:
+        flushed = trio.Event()
+
+        async def flush() -> None:  # in its own task, because the wait can end first
+            await self._flush_quietly(file)
+            flushed.set()
+
+        with self._window.waiting_for_link():
+            while self._is_ahead_of_link(file) and file in self._pushes:
+                await self._space.park()
+            if self._is_ahead_of_link(file):
+                self._backend.nursery.start_soon(flush)
+                await flushed.wait()
 
     # --- in the background
 
@@ -209,6 +239,8 @@ class Writer:
                 await self._flush(file, sync=False)
         except TideError as error:
             file.writes.fail(error)
+        finally:
+            self._space.unpark_all()
 
     # --- for applications
 

@@ -452,6 +452,11 @@ class WriteBack:
             return True
         return self._log.count > 0 and self._clock.wall_ns() > self._overdue_ns
 
+    def is_ahead_of_link(self, unwritten_bytes: int) -> bool:
+        """Whether several files have more data together than one file may have unsent."""
+        is_spread = len(self._log.kept) > 1 and not self._only_whole_files
+        return is_spread and unwritten_bytes >= self.window.unsent_max_bytes
+
     @property
     def is_late(self) -> bool:
         """See ``WriteBackLog.is_late``."""

@@ -133,7 +133,7 @@ class Appender:
             or file.writes.failure is not None
             or file.lost is not None
             or self._backend.clock.monotonic_ns() >= lock.until_ns
-            or not self._writer.has_space(len(data))
+            or not self._writer.may_buffer(file, len(data))
         ):
             return None
         if self._writes_through:
@@ -232,8 +232,8 @@ class Appender:
             append.offset = self._write_deferred(file, append.data)
         while append.offset is None:
             await self._ensure_lock(file)
-            if not self._writer.has_space(length):
-                await self._writer.wait_space(length)
+            if not self._writer.may_buffer(file, length):
+                await self._writer.wait_to_buffer(file, length)
             await self._lease_under_locks(file, losses)
             if self.has_append_lock(file):
                 return

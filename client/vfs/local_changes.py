@@ -97,6 +97,10 @@ class WriteLeases:
         if inode in self._changed:
             self._uncontended_until_ns = 0
 
+    def _is_log_full(self) -> bool:
+        write_back = self._write_back
+        return write_back.is_full or write_back.is_ahead_of_link(self._metadata.unwritten_bytes)
+
     def must_exclude(self, request: Change[Any]) -> bool:
         """Whether a change may take a lock that other clients use too: see
         `shared_directories.py`."""
@@ -117,7 +121,7 @@ class WriteLeases:
         creates = isinstance(request, Create | MakeDirectory)
         if creates and self._exclusive.lacks_default_acl(directory):
             return self._fetch_default_acl(directory)
-        if isinstance(request, Create) and self._write_back.is_full and self._meta.is_linked:
+        if isinstance(request, Create) and self._is_log_full() and self._meta.is_linked:
             return self._write_back.flush()  # a file that the servers create is written through
         is_uncontended = (
             self._clock.monotonic_ns() < self._uncontended_until_ns and self._meta.is_linked

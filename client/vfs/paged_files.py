@@ -168,7 +168,8 @@ class PagedFiles:
                     self._kernel.invalidate_pages(file)
                 return len(data)
             return self._write_through(opened, offset, data)
-        if file.writes.failure is not None or file.lost or not self._writer.has_space(len(data)):
+        has_failed = file.writes.failure is not None or file.lost
+        if has_failed or not self._writer.may_buffer(file, len(data)):
             return self._write_later(opened, offset, data)
         return self._write_now(file, offset, data)
 
@@ -183,7 +184,7 @@ class PagedFiles:
             await file.lost.over.wait()
         if file.writes.failure is not None:
             await self._writer.flush(file)  # raises the error if it persists
-        await self._writer.wait_space(len(data))
+        await self._writer.wait_to_buffer(file, len(data))
         opened.check_not_lost()
         return self._write_now(file, offset, data)
 
@@ -191,7 +192,7 @@ class PagedFiles:
         """Write, and wait until the data is committed or, under a write lease, in the write-back
         log."""
         file = opened.file
-        await self._writer.wait_space(len(data))
+        await self._writer.wait_to_buffer(file, len(data))
         async with file.writes.appending:  # one at a time: a failure drops all changes
             await self._leases.ready_to_write(file)
             self._check_after_wait(opened)
