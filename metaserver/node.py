@@ -6,6 +6,7 @@ leads a term with tables that are rebuilt from the state.
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import trio
 
@@ -38,6 +39,7 @@ from .service.term import Term
 from .storage.data_directory import open_directory
 from .storage.fence_mark import check_not_fenced, mark_fenced
 from .storage.recovery import Recovered, recover
+from .storage.recovery_timer import NS_PER_S, RecoveryTimer
 from .storage.store import Stores
 
 SOLE_VOTER_TIMEOUT_MS = 3_000
@@ -64,9 +66,17 @@ async def run_node(
     an address that cannot be listened on, DEVICE_ERROR if the disk of the log fails.
     """
     identity = Identity(config.cluster, METASERVER, config.server)
+    timer = RecoveryTimer(ports.clock)
     founders = await open_directory(ports.disk, identity, config.data, config.own_address)
     await check_not_fenced(ports.disk)
-    recovered = await recover(ports.disk, stores, config.cluster, segment_bytes=config.log_segment)
+    timer.ended("opening the data directory")
+    recovered = await recover(
+        ports.disk,
+        stores,
+        config.cluster,
+        segment_bytes=config.log_segment,
+        phase_ended=timer.ended,
+    )
     driver = await start_driver(config, ports, recovered, founders)
     receiver = SnapshotReceiver(ports.disk, recovered.checkpoints, driver)
     listeners: list[Listener] = []
@@ -79,6 +89,8 @@ async def run_node(
                 config, ports, recovered, driver, receiver, listeners, access, pid, nursery
             )
             await node.start(listeners)
+            timer.ended("starting the services")
+            nursery.start_soon(_time_replay, driver, timer)
             await node.wait_if_sole_voter()
             log.info("listening on %s", ", ".join(node.addresses))
             task_status.started(node.addresses)
@@ -91,6 +103,18 @@ async def run_node(
             listener.close()
         receiver.close()
         driver.close()
+
+
+async def _time_replay(driver: Driver, timer: RecoveryTimer) -> None:
+    """Entries are applied only once a leader has committed them. It may also drop the last ones."""
+    applied_index, last_index = driver.state.totals.applied_index, driver.oplog.last_index
+    if applied_index < last_index:
+        await driver.until(lambda: driver.core.commit_index > applied_index)
+        timer.ended("waiting for a leader")
+        await driver.until(
+            lambda: driver.state.totals.applied_index >= min(last_index, driver.oplog.last_index)
+        )
+        timer.ended(f"applying the log from {applied_index + 1} to {last_index}")
 
 
 def _check_cluster(config: MetaserverConfig, driver: Driver) -> None:
@@ -232,10 +256,16 @@ class _Node:
         cause = await self._transport.wait_fenced()
         raise await mark_fenced(self._ports.disk, self._config.data, cause)
 
+    def _begin_term(self, began_ns: int, term: Term) -> None:
+        took_s = (self._ports.clock.monotonic_ns() - began_ns) / NS_PER_S
+        log.info("preparing the tables of term %d took %.3f s", term.number, took_s)
+        self._router.begin_term(term)
+
     async def _keep_leading(self) -> None:
         while True:
             number = await self._driver.wait_leading()
+            began_ns = self._ports.clock.monotonic_ns()
             term = Term(self._config, self._ports, self._driver, self._view, number)
-            await term.run(self._router.begin_term)
+            await term.run(partial(self._begin_term, began_ns))
             await self._driver.wait_not_leading(number)
             await self._router.end_term()

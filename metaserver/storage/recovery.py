@@ -7,6 +7,7 @@ or differed from the leader's.
 """
 
 import logging
+from collections.abc import Callable
 from typing import NamedTuple
 
 from ...fs.errors import Code, TideError
@@ -32,7 +33,12 @@ class Recovered(NamedTuple):
 
 
 async def recover(
-    disk: Disk, stores: Stores, cluster: str, *, segment_bytes: int = LOG_SEGMENT_BYTES
+    disk: Disk,
+    stores: Stores,
+    cluster: str,
+    *,
+    segment_bytes: int = LOG_SEGMENT_BYTES,
+    phase_ended: Callable[[str], None] = lambda phase: None,
 ) -> Recovered:
     """Open the log and the state of a data directory. Both are empty in an empty directory.
 
@@ -42,12 +48,15 @@ async def recover(
     found = await checkpoints.found()
     store = await stores.open_trusted()
     try:
+        phase_ended("opening the working copy")
         applied_index = State(store.kv).totals.applied_index if store else 0
         oplog = await _open_log(
             disk, cluster, found, store is not None, applied_index, segment_bytes
         )
+        phase_ended("reading the log")
         if found and found[0].manifest.received:
             found[0], store = await _finish_installing(stores, checkpoints, found[0], store, oplog)
+            phase_ended("installing a received checkpoint")
             applied_index = State(store.kv).totals.applied_index if store else 0
         if store is not None and applied_index + 1 < oplog.first_index:
             log.warning(
@@ -59,6 +68,7 @@ async def recover(
             store = None
         if store is None:
             store = await _restore(stores, checkpoints, found, oplog)
+            phase_ended("restoring the state")
         state = State(store.kv)
         _check_reach(state, oplog)
     except BaseException:
