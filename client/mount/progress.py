@@ -134,6 +134,8 @@ class Progress:
         if not self.is_ending:
             self.is_ending = True
             sd_notify.notify("STOPPING=1")
+            if self.status_file is not None:
+                self.status_file.set_unmounted()
 
     def set_sending(self, status: ConnectionStatus) -> None:
         """Record that the shutdown waits for the offline log."""

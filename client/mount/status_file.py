@@ -83,6 +83,7 @@ class Status(msgspec.Struct, frozen=True):
     """On exit: whether a successor serves the mount."""
     internal_errors: InternalErrors | None = None
     kernel_limits: str = ""
+    """The guarantees that the kernel or the driver prevents."""
     earlier_loss: str = ""
     """The start of the report of what an earlier mount of this mount point could not send, if
     the record could not take it."""
@@ -96,6 +97,8 @@ class Status(msgspec.Struct, frozen=True):
     """The start of ``DiskCache.trouble``."""
     member_trouble: str = ""
     """Why member clusters cannot be used, with the remedies."""
+    is_unmounted: bool = False
+    """Whether the process has stopped serving the kernel. Release 0.5 does not say."""
 
 
 class StatusFile:
@@ -165,6 +168,10 @@ class StatusFile:
     def set_ending(self) -> None:
         """Record that the mount is about to be unmounted."""
         self._change(ending=True)
+
+    def set_unmounted(self) -> None:
+        """Record that the kernel has ended the mount in all its locations."""
+        self._change(is_unmounted=True)
 
     def set_replaced(self) -> None:
         """Record that a successor has taken over. The name of the file is now the successor's."""
@@ -400,6 +407,19 @@ def began(pid: int) -> int | None:
     """The start time of a process; None if it has exited (proc(5): stat, field 22)."""
     fields = stat_fields(f"/proc/{pid}")
     return int(fields[19]) if fields and fields[0] not in b"ZX" else None
+
+
+def is_stopped(pid: int) -> bool:
+    """Whether a signal has stopped a process (proc(5): stat, field 3)."""
+    return stat_fields(f"/proc/{pid}")[:1] == [b"T"]
+
+
+def describe_stopped(status: Status) -> str:
+    """The cause and the remedy for a mount whose process is stopped."""
+    return (
+        f"the process of the mount on {status.point} is stopped; continue it with"
+        f" `kill -CONT {status.pid}`"
+    )
 
 
 def runtime_directory() -> Path:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from ...fs import linux
 from ...fs.errors import Code, TideError
+from ...fs.limits import UNMOUNT_IDLE_MS
 from ..fuse.attach import detach, process_ids
 from ..fuse.mountinfo import Mount, MountLocation, find, locations
 from . import status_file
@@ -38,7 +39,8 @@ def unmount(
     ``report`` receives a description of any wait that takes more than a moment. ``kept`` receives
     the last status, which counts what the mount has left in its cache. With ``lazy``, a busy mount
     is unmounted too, and the call does not wait. Raises INVALID if no TideFS is mounted on
-    ``path``, and DEVICE_ERROR if written data is lost.
+    ``path``, DEVICE_ERROR if written data is lost, and BUSY if the process continues to serve a
+    copy of the mount that cannot be found.
 
     If the file system is also mounted elsewhere, by mount --bind or in a container, its process
     continues. The call then returns those locations without waiting.
@@ -152,6 +154,7 @@ class _Waiting:
     def until_ended(self, device: str, before: set[MountLocation]) -> list[MountLocation]:
         """Wait until the process has exited, or return the locations in ``before`` where the file
         system is still mounted. (Another mount may have reused the device number.)"""
+        idle_ms = 0
         while not _await_end(self._watch.process, POLL_MS):
             # A thread that waits for a hung cache disk keeps the descriptor of an exited process
             # from becoming readable.
@@ -160,6 +163,9 @@ class _Waiting:
                 break
             if others := sorted(before.intersection(locations(device))):
                 return others
+            idle_ms += POLL_MS if _is_idle(status) else 0
+            if idle_ms >= UNMOUNT_IDLE_MS:
+                raise TideError(Code.BUSY, _describe_hidden_copy(status))
             self._report_progress()
         return []
 
@@ -173,11 +179,29 @@ class _Waiting:
             self._report(text)
 
 
+def _is_idle(status: status_file.Status) -> bool:
+    """Whether a running process has nothing to send, and has not seen the end of its mount."""
+    has_work = status.unwritten_bytes or status.waits_for or status.is_stalled
+    has_ended = status.is_unmounted or status.outcome is not None
+    return not (has_work or has_ended or status_file.is_stopped(status.pid))
+
+
+def _describe_hidden_copy(status: status_file.Status) -> str:
+    return (
+        f"{status.point} is unmounted, but process {status.pid} still serves the file system."
+        " Probably a mount namespace has a copy of the mount that this user cannot see, as with"
+        " hidepid on /proc, or a program uses a copy that was unmounted lazily. Unmount that copy,"
+        f" or run `kill {status.pid}`, which sends all changes and ends the process"
+    )
+
+
 def _describe(status: status_file.Status) -> str:
+    if status_file.is_stopped(status.pid):
+        return status_file.describe_stopped(status)
     if status.outcome is not None:
         return f"waiting for process {status.pid} to end, with the servers that it started"
     what = status_file.waiting_for(status.unwritten_bytes, status.waits_for)
-    if not (status.unwritten_bytes or status.waits_for):  # /proc may hide the processes of others
+    if _is_idle(status):  # /proc may hide the processes of others
         what += ", or for the unmount of a copy in a container that this user cannot see"
     return f"process {status.pid} is waiting for {what}"
 
