@@ -18,6 +18,7 @@ from ..vfs.interface import FileSystem, KernelCaches
 from .attach import attach, check_rights, fuse_options
 from .callers import can_inspect_all
 from .kernel_driver import KernelDriver, MountTarget
+from .notifications import KernelNotifier
 
 
 class MountedDriver(Protocol):
@@ -56,6 +57,29 @@ def fallback_warning(options: MountOptions) -> str | None:
     if options.driver is DriverName.PYFUSE3 and (problem := _pyfuse3_problem()):
         return f"warning: using the kernel driver, because {problem}"
     return None
+
+
+def lost_guarantees(driver: MountedDriver, options: MountOptions) -> str:
+    """The guarantees that the driver or the kernel prevents, in one line; empty if none."""
+    if options.snapshot:  # it never changes
+        return ""
+    lost = []
+    if not isinstance(driver, KernelDriver):
+        lost.append(
+            "with the pyfuse3 driver, flock and fcntl locks are local to this mount, so a database"
+            " that other mounts use can be corrupted (docs/reference/posix.md)"
+        )
+    elif driver.limits and not options.read_only:
+        lost.append(driver.limits)
+    if not KernelNotifier.has_single_pages:
+        # A store dirties all of its folio (fs/iomap/buffered-io.c, ``iomap_dirty_folio``).
+        stores = "two mounts that store to one mapped file without a lock can undo each other's"
+        stores = "" if options.read_only else f"{stores} stores up to 1 MiB apart, and "
+        lost.append(
+            f"after Linux 7.3, {stores}a read during another mount's truncation can return zeros"
+            " (docs/reference/kernels.md)"
+        )
+    return "; ".join(lost)
 
 
 def _pyfuse3_problem() -> str | None:

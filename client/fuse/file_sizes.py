@@ -80,7 +80,8 @@ class FileSizes:
         The kernel pads a short reply with zeros, and retains its size if anything has overtaken the
         request (fs/fuse/file.c, ``fuse_read_update_size``). After an error, a thread that needs one
         of the pages sends a new READ for that page. Only an error of that READ would reach the
-        application (mm/filemap.c, ``filemap_update_page`` and ``filemap_fault``).
+        application (mm/filemap.c, ``filemap_update_page`` and ``filemap_fault``). With large
+        folios, that READ can have several pages too, so no READ may fail.
         """
         if length - len(data) >= PAGESIZE and length > PAGESIZE and self._kernel.has_single_pages:
             raise TideError(Code.UNAVAILABLE, "read-ahead beyond the end of a truncated file")

@@ -126,7 +126,12 @@ c9ba789dad15). Some of these kernels have the fix, but that cannot be detected."
 
 SINGLE_PAGE_KERNEL_MAX = 7, 3
 """The last Linux version that is known to give FUSE no folios of several pages, so that a READ into
-several pages is always read-ahead. `tests/mount/test_file_sizes.py` fails if that is wrong."""
+several pages is always read-ahead. `tests/mount/test_file_sizes.py` fails if that is wrong.
+
+Commit b46e09667411 ("fuse: enable large folios", for Linux 7.4) has no flag in INIT. Its patch
+(fuse-devel, 20260916184424.2531648-1) limits a folio only by max_write, max_read and max_pages, in
+``fuse_init_file_inode``. One page in any of these would split each read(2) or write(2) into pages
+(fs/fuse/file.c, ``fuse_direct_io``), and neither would be atomic. So a mount can only warn."""
 
 UNMOUNTED = (errno.ENOTCONN, errno.ENODEV, errno.EBADF)
 

@@ -36,7 +36,7 @@ from ...fs.snapshot_inodes import split
 from ..fuse import helper_process, mountinfo
 from ..fuse.attach import detach
 from ..fuse.callers import pid_namespace
-from ..fuse.choice import MountedDriver, candidates, open_driver
+from ..fuse.choice import MountedDriver, candidates, lost_guarantees, open_driver
 from ..fuse.kernel_driver import KernelDriver
 from ..fuse.logged_device import AccessSink
 from ..notify.service import Inotify
@@ -382,7 +382,7 @@ class _Process:
             self._start_metrics()  # the predecessor has freed the port
         if mount is not None:
             set_read_ahead(mount.device, options.read_ahead_bytes)  # overrides the kernel's value
-        limits = driver.limits if isinstance(driver, KernelDriver) and not options.read_only else ""
+        limits = lost_guarantees(driver, options)
         loss = await self._progress.losses.move_earlier(self._clients.salvage[""], self._nursery)
         for line in filter(None, (limits, loss)):
             log.warning("%s", line)

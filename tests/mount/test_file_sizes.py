@@ -114,7 +114,11 @@ def by_mapping(source: int, target: int, size: int) -> None:
         os.write(target, memoryview(mapped)[:size])
 
 
-@pytest.mark.skipif(not KernelNotifier.has_single_pages, reason="read-ahead cannot be recognised")
+@pytest.mark.xfail(
+    not KernelNotifier.has_single_pages,
+    reason="read-ahead cannot be told from the READ of one large folio",
+    strict=False,  # a size within the last page of a READ needs no protection
+)
 @pytest.mark.parametrize("size", [1, PAGESIZE, len(OLD), 700_000])
 @pytest.mark.parametrize("copy", [by_read, by_sendfile, by_mapping])
 async def test_overtaken_read_ahead_gives_neither_zeros_nor_an_error(
