@@ -461,6 +461,13 @@ GROUPS = (
                 "Mount it again, or run `tidefs umount`",
             ),
             Check(
+                "MOUNT_UNRESPONSIVE",
+                WARNING,
+                "The process of a mount on this machine is stopped or frozen, so calls on the mount"
+                " wait. The severity is notice unless SOURCE is that mount point",
+                "Continue the process, for example with `kill -CONT`",
+            ),
+            Check(
                 "ADDRESS_MISSING",
                 WARNING,
                 "The servers of DIR are configured to listen on an IP address that this machine"

@@ -37,6 +37,7 @@ from ...fs.messages.mount import (
     FlushLog,
     GetConnection,
     GetPlan,
+    GetStatistics,
     GetWalk,
     HoardLine,
     HoardLines,
@@ -56,6 +57,7 @@ from ...fs.messages.mount import (
     ReplaceContent,
     SettleConflict,
     StartWalk,
+    Statistics,
     Unsent,
     Walk,
 )
@@ -71,6 +73,8 @@ from ..coda.hoard.hoard import Hoard
 from ..coda.hoard.walk import Walked
 from ..coda.planner.units import LocalState
 from ..coda.resolution.inspection import Found, Inspector, Locator, Versions, shown
+from ..servers.future import settled
+from ..vfs.mount_xattrs import STATS_XATTR
 from ..wholefile.container_files import was_synced
 from .clients import Clients
 from .flush import Flush
@@ -245,6 +249,7 @@ class Control:
         conflicts = ConflictControl(lambda: self._parts, root, directory)
         self._answers: dict[type[Request[Any]], Callable[[Any], Message | Awaitable[Message]]] = {
             GetConnection: lambda request: self._status(),
+            GetStatistics: self._statistics,
             OrderConnection: self._order,
             FlushLog: self._flush,
             ListSyncedOpen: self._list_synced_open,
@@ -294,6 +299,9 @@ class Control:
             incoming.reply(reply)
             return None
         return _reply_later(incoming, reply)
+
+    async def _statistics(self, request: GetStatistics) -> Statistics:
+        return Statistics(await settled(self._clients.own.vfs.getxattr(self._root, STATS_XATTR)))
 
     # --- the connection
 

@@ -2,10 +2,12 @@
 
 import click
 
+from ...client.mount.probe import mount_point_or_answering
 from ..admin.mounts.call import mount_of
 
 
 def _mount_point(context: click.Context, parameter: click.Parameter, text: str) -> str:
+    text = mount_point_or_answering(text)
     point, inside = mount_of(text)
     return text.rstrip("/") or "/" if inside == "/" else point
 

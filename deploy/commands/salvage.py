@@ -10,6 +10,7 @@ import click
 from ...client.cache_format import QUARANTINE
 from ...client.fuse import mountinfo
 from ...client.mount.caches import Cache, describe_changes, survey
+from ...client.mount.probe import check_answers
 from ...client.mount.status_file import status_of
 from ...client.salvage import Outcome
 from ...client.salvage_record import by_outcome
@@ -78,6 +79,7 @@ def salvage(
 def _directories(text: str) -> list[Path]:
     """Resolve the argument CACHE to cache directories. A mount point is not accessed, because it
     may hang."""
+    check_answers(text)
     point, mount = mountinfo.find(text)
     if directories := [one.directory for one in survey(all_directories()) if one.point == point]:
         return directories

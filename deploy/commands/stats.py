@@ -10,7 +10,7 @@ import trio
 
 from ...fs.errors import TideError
 from ...fs.process.quantities import parse_duration
-from ..admin.mounts.attributes import STATS, read_json
+from ..admin.mounts.statistics import StatisticsReader
 from ..admin.offline.connection_format import connection_lines
 from ..console import table
 from ..exits import Exit, Failure
@@ -45,10 +45,11 @@ def stats(mount_point: str, as_json: bool, watch: str | None) -> None:
     requests that needed no server. Requests that the kernel answers from its own cache are not
     counted. ROUND TRIPS are requests to servers.
     """
+    reader = StatisticsReader(mount_point, lambda warning: click.echo(warning, err=True))
     if watch is not None:
-        trio.run(_watch, lambda: read_json(mount_point, STATS), _every_s(watch), as_json)
+        trio.run(_watch, reader.read, _every_s(watch), as_json)
         return
-    found = read_json(mount_point, STATS)
+    found = reader.read()
     click.echo(json.dumps(found, indent=2) if as_json else "\n".join(lines(found)))
 
 

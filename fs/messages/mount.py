@@ -1,4 +1,4 @@
-"""Requests from commands to the process of a mount, about offline work.
+"""Requests from commands to the process of a mount, mostly about offline work.
 
 The process listens on a Unix socket beside its status file (`client/mount/control.py`). In the
 handshake both sides are clients. All paths are relative to the mount, and begin with ``/``. The
@@ -97,6 +97,17 @@ class ListSyncedOpen(Request[OpenPaths]):
 
     directory: int
     unsynced_too: Since2[bool] = False
+
+
+class Statistics(Message):
+    """The value of the extended attribute ``user.tidefs.stats``."""
+
+    as_json: bytes
+
+
+@method(0x0533)
+class GetStatistics(Request[Statistics]):
+    """Query the statistics without a call on the mount, which may wait for the servers."""
 
 
 class PlannedChange(Message):

@@ -6,6 +6,7 @@ import unicodedata
 from pathlib import Path
 from typing import NamedTuple
 
+from ....client.mount.probe import check_answers
 from ...exits import Exit, Failure
 from ...local_cluster.cluster_directory import CLUSTER_FILE, is_cluster
 
@@ -58,6 +59,7 @@ def parse_source(text: str) -> Source:
     words = [word.strip() for word in text.split(",")]
     if words[0].startswith(("unix:", "tcp:")) or all(map(_HOST_AND_PORT.fullmatch, words)):
         return Source(None, [_address(word) for word in words])
+    check_answers(text)
     _check_not_mistyped(text)
     return Source(Path(text), [])
 

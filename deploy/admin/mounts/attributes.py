@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
+from ....client.mount.probe import read_xattr
 from ....fs.messages.own_snapshots import OMITTED_XATTR
 from ...console import on_one_line
 from ...exits import Exit, Failure
@@ -16,9 +17,10 @@ WHY = "user.tidefs.why"
 
 
 def read_json(path: str, name: str) -> dict[str, Any]:
-    """The JSON in the attribute ``name`` of a path, or Failure; links are followed."""
+    """The JSON in the attribute ``name`` of a path, or Failure; links are followed. Raises
+    StuckMountError."""
     try:
-        value = os.getxattr(path, name)
+        value = read_xattr(path, name)
     except OSError as error:
         raise Failure(Exit.FAILURE, _reason(path, error)) from None
     found: dict[str, Any] = json.loads(value)

@@ -26,6 +26,10 @@ from .attributes import STATS
 R = TypeVar("R", bound=Message)
 
 
+class SilentProcessError(TideError):
+    """The process of a mount has a socket, but does not reply in time."""
+
+
 def mount_of(path: str) -> tuple[str, str]:
     """Return the mount point that contains a path, and the absolute path within that mount."""
     point, mount = mountinfo.find(path)
@@ -94,6 +98,8 @@ def call_mount(path: Path, request: Request[R], timeout_ms: int = CALL_TIMEOUT_M
             )
             while not outcomes:
                 _exchange(stream, connection, reader)
+    except TimeoutError as error:
+        raise SilentProcessError(Code.DISCONNECTED, f"{path}: {error}") from None
     except OSError as error:
         raise TideError(Code.DISCONNECTED, f"{path}: {error.strerror or error}") from None
     if isinstance(outcomes[0], TideError):

@@ -95,10 +95,17 @@ def ask_mount(point: str, request: Request[R], timeout_ms: int = CALL_TIMEOUT_MS
 def connection_of(mount: mountinfo.Mount) -> ConnectionStatus | None:
     """Return the connection status of a mount; None if it cannot work offline or does not
     answer."""
+    if _stopped_status(mount) is not None:
+        return None
     try:
         return ask_mount(mount.point, GetConnection(), STATUS_TIMEOUT_MS)
     except (Failure, TideError):
         return None
+
+
+def _stopped_status(mount: mountinfo.Mount) -> status_file.Status | None:
+    status = status_file.status_of(mount)
+    return status if status is not None and status_file.is_stopped(status.pid) else None
 
 
 async def _connect(ports: Ports, mount: mountinfo.Mount, nursery: trio.Nursery) -> Peer:
@@ -109,7 +116,7 @@ async def _connect(ports: Ports, mount: mountinfo.Mount, nursery: trio.Nursery) 
         try:
             return await connect(ports, address, hello, no_requests, nursery, expected_role=CLIENT)
         except TideError as error:
-            if error.code is Code.WRONG_PROTOCOL:
+            if error.code is Code.WRONG_PROTOCOL or _stopped_status(mount) is not None:
                 raise
             deadline_s = deadline_s or trio.current_time() + TAKEOVER_COMMIT_MS / 1000
             if trio.current_time() > deadline_s or not may_get_successor(mount):
@@ -134,9 +141,11 @@ async def _connected(
         try:
             peer = await reconnect()
         except TideError as error:
+            if (stopped := _stopped_status(mount)) is not None:
+                raise Failure(Exit.FAILURE, status_file.describe_stopped(stopped)) from None
             raise Failure(
                 Exit.FAILURE,
-                f"the process of {point} does not answer ({error.detail}): it has ended, or is"
-                " of an older release; unmount it and mount it again",
+                f"the process of {point} does not answer ({error.detail}): it has ended, hangs,"
+                " or is of an older release; unmount it and mount it again",
             ) from None
         return await work(MountClient(point, peer, reconnect))

@@ -1,5 +1,6 @@
 """Builds the report of ``tidefs status`` from the leader's status and the local processes."""
 
+import os
 import socket
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import fields, replace
@@ -14,9 +15,11 @@ from ....client.mount.point import is_stale
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.imports import on_demand
+from ....fs.limits import DIAGNOSIS_TIMEOUT_MS
 from ....fs.messages.health import ERROR, FREE_INODES, NOTICE, WARNING, Alert, from_sentence
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.meta import ServerStatus, Status
+from ....fs.messages.mount import GetConnection
 from ...console import shell_word
 from ...exits import Failure, failure_of
 from ...local_cluster.cluster import Cluster
@@ -36,6 +39,7 @@ from ..leader.group_view import (
     leader_status,
 )
 from ..leader.target import Target
+from ..mounts.call import SilentProcessError, call_mount
 from ..mounts.client import connection_of
 from ..results import Mount, MountConnection, Server
 
@@ -290,6 +294,31 @@ def add_dead_mounts(report: Report, target: Target) -> None:
             report.add(Alert("MOUNT_DEAD", WARNING if is_named else NOTICE, cause, remedy))
 
 
+def add_silent_mounts(report: Report, target: Target) -> None:
+    """Add an alert for each of the report's mounts whose process runs, but does not answer."""
+    for point in (one.mount_point for one in report.mounts):
+        mount = mountinfo.mount_at(point)
+        if mount is None or (status := status_file.status_of(mount)) is None:
+            continue
+        if status_file.is_stopped(status.pid):
+            state, remedy = "is stopped", f"continue it with `kill -CONT {status.pid}`"
+        elif mount.owner == os.geteuid() and _is_silent(mount):
+            state, remedy = "does not answer", f"check whether process {status.pid} is frozen"
+        else:
+            continue
+        cause = f"the process of the mount on {point} {state}, so its current state is unknown"
+        severity = WARNING if point == target.mount_point else NOTICE
+        report.add(Alert("MOUNT_UNRESPONSIVE", severity, cause, remedy))
+
+
+def _is_silent(mount: mountinfo.Mount) -> bool:
+    try:
+        call_mount(status_file.socket_of(mount), GetConnection(), DIAGNOSIS_TIMEOUT_MS)
+    except TideError as error:  # a refusal is an answer
+        return isinstance(error, SilentProcessError)
+    return False
+
+
 def add_mount_findings(report: Report) -> None:
     """Add what the status files of the report's mounts say: changes that inotify has missed, data
     that waits for space or servers, and internal errors of which the leader does not know."""
@@ -302,6 +331,8 @@ def add_mount_findings(report: Report) -> None:
                 f" {shell_word(point)}`"
                 " says why"
             )
+        if status is not None and status.kernel_limits:
+            report.notes.append(f"{point}: {status.kernel_limits}")
         if status is not None and status.earlier_loss:
             report.notes.append(status.earlier_loss)
         if status is not None and status.member_trouble:
@@ -416,8 +447,8 @@ async def observe_status(
     answer, view = await leader_status(observer)
     if not isinstance(answer, TideError):
         target.learn_servers(answer)
-    # The local processes and mounts are queried with blocking calls.
-    report = await trio.to_thread.run_sync(_report, target, answer, view)
+    # The local processes and mounts are queried with blocking calls, which must not delay Ctrl-C.
+    report = await trio.to_thread.run_sync(_report, target, answer, view, abandon_on_cancel=True)
     if not isinstance(answer, TideError) and answer.has_referrals:
         clusters, alerts = await (survey or member_health.survey)(target, observer, view)
         report.totals = replace(report.totals, member_clusters=tuple(clusters))
@@ -441,5 +472,6 @@ def _report(target: Target, answer: Status | TideError, view: GroupView) -> Repo
         for alert in member_alerts(target, member):
             report.add(alert)
     add_dead_mounts(report, target)
+    add_silent_mounts(report, target)
     add_mount_findings(report)
     return report

@@ -1,0 +1,121 @@
+"""Accesses a mount that may be stuck, with a time limit, and explains why it does not answer.
+
+A call on a mount waits while its servers are down or its process is stopped. Once the process has
+read the request, not even SIGKILL ends that wait (fs/fuse/dev.c, ``request_wait_answer``), and a
+thread in it would keep the command from exiting. So a helper process makes the call.
+"""
+
+import os
+import shlex
+import subprocess
+import sys
+from contextlib import suppress
+
+from ...fs.errors import Code, TideError
+from ...fs.limits import DIAGNOSIS_TIMEOUT_MS
+from ..fuse.mountinfo import Mount, mount_at, mounts
+from . import status_file
+
+LINKS_MAX = 40  # path_resolution(7)
+KILLED_WAIT_S = 0.2
+_PROBED_XATTR = "user.tidefs.mode"
+_READ_XATTR = """
+import os, sys
+try:
+    sys.stdout.buffer.write(b"0 " + os.getxattr(*sys.argv[1:]))
+except OSError as error:
+    sys.stdout.buffer.write(b"%d " % error.errno)
+"""
+
+
+class StuckMountError(TideError):
+    """A call on ``mount`` has not returned in time."""
+
+    def __init__(self, path: str, mount: Mount) -> None:
+        super().__init__(
+            Code.TIMED_OUT,
+            f"{path} does not answer within {DIAGNOSIS_TIMEOUT_MS / 1000:g} s: {cause_of(mount)}",
+        )
+        self.mount = mount
+
+
+def cause_of(mount: Mount) -> str:
+    """What the status file shows of a mount that does not answer, and the remedy."""
+    status, point = status_file.status_of(mount), shlex.quote(mount.point)
+    if status is not None and status_file.is_stopped(status.pid):
+        return status_file.describe_stopped(status)
+    waiting = "may be waiting for its servers"
+    if status is not None and (status.unwritten_bytes or status.waits_for):
+        what = status_file.waiting_for(status.unwritten_bytes, status.waits_for)
+        waiting = f"is waiting for {what}"
+    return f"the mount on {mount.point} {waiting}; see `tidefs status {point}`"
+
+
+def first_mount_on(path: str) -> Mount | None:
+    """The first TideFS mount that the resolution of a path enters. No such mount is accessed."""
+    by_point = {mount.point: mount for mount in mounts()}
+    if not any(mount.is_tidefs for mount in by_point.values()):
+        return None
+    try:
+        names = (path if os.path.isabs(path) else f"{os.getcwd()}/{path}").split("/")
+    except OSError:  # the working directory was removed
+        return None
+    reached, links = "/", 0
+    while names and links <= LINKS_MAX:
+        step = os.path.normpath(os.path.join(reached, names.pop(0)))
+        if (mount := by_point.get(step)) is not None and mount.is_tidefs:
+            return mount
+        try:
+            target = os.readlink(step)
+        except (OSError, ValueError):  # no link
+            reached = step
+        else:
+            names, links = target.split("/") + names, links + 1
+            reached = "/" if os.path.isabs(target) else reached
+    return None
+
+
+def read_xattr(path: str, name: str) -> bytes:
+    """Like ``os.getxattr``, but a signal ends the wait. Raises StuckMountError."""
+    mount = first_mount_on(path)
+    if mount is None:
+        return os.getxattr(path, name)
+    helper = subprocess.Popen(
+        [sys.executable, "-I", "-S", "-c", _READ_XATTR, path, name],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,  # a helper that stays must not hold the caller's pipes
+    )
+    try:
+        output, _ = helper.communicate(timeout=DIAGNOSIS_TIMEOUT_MS / 1000)
+    except subprocess.TimeoutExpired:
+        raise StuckMountError(path, mount) from None
+    finally:
+        helper.kill()
+        with suppress(subprocess.TimeoutExpired):
+            helper.communicate(timeout=KILLED_WAIT_S)
+    number, _, value = output.partition(b" ")
+    if helper.returncode:
+        raise OSError(0, f"the helper process has ended with status {helper.returncode}", path)
+    if int(number):
+        raise OSError(int(number), os.strerror(int(number)), path)
+    return value
+
+
+def check_answers(path: str) -> None:
+    """Raise StuckMountError if resolving a path would hang in a TideFS mount. A mount point is
+    found in the mount table, without an access."""
+    if (mount := first_mount_on(path)) is not None and mount != mount_at(os.path.abspath(path)):
+        with suppress(OSError):  # an error is an answer
+            read_xattr(path, _PROBED_XATTR)
+
+
+def mount_point_or_answering(path: str) -> str:
+    """``path``, or the mount point above it if resolving the path would hang there."""
+    try:
+        check_answers(path)
+    except StuckMountError as stuck:
+        if stuck.mount != first_mount_on(os.path.abspath(path)):  # the path only passes through it
+            raise
+        return stuck.mount.point
+    return path
