@@ -108,7 +108,10 @@ class AuthorityReplacement:
             raise TideError(Code.UNAVAILABLE, "a phase of the replacement has just begun")
         if role == OWNER_ROLE:
             number = owner_number(request.key)
-        elif not any((one.role, one.number) == (role, number) for one in holders):
+        elif not (
+            any((one.role, one.number) == (role, number) for one in holders)
+            or _is_enrolled_chunkserver(self._driver.state, role, number)
+        ):
             raise TideError(
                 Code.NO_ENTRY, "that machine or server does not belong to the cluster any more"
             )
@@ -194,6 +197,13 @@ def trust_in(state: State, rotation: Rotation) -> Trust:
 def members_of(group: Configuration) -> list[int]:
     """The ids of all voters and learners."""
     return sorted({*group.voters, *group.voters_before, *group.learners})
+
+
+def _is_enrolled_chunkserver(state: State, role: str, number: int) -> bool:
+    """Whether a machine may run this chunkserver. One that has never registered is no holder, so a
+    replacement drops its key without waiting for it."""
+    enrolled = (access for access in state.accesses() if not access.token)
+    return role == CHUNKSERVER and any((role, number) in access.servers for access in enrolled)
 
 
 def owner_number(key: bytes) -> int:

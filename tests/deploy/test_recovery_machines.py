@@ -10,15 +10,19 @@ from contextlib import contextmanager
 
 import pytest
 import trio
+from tidefs.deploy.admin.access.joining import join_servers, split_token
 from tidefs.deploy.admin.leader.rpc_client import RpcClient
+from tidefs.deploy.admin.leader.sources import parse_source
 from tidefs.deploy.admin.leader.target import connection_settings_of
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import access
 from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster
 from tidefs.deploy.recovery import backups
 from tidefs.deploy.recovery.census import find_running
+from tidefs.fs.access.trust import readmission_code
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.authority import Phase
+from tidefs.fs.messages.authority import KEY_ID_BYTES, Phase
+from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.fs.tls.certificates import holder_of
 from tidefs.tests.conftest import TIDEFS, LiveCluster, call
 from tidefs.tests.deploy.test_recovery import CHUNKED, has, lose, refused, says, write
@@ -196,7 +200,7 @@ def test_a_replacement_that_is_in_progress_is_completed(stage, command):
     alpha, beta, gamma, file = founder(stage), stage / "beta", stage / "gamma", stage / "backup"
     add(alpha, join(alpha, beta, *BOTH), join(alpha, gamma, "--metaserver"))
     join(alpha, offline := stage / "offline", "--chunkserver")
-    wait_chunkservers(alpha, 3)  # the cluster records the key of a server at its first contact
+    wait_chunkservers(alpha, 3)  # a replacement waits only for servers that have registered
     call("down", offline)
     old = authority(alpha)
     with subprocess.Popen([*TIDEFS, "access", "replace-authority", alpha, "--yes"]) as waiting:
@@ -244,6 +248,18 @@ def test_a_refused_key_is_reported_until_it_is_readmitted(stage):
     assert code not in done.stdout
     call("access", "readmit", alpha, code)
     assert not says("KEY_REFUSED", "status", alpha)
+
+
+def test_a_chunkserver_that_has_never_registered_can_be_readmitted(stage):
+    call("up", alpha := stage / "alpha", "--chunkservers", 1, "--address", "127.0.0.1")
+    invitation = found(r"join (\S+) DIR", call("invite", alpha, "late", "--chunkserver"))
+    token, source = split_token(invitation)
+    (late := stage / "late").mkdir()
+    (member,) = join_servers(token, parse_source(source).addresses, late, "").file.members
+    key = bytes(range(KEY_ID_BYTES))
+    call("access", "readmit", alpha, readmission_code(CHUNKSERVER, member.server, key))
+    stranger = readmission_code(CHUNKSERVER, member.server ^ 1, key)
+    refused(Exit.FAILURE, "does not belong", "access", "readmit", alpha, stranger)
 
 
 def test_a_joined_machine_restores_two_backups_and_its_keys_stay_accepted(stage):
