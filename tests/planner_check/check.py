@@ -27,8 +27,10 @@ class Case(NamedTuple):
 
     - ``quota``, ``denied``: the servers refuse the step ``at``.
     - ``killed before``, ``killed after``: the mount is killed at the batch ``at``.
-    - ``late local``, ``late remote``: the last call of that side is made after the plan ``at``,
-      before that plan is sent.
+    - ``late local``, ``late remote``: the last ``late_calls`` of that side are made after the plan
+      ``at``, before that plan is sent.
+
+    ``base``: calls that extend the common tree.
     """
 
     local: tuple
@@ -36,6 +38,8 @@ class Case(NamedTuple):
     fault: str = ""
     at: int = 0
     is_stepwise: bool = False
+    late_calls: int = 1
+    base: tuple = ()
 
 
 class Seen(NamedTuple):
@@ -59,11 +63,11 @@ def seen(machine):
 
 
 @cache
-def _start():
+def _start(more=()):
     cluster = FakeCluster()
     session = cluster.open_session()
     servers = Servers(dict(cluster.state.tables.kv.scan(b"")), session)
-    assert play(servers, TREE, "base") == TREE
+    assert play(servers, TREE + more, "base") == TREE + more
     return dict(servers.tables.kv.scan(b"")), session, hoarded(servers)
 
 
@@ -79,7 +83,7 @@ class Side:
         self.once_public, self.removed_late, self.shown_late = set(), set(), set()
         self._public_after = []
         calls = getattr(case, name)
-        self._early = len(calls) - (1 if case.fault == f"late {name}" else 0)
+        self._early = len(calls) - (case.late_calls if case.fault == f"late {name}" else 0)
         self._late = calls[self._early :]
         self.made = play(machine, calls[: self._early], name, self._note_public)
         self.seen = seen(machine)
@@ -153,7 +157,7 @@ class Race:
 
 async def run(case):
     """Reintegrate, and check the result. Return it, with the faults that the run has places for."""
-    pairs, session, journal = _start()
+    pairs, session, journal = _start(case.base)
     servers = Servers(pairs, session)
     laptop = Cache(servers, journal)
     local, remote = Side("local", laptop, case), Side("remote", servers, case)
