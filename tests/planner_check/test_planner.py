@@ -14,7 +14,6 @@ from tidefs.tests.planner_check.histories import PATHS, random_history
 from tidefs.tests.tiers import exhaustive, full, seeds
 
 SINGLE_PARTS, PARTS = 16, 173
-WIDENS = pytest.RaisesGroup(pytest.RaisesExc(AssertionError, match="access widens"))
 
 
 @pytest.mark.parametrize("part", [0, *map(full, range(1, SINGLE_PARTS))])
@@ -115,15 +114,35 @@ async def test_a_late_call_follows_the_applied_transactions(
     assert all(int(tree[one][1], 8) & 0o004 for one in (public, public.partition("/")[0]))
 
 
-@pytest.mark.xfail(strict=True, raises=WIDENS, reason="only a part of a subtree has guards")
-async def test_a_late_write_in_a_large_directory_stays_private(autojump_clock, monkeypatch):
+@pytest.mark.parametrize("local", ["chmod d 755", "mv d/e n"])
+async def test_a_late_write_in_a_large_directory_stays_private(autojump_clock, monkeypatch, local):
     monkeypatch.setattr(privacy, "GUARDED_MAX", 1)
-    await run(Case(("chmod d 755",), ("write d/c",), "late remote", 1))
+    more = "mkdir d/e 755", "write d/e/c"
+    (tree, listed), _ = await run(Case((local,), ("write d/e/c",), "late remote", 1, base=more))
+    assert (tree["d"][1], tree["d/e/c"][0], len(listed)) == ("0o700", ["remote0"], 1)
 
 
-@pytest.mark.xfail(strict=True, raises=WIDENS, reason="a file's remote ancestors have no guards")
-async def test_a_late_move_of_a_new_remote_parent_exposes_nothing(autojump_clock):
-    await run(Case(("write d/c",), ("mkdir d/e 755", "mv d/c d/e/c", "mv d/e n"), "late remote", 1))
+@pytest.mark.parametrize(
+    "remote",
+    [
+        "mkdir d/e 755; mv d/c d/e/c; mv d/e n",
+        "mkdir d/e 755; mkdir d/e/e 755; mv d/c d/e/e/c; mv d/e n",
+        "mkdir d/e 755; ln d/c d/e/c; mv d/e n",
+    ],
+)
+async def test_a_late_move_of_a_new_remote_parent_exposes_nothing(autojump_clock, remote):
+    await check(Case(("write d/c",), remote.split("; ")))
+
+
+@pytest.mark.parametrize("remote", ["chmod e 700", "mv e d/e", "mv e/e d/e"])
+async def test_a_move_exposes_no_write_below_a_new_private_ancestor(autojump_clock, remote):
+    """Both remote calls come before the plan, or both between the plan and its sending."""
+    more = "mkdir e/e 755", "write e/e/c"
+    path = {"chmod e 700": "e/e/c", "mv e d/e": "d/e/e/c", "mv e/e d/e": "d/e/c"}[remote]
+    for fault in ("", "late remote"):
+        case = Case(("mv e/e/c n",), (remote, f"write {path}"), fault, 1, late_calls=2, base=more)
+        (tree, listed), _ = await run(case)
+        assert (tree[path][0], listed) == (["remote1"], ["moved/moved"])
 
 
 @pytest.mark.parametrize(

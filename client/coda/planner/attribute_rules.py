@@ -11,7 +11,7 @@ from ...permissions import Permissions
 from ..disconnected.conflicts import Kind as ConflictKind
 from .draft import Draft
 from .placement import entry_of, report
-from .privacy import conceal_superseded, has_remote_work, lacks_protection
+from .privacy import UNVERIFIED, Risk, conceal_superseded, lacks_protection, risk_of_opening
 from .units import Item
 
 _SET = {"mode": "the permissions were", "uid": "the owner was", "gid": "the group was"}
@@ -68,7 +68,9 @@ def _exposure(draft: Draft, item: Item) -> str:
     inode = item.subject
     ours, theirs = draft.last_permissions(inode), draft.permissions(draft.existing(inode))
     if ours.exceeds(theirs):
-        if has_remote_work(draft, inode):
+        if (risk := risk_of_opening(draft, inode)) is Risk.UNVERIFIED:
+            return UNVERIFIED
+        if risk is Risk.REMOTE_WORK:
             return "its remote contents or permissions differ"
         if lacks_protection(draft, inode, inode):
             return "its remote directory has more readers"

@@ -98,8 +98,8 @@ class Ask(IntEnum):
     """(inode): its extended attributes."""
     TARGET = 4
     """(symbolic link): its target."""
-    IS_BELOW = 5
-    """(inode, directory, its last known parent): whether all its names are below the directory."""
+    PARENTS = 5
+    """(inode, its last known parent): the directories of all its names; empty if one is unknown."""
     STARTS_ALIKE = 6
     """(file, local inode, local version, length): whether both begin with the same bytes."""
     HAS_MOVED = 7
@@ -328,7 +328,7 @@ class Draft:
 
     def remote(self, inode: int) -> Attributes | None:
         """The remote inode for which a local one stands, if it has a name."""
-        return self._attributes(self.number(inode))
+        return self.attributes(self.number(inode))
 
     def existing(self, inode: int) -> Attributes:
         """Like ``remote``, for an inode that is known to exist."""
@@ -336,7 +336,8 @@ class Draft:
         assert now is not None, f"inode {inode} is on the servers"
         return now
 
-    def _attributes(self, number: int) -> Attributes | None:
+    def attributes(self, number: int) -> Attributes | None:
+        """The inode with a remote number, if it has a name."""
         if not number:
             return None
         now = self.progress.inodes.get(number) or self.facts.ask((Ask.ATTRIBUTES, number), None)
@@ -351,7 +352,7 @@ class Draft:
         if key not in self.progress.entries and directory.inode not in self.progress.created:
             in_base = self._numbers.to_remote(self.log.inode_before((entry[0], key[1])))
             self.progress.entries[key] = self.facts.entry(key, in_base)
-        return self._attributes(self.progress.entries.get(key, 0))
+        return self.attributes(self.progress.entries.get(key, 0))
 
     def is_at(self, inode: int, entry: EntryKey) -> bool:
         """Whether an inode has a local entry on the servers too."""

@@ -30,11 +30,13 @@ from ..disconnected.tree import path_of
 from .draft import FIRST_VERSION, Draft
 from .placement import CHANGED_TOO, REMOVED, TAKEN, Placement, entry_of, report
 from .privacy import (
+    UNVERIFIED,
+    Risk,
     conceal_superseded,
-    has_remote_work,
     leaves_private,
     may_receive,
     opened_ancestor,
+    risk_of_opening,
 )
 from .units import Item
 
@@ -312,11 +314,12 @@ class NameRules:
         is_readable = draft.permissions(draft.existing(inode)).readers
         is_leaving = leaves_private(draft, inode, old[0], new[0])
         if is_moved and draft.is_changed(inode):
-            cause = "changed it under another name"
-        elif is_leaving and has_remote_work(draft, inode):
-            cause = "changed it in a private directory"
+            cause = "another client changed it under another name"
+        elif is_leaving and (risk := risk_of_opening(draft, inode)):
+            is_changed = risk is Risk.REMOTE_WORK
+            cause = "another client changed it in a private directory" if is_changed else UNVERIFIED
         elif is_readable and opened_ancestor(draft, inode) not in (0, *self._local.upwards(old[0])):
-            cause = "gave more users access to that directory"
+            cause = "another client gave more users access to that directory"
         else:
             if is_moved:
                 draft.guard(draft.existing(inode), contents=True)
@@ -450,7 +453,7 @@ class NameRules:
             draft.bind(inode, None)
             self._displace(displaced, new)
         elif source.now is not None:
-            self._not_moved(inode, old, new, "moved it, too")
+            self._not_moved(inode, old, new, "another client moved it, too")
         elif is_linked:
             if self._placement.can_copy(inode):
                 self._displace(displaced, new)
@@ -517,7 +520,7 @@ class NameRules:
         if not (draft.is_at(inode, old) and draft.is_at(other, new)):
             if draft.is_at(inode, new) and draft.is_at(other, old):
                 return
-            self._not_moved(inode, old, new, "moved or removed one of the two")
+            self._not_moved(inode, old, new, "another client moved or removed one of the two")
         elif not (self._exposes(inode, old, new) or self._exposes(other, new, old)):
             draft.guard_entry(new)
             draft.step(
@@ -541,6 +544,6 @@ class NameRules:
         verb = (
             "linked as" if isinstance(self._local.item(draft.change).request, Link) else "moved to"
         )
-        detail = f"it was {verb} {path_of(draft.tree, new)} locally, and another client {cause}"
+        detail = f"it was {verb} {path_of(draft.tree, new)} locally, and {cause}"
         report(draft, ConflictKind.MOVED, old, detail, their_version=draft.remote(inode))
         draft.effects.diverged.append(new[0])

@@ -1,17 +1,36 @@
 """Detects merges that would let somebody read what its author's permissions have denied them.
 
-A merge that is safe has guards on the remote inodes that make it so.
+A merge that is safe has guards on all remote inodes that make it so. If they do not fit into a
+transaction, the merge is not made.
 """
+
+from collections.abc import Iterable
+from enum import Enum, auto
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import SetAttributes
 from ....fs.replicated_limits import GUARDS_MAX
 from ...permissions import OWNER_ONLY
-from ..disconnected.tree import path_of
+from ..disconnected.tree import DEPTH_MAX, path_of
 from .draft import Ask, Draft
 
-GUARDED_MAX = GUARDS_MAX // 8
-"""The guards of one subtree or path. An exchange has two of each, besides its other guards."""
+GUARDED_MAX = 1_000
+"""The guards of one subtree. An exchange has two subtrees, besides its other guards."""
+assert 2 * GUARDED_MAX < GUARDS_MAX
+UNVERIFIED = (
+    "the servers could not verify that no other client has changed the many files in it"
+    " (repeat the change on a connected mount)"
+)
+
+
+class Risk(Enum):
+    """Why a subtree must not get more readers."""
+
+    REMOTE_WORK = auto()
+    """An inode differs from what its user has seen: because of another client's contents or
+    permissions, or because of a conflict."""
+    UNVERIFIED = auto()
+    """The transaction could not detect such work that is done before it arrives."""
 
 
 def opened_ancestor(draft: Draft, inode: int) -> int:
@@ -27,13 +46,13 @@ def opened_ancestor(draft: Draft, inode: int) -> int:
             if (now := draft.remote(directory)) and _has_left(draft, directory, now, private):
                 return directory
         protecting = above[: at + 1]
-    _guard(draft, protecting, contents=False)
+    _guard(draft, protecting)
     return 0
 
 
-def _guard(draft: Draft, inodes: list[int], *, contents: bool) -> None:
-    for now in filter(None, map(draft.remote, inodes[:GUARDED_MAX])):
-        draft.guard(now, contents=contents)
+def _guard(draft: Draft, inodes: Iterable[int]) -> None:
+    for now in filter(None, map(draft.remote, inodes)):
+        draft.guard(now)
 
 
 def may_receive(draft: Draft, inode: int, holder: int) -> bool:
@@ -75,19 +94,28 @@ def _leaves(draft: Draft, inode: int, above: list[int], new_above: list[int]) ->
         draft.permissions(now) if (now := draft.remote(one)) else draft.last_permissions(one)
         for one in left
     ]
-    return any(all(one.exceeds(old) for one in new) for old in before)
+    _guard(draft, left)
+    # A directory that another client has moved may be below a private one now.
+    return any(all(one.exceeds(old) for one in new) for old in before) or any(
+        draft.remote(one) and (entry := draft.entry(one)) and not draft.is_at(one, entry)
+        for one in left
+    )
 
 
-def has_remote_work(draft: Draft, top: int) -> bool:
-    """Whether an inode, or a cached inode below it, differs from what its user has seen: because of
-    another client's contents or permissions, or because of a conflict."""
+def risk_of_opening(draft: Draft, top: int) -> Risk | None:
+    """What forbids more readers for an inode and the cached inodes below it; None: nothing."""
     if _has_conflict(draft, top):
-        return True
+        return Risk.REMOTE_WORK
     inodes = _subtree(draft, top)
     if any(draft.is_changed(one) or _has_new_readers(draft, one) for one in inodes):
-        return True
-    _guard(draft, inodes, contents=True)
-    return False
+        return Risk.REMOTE_WORK
+    remote = filter(None, map(draft.remote, inodes))
+    existing = [now for now in remote if now.inode not in draft.progress.created]
+    if len(existing) > GUARDED_MAX:
+        return Risk.UNVERIFIED
+    for now in existing:
+        draft.guard(now, contents=True)
+    return None
 
 
 def conceal_superseded(draft: Draft, top: int) -> None:
@@ -166,5 +194,24 @@ def _has_left(draft: Draft, inode: int, now: Attributes, private: int) -> bool:
     ):
         return False
     parent = entry[0] if entry and private in draft.local.upwards(entry[0]) else 0
-    question = Ask.IS_BELOW, now.inode, draft.number(private), draft.number(parent)
-    return not draft.facts.ask(question, True)
+    return not _is_below(draft, now, draft.number(private), draft.number(parent))
+
+
+def _is_below(draft: Draft, now: Attributes, top: int, parent: int) -> bool:
+    """Whether all names of a remote inode are below ``top``. ``parent``: a directory that is, or 0.
+
+    Each directory on the way gets a guard. Its attributes are read before its name, so a move
+    after either reading breaks the guard.
+    """
+    path = [now]
+    for one in path:
+        draft.guard(one)
+        if one.inode in (top, parent):
+            continue
+        question = Ask.PARENTS, one.inode, parent if one is now else 0
+        parents = draft.facts.ask(question, list[int]())
+        found = [above for above in map(draft.attributes, parents) if above is not None]
+        if not parents or len(found) < len(parents) or len(path) > DEPTH_MAX:
+            return False
+        path += (above for above in found if above not in path)
+    return True

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from itertools import islice
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
@@ -21,7 +20,6 @@ from ....fs.messages.referrals import ListMoves, Phase
 from ....fs.replicated_limits import MOVES_MAX
 from ...servers.interface import MetaServers
 from ...servers.workers import each
-from ..disconnected.tree import DEPTH_MAX
 
 GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})
 
@@ -105,20 +103,15 @@ class Queries:
                 found[name] = (await self.meta.call(GetXattr(inode, name))).value
         return found
 
-    async def is_below(self, now: Attributes, top: int, parent: int) -> bool:
-        """Whether all names of an inode are below ``top``. ``parent``: a directory that is, or 0.
-        A machine with limited access can only find the names there."""
-        beside = (await self.listing(parent) if parent else None) or {}
+    async def parents(self, now: Attributes, likely: int) -> list[int]:
+        """The directories of all names of an inode; empty if one is unknown. ``likely``: such a
+        directory, or 0. A machine with limited access can only find the names there."""
+        beside = (await self.listing(likely) if likely else None) or {}
         count = 1 if now.kind is Kind.DIRECTORY else now.links
         if sum(one.inode == now.inode for one in beside.values()) == count:
-            return True
-        left = [now.inode]
-        for inode in islice(left, DEPTH_MAX):
-            reply = await self.meta.call(GetNames([inode]))
-            if not (reply.found and reply.done):
-                return False
-            left += [one.directory for one in reply.found if one.directory != top]
-        return len(left) <= DEPTH_MAX
+            return [likely]
+        reply = await self.meta.call(GetNames([now.inode]))
+        return sorted({one.directory for one in reply.found}) if reply.done else []
 
 
 async def entries(meta: MetaServers, directory: int) -> list[DirectoryEntry]:

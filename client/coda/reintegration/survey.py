@@ -148,7 +148,7 @@ class Survey:
             if error.code is Code.LAYOUT_CHANGED:
                 self.lost_race = error
             # What cannot be read counts as different. If the inode is gone, its guard fails.
-            self.facts.answers[question] = {} if kind is Ask.XATTRS else False
+            self.facts.answers[question] = {Ask.XATTRS: {}, Ask.PARENTS: []}.get(kind, False)
 
     async def _ask(self, kind: Ask, inode: int, more: list[Any]) -> Any:
         if kind is Ask.XATTRS:
@@ -156,6 +156,6 @@ class Survey:
         if kind is Ask.TARGET:
             return (await self._queries.meta.call(ReadLink(inode))).target
         now = self.facts.answers[Ask.ATTRIBUTES, inode]
-        if kind is Ask.IS_BELOW:
-            return await self._queries.is_below(now, *more)
+        if kind is Ask.PARENTS:
+            return await self._queries.parents(now, *more)
         return await self._uploads.starts_alike(now, more[0], more[2])
