@@ -124,9 +124,13 @@ class Confirm(Request[Nodes]):
     A session sends this request for inodes that it leased on another connection, or cached in an
     earlier mount. At most LEASE_BATCH_MAX. Deleted inodes, and inodes that cannot be leased
     immediately, are omitted.
+
+    ``watches``: the leader records from now on whether the session loses any lease, for
+    ``Reintegrate.needs_leases``.
     """
 
     inodes: list[int]
+    watches: Since2[bool] = False
 
 
 class Downgraded(Message):

@@ -49,6 +49,8 @@ XATTR_CHANGES = (SetXattr, RemoveXattr)
 XATTRS_VERSION = 6
 TRANSACTIONS_VERSION = 4
 """The cluster version that has transactions and durable logs."""
+WATCHES_VERSION = 6
+"""From this cluster version on, every leader honours ``Reintegrate.needs_leases``."""
 
 
 class Ancestor(Message):
@@ -183,6 +185,9 @@ class Reintegrate(Change[Reintegrated]):
 
     With ``guards``, the batch is a *transaction*: it applies all changes or none, and the reply has
     only the first refusal. A guard that does not hold is refused at the end of the batch.
+
+    ``needs_leases``: STALE_VERSION unless the session has lost no lease since its last ``Confirm``
+    with ``watches``, which must have come on this connection. The field is not logged.
     """
 
     log: int
@@ -191,3 +196,4 @@ class Reintegrate(Change[Reintegrated]):
     overwritten: list[int] = msgspec.field(default_factory=list)
     closes: list[BatchedClose] = msgspec.field(default_factory=list)
     guards: Since2[list[Guard] | None] = None
+    needs_leases: Since2[bool] = False

@@ -226,6 +226,9 @@ class Mutations:
         for step in _steps(request):
             if isinstance(step, Commit):
                 self._chunks.check_commit(mutation.session, step)
+        needs_leases = isinstance(request, Reintegrate) and request.needs_leases
+        if needs_leases and mutation.session not in self._sessions.leases.unbroken:
+            raise TideError(Code.STALE_VERSION, "a lease that the batch needs has ended")
         _check_size(request, payload)
         try:
             self._state.precheck(request, payload, mutation.session)

@@ -168,7 +168,7 @@ class Service:
                 request, caller.peer, self._session(caller)
             ),
             Confirm: lambda request, caller: Answer(
-                self._recalls.confirmed(self._session(caller), request.inodes)
+                self._recalls.confirmed(self._session(caller), request)
             ),
             meta.OpenSession: self._open_session,
             meta.ResumeSession: self._resume_session,

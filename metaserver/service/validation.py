@@ -67,6 +67,8 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
         raise TideError(
             Code.NOT_SUPPORTED, "a transaction needs release 0.4 or later on all metaservers"
         )
+    if request.needs_leases:  # it concerns only this leader
+        request = replace(request, needs_leases=False)
     if request.closes and state.totals.version < CHANGE_FEEDS:  # members may not know the field
         request = replace(request, closes=[])
     if state.totals.version >= UNCHANGED_IN_TRASH:

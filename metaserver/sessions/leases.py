@@ -108,6 +108,8 @@ class Leases:
         """The inodes of pending changes."""
         self.awaiting_write_lease = CountedMarks[int]()
         """The inodes for which a session awaits a write lease."""
+        self.unbroken: set[int] = set()
+        """The sessions that have lost no lease since they were added (``Confirm.watches``)."""
         self._inodes: dict[int, dict[int, int]] = {}
         """The leased inodes of each session, the oldest first, with their ages."""
         self._holders: dict[int, int | set[int]] = {}
@@ -359,6 +361,7 @@ class Leases:
 
     def end(self, session: int) -> None:
         """Drop the leases and complete the recalls of a session that has ended or reconnected."""
+        self.unbroken.discard(session)
         for inode in list(self._inodes.get(session, ())):
             self._drop(session, inode)
         for recall in list(self._pending_by_session.get(session, ())):
@@ -373,6 +376,7 @@ class Leases:
     def _drop(self, session: int, inode: int) -> None:
         held = self._inodes[session]
         del held[inode]
+        self.unbroken.discard(session)
         if recorder.is_on:
             recorder.record(inode, "lease ended", session=session)
         if not held:

@@ -21,7 +21,7 @@ from ...fs.limits import (
     RECALL_TIMEOUT_MS,
 )
 from ...fs.messages.base import Message
-from ...fs.messages.leases import Downgrade, Nodes, Recall, Returned
+from ...fs.messages.leases import Confirm, Downgrade, Nodes, Recall, Returned
 from ...fs.messages.locks import LockAnswer
 from ...fs.messages.volumes import VolumeState
 from ...fs.rpc.peer import Peer
@@ -128,10 +128,12 @@ class Recalls:
         """The value of ``leased`` in a reply that grants leases now."""
         return self._leases.generation
 
-    def confirmed(self, session: int, inodes: list[int]) -> Nodes:
+    def confirmed(self, session: int, request: Confirm) -> Nodes:
         """The reply to a Confirm: the inodes that can be leased immediately."""
+        if request.watches:
+            self._leases.unbroken.add(session)
         found = []
-        for inode in inodes[:LEASE_BATCH_MAX]:
+        for inode in request.inodes[:LEASE_BATCH_MAX]:
             record = self._state.tables.inodes.get(inode)
             is_moved = state_at(self._state.tables, inode) is VolumeState.MOVED
             if record is not None and not is_moved and self._leases.may_lease(session, (inode,)):

@@ -445,7 +445,7 @@ class FakeMeta:
             outcomes.append(meta.Outcome(list(unpack(pack(reply)))))
         return meta.CompoundReply(outcomes, 0, "")
 
-    def confirmed(self, inodes):
+    def confirmed(self, inodes, _watches=False):
         found = [self.cluster.state.tables.inodes.get(inode) for inode in inodes]
         return Nodes([inode.attributes() for inode in found if inode is not None])
 

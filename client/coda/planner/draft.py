@@ -196,6 +196,10 @@ class Draft:
         self.to_local = numbers.to_local
         self.outcomes: list[Outcome] = []
         self.effects = Effects()
+        self.watched: dict[int, list[Guard]] = {}
+        """See ``Plan.watched``."""
+        self.may_watch = False
+        """Whether the change that is being planned can ``watch``."""
         self.unit = self.change = self.time_ns = 0
         """The unit, the number and the time of the change that is being planned."""
         self._numbers = numbers
@@ -389,12 +393,16 @@ class Draft:
         """Rely on the permissions and names of a remote inode, and perhaps on its contents."""
         seen: Attributes | None = self.facts.answers.get((Ask.ATTRIBUTES, now.inode))
         if seen is not None:
-            guard = self._guards.get(now.inode) or Guard(
-                now.inode, seen.change - seen.data_version, 0, []
-            )
+            guard = self._guards.get(now.inode) or _guard_of(seen, 0)
             self._guards[now.inode] = (
                 replace(guard, data_version=seen.data_version) if contents else guard
             )
+
+    def watch(self, now: Attributes) -> None:
+        """Like ``guard`` with ``contents``, without taking space in the transaction."""
+        seen: Attributes | None = self.facts.answers.get((Ask.ATTRIBUTES, now.inode))
+        if seen is not None:
+            self.watched.setdefault(self.change, []).append(_guard_of(seen, seen.data_version))
 
     def guard_entry(self, entry: EntryKey) -> None:
         """Rely on the remote inode at an entry, and on its contents."""
@@ -552,6 +560,10 @@ class Draft:
     def consume_writes(self, inode: int) -> None:
         """Let the logged writes of a file leave the log."""
         self.consume(map(self.local.item, self.log.trails.of(inode).stores))
+
+
+def _guard_of(seen: Attributes, data_version: int) -> Guard:
+    return Guard(seen.inode, seen.change - seen.data_version, data_version, [])
 
 
 def is_unchanged(local: LocalState, held: Contents | None, inode: int, now: Attributes) -> bool:

@@ -26,8 +26,8 @@ from .units import Item, LocalState, Unit
 
 @dataclass
 class Setting:
-    """The further inputs of the planner. The last three have what earlier attempts have shown, by
-    the number of the change."""
+    """The further inputs of the planner. ``refusals``, ``owners`` and ``contended`` have what
+    earlier attempts have shown, by the number of the change."""
 
     host: str
     numbers: InodeNumbers
@@ -35,6 +35,8 @@ class Setting:
     refusals: dict[int, TideError] = field(default_factory=dict)
     owners: dict[int, tuple[int, int]] = field(default_factory=dict)
     contended: set[int] = field(default_factory=set)
+    has_watches: bool = False
+    """Whether the servers can enforce ``Plan.watched``."""
 
 
 class Plan(NamedTuple):
@@ -43,6 +45,8 @@ class Plan(NamedTuple):
     guards: list[Guard]
     outcomes: list[Outcome]
     progress: Progress
+    watched: dict[int, list[Guard]]
+    """By change, the guards that leases must stand in for, because they are too many."""
 
     @property
     def steps(self) -> list[Step]:
@@ -85,7 +89,7 @@ def plan_open_set(
     try:
         planner.contents.compare_set(files)
     except TideError:  # the next logged change of the set is refused and listed
-        return Plan([], [], before)
+        return Plan([], [], before, {})
     planner.draft.finish()
     return planner.result()
 
@@ -102,16 +106,18 @@ class _Planner:
         self.draft = draft = Draft(local, setting.numbers, setting.contents, facts, before.copy())
         placement = Placement(draft, setting.host, setting.owners)
         self.contents = ContentRules(draft, placement, setting.contended)
+        self._setting = setting
         self._names = NameRules(draft, placement)
         self._refusals = Refusals(draft, refusals)
 
     def add(self, at: int, unit: Unit) -> None:
-        draft, refused = self.draft, self._refusals.spread(unit)
+        draft, setting, refused = self.draft, self._setting, self._refusals.spread(unit)
         draft.unit = at
         for item in sorted(unit, key=draft.local.position):
             if item.number in draft.progress.done:
                 continue
             draft.change, draft.time_ns = item.number, item.change.time_ns
+            draft.may_watch = setting.has_watches and item.number not in setting.contended
             if is_stranded(draft, item):
                 self._refusals.strand(item)
             elif item.number in refused:
@@ -153,4 +159,6 @@ class _Planner:
         outcomes = [
             one._replace(steps=list(filter(is_needed, one.steps))) for one in draft.outcomes
         ]
-        return Plan(draft.guards, outcomes, draft.progress)
+        sent = {step.change for one in outcomes for step in one.steps}
+        watched = {change: one for change, one in draft.watched.items() if change in sent}
+        return Plan(draft.guards, outcomes, draft.progress, watched)

@@ -1,7 +1,7 @@
 """Detects merges that would let somebody read what its author's permissions have denied them.
 
 A merge that is safe has guards on all remote inodes that make it so. If they do not fit into a
-transaction, the merge is not made.
+transaction, leases take their place (`reintegration/watch.py`), or the merge is not made.
 """
 
 from collections.abc import Iterable
@@ -111,10 +111,14 @@ def risk_of_opening(draft: Draft, top: int) -> Risk | None:
         return Risk.REMOTE_WORK
     remote = filter(None, map(draft.remote, inodes))
     existing = [now for now in remote if now.inode not in draft.progress.created]
-    if len(existing) > GUARDED_MAX:
+    is_large = len(existing) > GUARDED_MAX
+    if is_large and not draft.may_watch:
         return Risk.UNVERIFIED
     for now in existing:
-        draft.guard(now, contents=True)
+        if is_large:
+            draft.watch(now)
+        else:
+            draft.guard(now, contents=True)
     return None
 
 

@@ -346,7 +346,9 @@ class Channel:
             )
             for step, (request, data) in zip(steps, complete, strict=True)
         ]
-        request = replace(self._batches.request(changes), guards=plan.guards)
+        request = replace(
+            self._batches.request(changes), guards=plan.guards, needs_leases=bool(plan.watched)
+        )
         done = [number for one in effects for number in one.changes]
         self._log.note_channel(batch=request.batch, changes=done, effects=pack(effects))
         await self._journal.sync()

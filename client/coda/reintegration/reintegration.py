@@ -25,7 +25,7 @@ from ....fs.messages.meta import (
     CloseSession,
     Create,
 )
-from ....fs.messages.modlog import TRANSACTIONS_VERSION
+from ....fs.messages.modlog import TRANSACTIONS_VERSION, WATCHES_VERSION
 from ....fs.round_trip import LINK_ROUND_TRIPS
 from ...vfs.core import Core
 from ...wholefile.store import Containers
@@ -109,13 +109,19 @@ class Reintegration:
             async with self._open_session() as core:
                 local, numbers, prediction = self._local, self._servers.numbers, self._prediction
                 if prediction is None or not after:
-                    prediction = Prediction(
-                        local, Setting(self._host, numbers, self._containers.newest)
-                    )
+                    prediction = Prediction(local, self._setting(core))
                 self._prediction = prediction if after + count < len(local.log) else None
                 survey = Survey(Queries(core.meta), Uploads(core, self._uploader), local, numbers)
                 return await prediction.describe(survey, after, count)
         raise TideError(Code.DISCONNECTED, "a plan needs the servers, to check for conflicts")
+
+    def _setting(self, core: Core) -> Setting:
+        return Setting(
+            self._host,
+            self._servers.numbers,
+            self._containers.newest,
+            has_watches=core.meta.cluster_version >= WATCHES_VERSION,
+        )
 
     async def run(self) -> None:
         """Send changes whenever possible, forever."""
@@ -147,7 +153,7 @@ class Reintegration:
         ledger = Ledger(queries, local, self._servers, self._containers, self._metadata.forget)
         channel = Channel(queries, local, ledger, self._servers.revalidation.listing)
         git = GitReferences(core, self._servers, self._containers, local, ledger, self._host)
-        setting = Setting(self._host, self._servers.numbers, self._containers.newest)
+        setting = self._setting(core)
         sender = Sender(
             core, local, setting, Uploads(core, self._uploader), channel, git, self.pauses
         )

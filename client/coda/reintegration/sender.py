@@ -48,7 +48,8 @@ from .pauses import Pauses
 from .queries import UNREACHABLE, Queries
 from .resuming import StepSize
 from .survey import Survey
-from .upload import BACKGROUND_AFTER_MS, UPLOAD_ROUND_TRIPS, RefusedError, Uploads
+from .upload import BACKGROUND_AFTER_MS, UPLOAD_ROUND_TRIPS, Prepared, RefusedError, Uploads
+from .watch import watching
 
 log = logging.getLogger(__name__)
 
@@ -249,8 +250,7 @@ class Sender:
         try:
             with self._awaited.step(sum(map(_awaited_bytes, sources))):
                 async with self._uploads.prepared(plan, seen) as prepared:
-                    with self._inline.step(sum(len(data) for _, data in prepared.values())):
-                        await self._channel.send(plan, prepared)
+                    await self._send(plan, prepared)
         except DeferredError:
             self._update_holds()
             return False
@@ -269,6 +269,11 @@ class Sender:
         self._units_max = min(2 * self._units_max, max(self._units_max, fitting), UNITS_MAX)
         self._changes_max = CHANGES_MAX
         return True
+
+    async def _send(self, plan: Plan, prepared: Prepared) -> None:
+        async with watching(self._core.meta, plan):
+            with self._inline.step(sum(len(data) for _, data in prepared.values())):
+                await self._channel.send(plan, prepared)
 
     def _shrink(self, plan: Plan) -> None:
         if plan.outcomes[-1].unit:
