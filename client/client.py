@@ -95,7 +95,7 @@ class Disconnection(NamedTuple):
         self.local.store_order(order)
         self.servers.connectivity.order = order
         self.servers.connectivity.is_flushing = False
-        self.reintegration.pauses.resume()
+        self.reintegration.pauses.causes.resume()
         self.servers.decide()
 
 
@@ -302,8 +302,8 @@ def assemble(
             servers,
             ports.clock,
             lambda: meta.trouble or lost.obstacle,
-            lambda: sessions.obstacle(sender.failure or sender.pauses.description),
-            lambda: (sender.pauses.description, sender.pauses.hold_all),
+            lambda: sessions.obstacle(sender.failure or sender.pauses.causes.description),
+            lambda: (sender.pauses.causes.description, sender.pauses.only_paused),
         )
     connections = Connections(ports, identity.host, cluster, tasks)
     chunks = ChunkClient(
@@ -398,7 +398,7 @@ def mount_parts(
         must_review=lambda: bool(sender.review.pending()),
         must_stay_offline=must_stay_offline,
         holds_ended=partial(persistent.holds_ended, core.files),
-        held_changes=lambda: sender.pauses.held,
+        held_changes=lambda: sender.pauses.holds.held,
         written=lambda: {one.inode for one in core.files.all_open() if one.writers},
         forget_names=core.metadata.forget_names,
     )

@@ -72,7 +72,7 @@ class ConflictNotifier:
             log.warning("unsent changes of an earlier mount: %d", len(local.log))
         if local.order is not Order.NONE:
             log.warning("%s, as ordered in an earlier mount", local.order.value)
-        pauses.watchers.append(self._pause_began)
+        pauses.causes.watchers.append(self._pause_began)
         local.conflicts.watchers.append(self._added)
         for number, conflict in local.conflicts.all():
             self._added(number, conflict)

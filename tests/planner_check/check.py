@@ -71,6 +71,12 @@ def _start(more=()):
     return dict(servers.tables.kv.scan(b"")), session, hoarded(servers)
 
 
+def offline_cache():
+    """A cache of the common tree, with an empty log."""
+    pairs, session, journal = _start()
+    return Cache(Servers(pairs, session), journal)
+
+
 class Side:
     """Makes the calls of one side. ``seen``: its tree, and the tokens that its own calls leave.
 

@@ -177,9 +177,9 @@ class Cache:
             if not local.log:
                 return
             if not await sender.send(lambda number, change: True):
-                assert pauses.description, "the sender is stuck"
+                assert pauses.causes.description, "the sender is stuck"
                 on_pause()
-                pauses.resume()
+                pauses.causes.resume()
         raise AssertionError("the sender does not terminate")
 
     async def fetch(self, inode):

@@ -46,7 +46,9 @@ async def sizes(user: User, top: str = "") -> dict[str, int]:
 
 async def rest_is_sent(laptop: Laptop) -> dict[str, int]:
     """Wait until only held changes remain, and return the files on the servers."""
-    await until(lambda: parts(laptop).reintegration.pauses.holds_all or not parts(laptop).local.log)
+    await until(
+        lambda: parts(laptop).reintegration.pauses.holds.holds_all or not parts(laptop).local.log
+    )
     return await sizes(laptop.office)
 
 
@@ -72,7 +74,7 @@ async def leave_with(laptop: Laptop, *names: str) -> None:
 async def suspend(laptop: Laptop) -> None:
     parts(laptop).reintegration.is_suspended = True
     await until(lambda: not parts(laptop).sessions.are_open)
-    assert not parts(laptop).reintegration.pauses.held
+    assert not parts(laptop).reintegration.pauses.holds.held
     parts(laptop).reintegration.is_suspended = False
 
 
@@ -234,8 +236,8 @@ def test_a_refusal_in_the_background_pauses_the_volume(run: Run) -> None:
         await administer(laptop.stage, SetVolume(ROOT, Settings(bytes_max=MIB)))
         await laptop.write_offline(LARGE)
         await rest_is_sent(laptop)
-        assert not pauses.description
-        await until(lambda: pauses.hold_all)
+        assert not pauses.causes.description
+        await until(lambda: pauses.only_paused)
         await until(lambda: not orphans(laptop.stage.cluster))
         await administer(laptop.stage, SetVolume(ROOT, Settings(bytes_max=0)))
         await laptop.delivers(LARGE)

@@ -375,7 +375,7 @@ def test_a_wait_on_the_servers_leaves_no_lock_behind(end):
 
 async def remote_names(site, path):
     """The names in a directory, once the laptop has sent all that it can."""
-    await until(lambda: site.parts.reintegration.pauses.holds_all)
+    await until(lambda: site.parts.reintegration.pauses.holds.holds_all)
     return await listed(site.office, path)
 
 

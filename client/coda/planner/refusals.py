@@ -1,7 +1,7 @@
 """The rules for changes that the servers refuse for good, as for lack of permission.
 
 Such a change is listed, with what is needed to apply it again, and its data is retained. A lack of
-space is no refusal: it pauses the log (`reintegration/pauses.py`).
+space is no refusal: it pauses the log (`reintegration/causes.py`).
 """
 
 from collections.abc import Mapping

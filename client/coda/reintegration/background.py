@@ -1,6 +1,6 @@
 """Lets the slow uploads of a plan continue in the background, while other changes are sent.
 
-The sender drops the plan, and holds the changes that need the data (`pauses.py`). When the staging
+The sender drops the plan, and holds the changes that need the data (`holds.py`). When the staging
 files are complete, it plans again, and the new uploads resume them (`resuming.py`).
 """
 

@@ -39,10 +39,11 @@ from ..disconnected.wording import Planned
 from ..planner.plan import Setting
 from ..resolution.digests import complete_records
 from . import in_doubt
+from .causes import RETRY_MIN_S
 from .channel import Channel, Ledger
 from .git_refs import GitReferences
 from .open_files import OpenFileReview
-from .pauses import RETRY_MIN_S, Pauses
+from .pauses import Pauses
 from .prediction import Prediction
 from .queries import Queries
 from .resuming import Uploader
@@ -174,12 +175,13 @@ class Reintegration:
                 await channel.recover()
                 ledger.settle(await in_doubt.settle(core.meta, local, self._servers.numbers))
                 await self._servers.update_locks()
-                await self.pauses.retry_due(queries)
-                await self.pauses.follow_moves(self._servers.gate)
+                await self.pauses.causes.retry_due(queries)
+                await self.pauses.causes.follow_moves(self._servers.gate)
                 is_busy = False
                 if core.meta.cluster_version >= TRANSACTIONS_VERSION or not local.log:
                     is_busy = await sender.send(self._is_due)
-                    self._sent, self.failure = ledger.done, self.pauses.moving
+                    self._sent = ledger.done
+                    self.failure = self.pauses.causes.moving if self.pauses.holds.held else ""
                 elif self.failure != NO_TRANSACTIONS:
                     self.failure = NO_TRANSACTIONS
                     log.warning("%s", NO_TRANSACTIONS)
@@ -244,7 +246,7 @@ class Reintegration:
         return not 0 <= age_ns < AGEING_MS * NS_PER_MS
 
     def _first_sendable(self) -> int:
-        return self._local.log.first(skipping=self.pauses.held)
+        return self._local.log.first(skipping=self.pauses.holds.held)
 
     def _overdue_until(self) -> int:
         """The changes below this number stand for a state that has aged. A file that is replaced

@@ -125,7 +125,7 @@ class Sender:
                 yield
         finally:
             if self._background:
-                self._pauses.hold_for_uploads(None)
+                self._pauses.causes.set_uploads(None)
             self._background = None
 
     async def send(self, is_due: Callable[[int, LoggedChange], bool]) -> bool:
@@ -165,7 +165,7 @@ class Sender:
         while self._background and (job := self._background.take_ended()):
             self._update_holds()
             if job.error is None:
-                self._pauses.resume()  # the changes that were held may free space
+                self._pauses.causes.resume()  # the changes that were held may free space
             elif isinstance(job.error, RefusedError):
                 log.info("an upload has failed: %s", job.error)
                 await self._blame(job.plan, job.error.step, job.error, job.began_s)
@@ -173,7 +173,7 @@ class Sender:
                 raise job.error
 
     def _update_holds(self) -> None:
-        self._pauses.hold_for_uploads(self._background or None)
+        self._pauses.causes.set_uploads(self._background or None)
 
     async def _stop_appends(self, inode: int, held: AsyncExitStack) -> None:
         """Try to take the append lock for a merge, which would lose every race with a busy
@@ -204,7 +204,7 @@ class Sender:
         units: list[Unit] = []
         count = inline_bytes = uploaded_bytes = awaited_bytes = 0
         for unit in units_of(
-            state, list(filter(state.log.has, window)), self._changes_max, self._pauses.held
+            state, list(filter(state.log.has, window)), self._changes_max, self._pauses.holds.held
         ):
             count += len(unit)
             written = (item.subject for item in unit if isinstance(item.request, Publish))
@@ -224,7 +224,7 @@ class Sender:
                 (units and is_full)
                 or not is_due(unit[0].number, unit[0].change)
                 or any(item.change.is_in_doubt for item in unit)
-                or self._pauses.holds(state, unit)
+                or self._pauses.holds.takes_back(state, unit)
             ):
                 break
             units.append(unit)
@@ -315,7 +315,7 @@ class Sender:
         ]
         if error.code in NO_SPACE:
             if self._local.log.has(change):
-                self._pauses.pause(change, _near(plan, change), error, began_s)
+                self._pauses.causes.pause(change, _near(plan, change), error, began_s)
         elif error.code is Code.NOT_PERMITTED and made and change not in setting.owners:
             try:
                 setting.owners[change] = await limited_owner(

@@ -1,4 +1,4 @@
-"""Finds the removals that may overtake held changes (`pauses.py`). Pure.
+"""Finds the removals that may overtake held changes (`holds.py`). Pure.
 
 A file or directory that was created after the last held change is *transient*: it is neither the
 source of the held data, nor the lock under which that was written. Lock files and swap files

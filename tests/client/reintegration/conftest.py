@@ -159,9 +159,9 @@ class Laptop:
         """Reconnect, and wait until only paused changes remain. Return the cause."""
         self.servers.connectivity.order = Order.NONE
         with trio.fail_after(TIMEOUT_S):
-            while not self.reintegration.pauses.hold_all:  # noqa: ASYNC110
+            while not self.reintegration.pauses.only_paused:  # noqa: ASYNC110
                 await trio.sleep(0.1)
-        return self.reintegration.pauses.description
+        return self.reintegration.pauses.causes.description
 
     def kill(self):
         """kill -9."""

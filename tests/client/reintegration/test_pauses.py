@@ -58,7 +58,7 @@ async def check_arrival(anna, bert):
     local = await anna.tree()
     await anna.come_back()
     assert await anna.tree() == await bert.tree() == local
-    assert (anna.conflicts(), anna.reintegration.pauses.description) == ([], "")
+    assert (anna.conflicts(), anna.reintegration.pauses.causes.description) == ([], "")
 
 
 @each_size
@@ -201,10 +201,10 @@ async def test_a_pause_is_reported_once_and_uploads_nothing_in_vain(autojump_clo
     async with two() as (anna, _):
         await leave(anna)
         pauses, began = anna.reintegration.pauses, []
-        pauses.watchers.append(lambda path, error: began.append(path))
+        pauses.causes.watchers.append(lambda path, error: began.append(path))
         await anna.put("/full/large", LARGE)
         await anna.come_back_paused()
-        pauses.resume()
+        pauses.causes.resume()
         await anna.come_back_paused()
         anna.cluster.calls.clear()
         await trio.sleep(30)

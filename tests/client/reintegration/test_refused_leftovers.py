@@ -57,7 +57,7 @@ async def test_a_file_is_in_no_conflict_if_the_quota_ends_before_its_bytes(autoj
         await anna.leave()
         await anna.put("/file", LARGE)
         set_quota(anna, inodes_max=1)
-        anna.reintegration.pauses.watchers.append(lambda path, error: set_quota(anna))
+        anna.reintegration.pauses.causes.watchers.append(lambda path, error: set_quota(anna))
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {"/file": LARGE}
         assert not anna.conflicts()

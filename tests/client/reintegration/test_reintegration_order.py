@@ -165,7 +165,7 @@ async def test_data_over_the_quota_replaces_nothing(autojump_clock):
         with trio.move_on_after(10):
             await anna.come_back()
         assert cluster.content(cluster.state.lookup(ROOT, b"f").attributes.inode) == b"old"
-        assert "quota" in anna.reintegration.pauses.description
+        assert "quota" in anna.reintegration.pauses.causes.description
 
 
 async def test_a_batch_refused_as_a_whole_is_sent_change_by_change(autojump_clock):

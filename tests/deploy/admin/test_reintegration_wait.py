@@ -33,7 +33,7 @@ class Mount:
             TrioClock(),
             str,
             lambda: laptop.reintegration.failure,
-            lambda: (pauses.description, pauses.hold_all),
+            lambda: (pauses.causes.description, pauses.only_paused),
         )
         parts = laptop.local, laptop.servers, laptop.containers, laptop.reintegration
         self.parts = Disconnection(

@@ -1,0 +1,149 @@
+"""Tracks why logged changes must wait. `holds.py` derives which changes do.
+
+A hold has one of three causes: the volume is *paused*, because it lacks space or quota, the volume
+is frozen for a move, or the data is being uploaded in the background (`background.py`).
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+import trio
+
+from ....fs.errors import TideError
+from ....fs.limits import INLINE_MAX_BYTES
+from ....fs.messages.meta import GetSpace
+from ...servers.open_gate import OpenGate
+from ...servers.workers import each
+from ..disconnected.local import Local
+from ..planner.units import LocalState
+from .holds import Obstacles, Uploading, volume_of
+from .queries import AT_ONCE, Queries
+
+RETRY_MIN_S, RETRY_MAX_S = 0.5, 30
+HOPELESS_RETRY_S = 600
+"""The interval while the free space is less than the size of the file, which may have holes."""
+
+
+class Pause(NamedTuple):
+    """``change`` was refused. ``near``: a remote inode in the volume."""
+
+    change: int
+    near: int
+    size_bytes: int
+    description: str
+    since_s: float
+    tried_s: float
+    cost_s: float
+
+
+class Causes:
+    """The paused and frozen volumes and the background uploads of one mount."""
+
+    def __init__(self, local: Local) -> None:
+        self.obstacles = Obstacles()
+        """The present causes. Each change replaces this object."""
+        self.watchers: list[Callable[[str, TideError], None]] = []
+        """Each is called when a volume is paused, but not when a further attempt fails."""
+        self._local = local
+        self._paused: dict[int, Pause] = {}
+        self._retried: set[int] = set()
+        self._frozen: set[int] = set()
+        self._is_resumed = False
+        self._uploads: Uploading | None = None
+
+    @property
+    def description(self) -> str:
+        """Why changes wait; empty if none does."""
+        waiting = (one for one in self._paused.values() if self._local.log.has(one.change))
+        return "; ".join(one.description for one in waiting)
+
+    @property
+    def is_at_rest(self) -> bool:
+        """Whether a change is paused, no attempt is requested, and no volume is frozen."""
+        return not (self._is_resumed or self._frozen) and bool(self.description)
+
+    @property
+    def moving(self) -> str:
+        """Which volumes are frozen; empty if none is."""
+        paths = map(self._local.tree.path, sorted(self._frozen))
+        return "; ".join(f"the volume at {path} is moving to another cluster" for path in paths)
+
+    async def follow_moves(self, gate: OpenGate) -> None:
+        """Hold the changes in frozen volumes, behind which the others would wait."""
+        tree, frozen = self._local.tree, set[int]()
+
+        async def ask(root: int) -> None:
+            with suppress(TideError):  # the sender handles it
+                if not await gate.may_write(root):
+                    frozen.add(root)
+
+        if gate.is_switching:
+            await each(ask, list(filter(tree.inode, sorted(tree.volume_roots()))), AT_ONCE)
+        if frozen != self._frozen:
+            self._frozen = frozen
+            self._changed()
+
+    def set_uploads(self, uploads: Uploading | None) -> None:
+        """Record that the uploads have changed. None: there is none."""
+        self._uploads = uploads
+        self._changed()
+
+    def pause(self, change: int, near: int, error: TideError, began_s: float) -> None:
+        """Pause the volume of a change, whose attempt began at ``began_s``."""
+        state, now_s = LocalState(self._local), trio.current_time()
+        item = state.item(change)
+        volume = volume_of(state, item)
+        before = self._paused.get(volume)
+        since_s = before.since_s if before and before.change == change else now_s
+        path = state.tree.path(item.subject)
+        self._paused[volume] = Pause(
+            change, near, self._size(change), f"{path}: {error}", since_s, now_s, now_s - began_s
+        )
+        self._retried.discard(volume)
+        self._changed()
+        if before is None:
+            for watcher in self.watchers:
+                watcher(path, error)
+
+    def resume(self) -> None:
+        """Try all volumes again, after any attempt that is in progress."""
+        self._is_resumed = True
+
+    def begin_attempt(self) -> None:
+        """Release all volumes if ``resume`` was called. No attempt may be in progress."""
+        if self._is_resumed:
+            self._is_resumed, self._retried = False, set(self._paused)
+            self._changed()
+
+    async def retry_due(self, queries: Queries) -> None:
+        """Release the volumes for which another attempt is due."""
+        for volume, pause in list(self._paused.items()):
+            if not self._local.log.has(pause.change):
+                self._paused.pop(volume, None)
+                self._changed()
+            elif volume not in self._retried and await self._is_due(queries, pause):
+                self._retried.add(volume)
+                self._changed()
+
+    async def _is_due(self, queries: Queries, pause: Pause) -> bool:
+        waited_s = trio.current_time() - pause.tried_s
+        interval_s = min((pause.tried_s - pause.since_s) / 10, RETRY_MAX_S)
+        if waited_s > HOPELESS_RETRY_S or self._size(pause.change) < pause.size_bytes:
+            return True
+        if waited_s < max(RETRY_MIN_S, interval_s, pause.cost_s):
+            return False
+        try:
+            return (await queries.meta.call(GetSpace(pause.near))).free_bytes >= pause.size_bytes
+        except TideError:
+            return True
+
+    def _size(self, change: int) -> int:
+        """The space that the staging file of a change needs."""
+        known = self._local.tree.inode(LocalState(self._local).item(change).subject)
+        size_bytes = known.stored_bytes if known and known.links else 0
+        return size_bytes if size_bytes > INLINE_MAX_BYTES else 0
+
+    def _changed(self) -> None:
+        closed = (self._paused.keys() - self._retried) | self._frozen
+        self.obstacles = Obstacles(frozenset(closed), self._uploads)

@@ -1,0 +1,197 @@
+"""Decides which logged changes are *held*, while the others are sent. Pure.
+
+A change is held if it has an obstacle of its own (`causes.py`). These changes are held too:
+
+- those that need a held change, or have one as a prerequisite (`planner/units.py`);
+- later removals: mv(1) between volumes and gzip(1) remove a file whose copy may be waiting
+  (`transients.py` has the exceptions);
+- later changes in the same Git directory, whose references must not precede their objects;
+- later moves and attribute changes of the directories above a held change.
+"""
+
+from itertools import islice
+from typing import NamedTuple, Protocol
+
+from ....fs.attributes import Kind
+from ....fs.messages.meta import Publish, RemoveDirectory, Rename, SetAttributes, Unlink
+from ..disconnected.git_directory import git_directory_of
+from ..disconnected.records import directories_of
+from ..disconnected.volumes import volume_root
+from ..planner.units import Cache, Item, LocalState, Unit
+from .transients import Transients
+
+
+class Uploading(Protocol):
+    """The uploads that run in the background: see ``Background``."""
+
+    def delays(self, item: Item) -> bool: ...
+
+
+class Obstacles(NamedTuple):
+    """``closed_volumes``: the roots of the volumes that are paused or frozen."""
+
+    closed_volumes: frozenset[int] = frozenset()
+    uploads: Uploading | None = None
+
+    @property
+    def exist(self) -> bool:
+        return self.uploads is not None or bool(self.closed_volumes)
+
+
+class Holds:
+    """The held changes for fixed ``obstacles``. Changes are classified once, in the order of the
+    log, and a held change stays held."""
+
+    def __init__(self, local: Cache, obstacles: Obstacles, transients: Transients) -> None:
+        """``transients`` outlasts this object, because it remembers changes that have been sent."""
+        self.obstacles = obstacles
+        self.held: set[int] = set()
+        """The changes that must wait."""
+        self._local = local
+        self._transients = transients
+        self._examined = self._skipped = 0
+        """All changes up to these numbers are classified, and are held or sent."""
+        self._first = 0
+        """The first held change."""
+        self._above: dict[int, int] = {}
+        self._repositories: dict[int, int] = {}
+        """The first held change below each directory, and in each Git directory."""
+        self._emptied: list[int] = []
+        """The held changes that empty a file. A later write replaces such a change."""
+
+    @property
+    def holds_all(self) -> bool:
+        """Whether the log has changes, and all are classified as held."""
+        log = self._local.log
+        return bool(log) and all(one in self.held for one, _ in log.all(self._skipped))
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether a write has replaced a change that was held because it emptied a file."""
+        state = LocalState(self._local)
+        emptying = map(state.item, filter(state.log.has, self._emptied))
+        return not all(_may_end_a_move(state, item) for item in emptying)
+
+    def classify(self, count: int) -> bool:
+        """Classify up to ``count`` further changes. Return whether there were any."""
+        if not self.obstacles.exist:
+            return False
+        state = LocalState(self._local)
+        numbers = [one for one, _ in islice(state.log.all(self._examined), count)]
+        for item in map(state.item, numbers):
+            self._transients.examined(item)
+            if item.number not in self.held and self._must_wait(state, item):
+                self._hold(state, item)
+            self._examined = item.number
+        return bool(numbers)
+
+    def sendable(self, count: int) -> list[int]:
+        """The first ``count`` changes that are not held."""
+        numbers = (one for one, _ in self._local.log.all(self._skipped))
+        found = list(islice((one for one in numbers if one not in self.held), count))
+        self._skipped = min([self._examined, *(one - 1 for one in found[:1])])
+        return found
+
+    def takes_back(self, state: LocalState, unit: Unit) -> bool:
+        """Whether a sendable unit must wait after all, because the log has changed since its
+        classification. It is then classified again."""
+        if not (self.obstacles.exist and any(self._must_wait(state, item) for item in unit)):
+            return False
+        self._examined = min(self._examined, unit[0].number - 1)
+        return True
+
+    def _hold(self, state: LocalState, item: Item) -> None:
+        number = item.number
+        self.held.add(number)
+        self._transients.held(item)
+        if isinstance(item.request, Publish) and _may_end_a_move(state, item):
+            self._emptied.append(number)
+        self._first = min(self._first or number, number)
+        for directory in _ancestors(state, item):
+            self._above[directory] = min(self._above.get(directory, number), number)
+        # Git removes temporary files all the time, and a late removal does it no harm.
+        if isinstance(item.request, Unlink | RemoveDirectory) or _sets_times(state, item):
+            return
+        for directory in _directories(state, item):
+            if git := git_directory_of(state.tree, directory):
+                self._repositories[git[0]] = min(self._repositories.get(git[0], number), number)
+
+    def _must_wait(self, state: LocalState, item: Item) -> bool:
+        """Whether a change, or one that it needs, has a cause to wait or follows a held change."""
+        closed, uploads = self.obstacles
+        if closed and volume_of(state, item) in closed:
+            return True
+        found, todo = {item.number}, [item]
+        for one in todo:
+            if uploads is not None and uploads.delays(one):
+                return True
+            if one.number in self.held or (
+                0 < self._first < one.number and self._follows(state, one)
+            ):
+                return True
+            more = {*state.needs(one), *state.protections(one)} - found
+            found |= more
+            todo += (other for other in map(state.item, more) if not _sets_times(state, other))
+        return False
+
+    def _follows(self, state: LocalState, item: Item) -> bool:
+        """Whether a change must not overtake the held ones."""
+        number = item.number
+        if _may_end_a_move(state, item) and not self._is_spare(state, item):
+            return True
+        if any(
+            self._above.get(one, number) < number for one in (item.subject, item.change.displaced)
+        ):
+            return True
+        if self._repositories and any(
+            self._repositories.get(one, number) < number for one in _ancestors(state, item)
+        ):
+            return True
+        earlier = map(state.item, self.held.intersection(state.prerequisites(item)))
+        return any(one.subject == item.subject or not _sets_times(state, one) for one in earlier)
+
+    def _is_spare(self, state: LocalState, item: Item) -> bool:
+        """Whether a change removes a transient inode or, beside an upload, a further name of a file
+        or the backup of a complete save. The next save needs that name again."""
+        if self._transients.is_removed_by(state, item, self.held):
+            return True
+        if self.obstacles.closed_volumes or not isinstance(item.request, Unlink):
+            return False
+        return state.is_linked(item.subject) or any(
+            isinstance(one.request, Rename)
+            and state.tree.find(one.request.parent, one.request.name)
+            and self.held.isdisjoint(range(one.number, item.number))
+            for one in state.own(item.subject)
+        )
+
+
+def _sets_times(state: LocalState, item: Item) -> bool:
+    """Whether a change only sets the times of a directory, on which nothing in it depends. The log
+    has such a change wherever a temporary file was."""
+    is_times = isinstance(item.request, SetAttributes) and not item.sets_permissions
+    return is_times and state.is_kind(item.subject, Kind.DIRECTORY)
+
+
+def _directories(state: LocalState, item: Item) -> set[int]:
+    """The directories whose entries a change uses, or that contain its subject."""
+    return {*directories_of(item.request), *(one for one, _ in state.tree.names_of(item.subject))}
+
+
+def _ancestors(state: LocalState, item: Item) -> set[int]:
+    return {one for directory in _directories(state, item) for one in state.upwards(directory)}
+
+
+def _may_end_a_move(state: LocalState, item: Item) -> bool:
+    """Any removal may, except that of a companion, which shares the fate of its main file. So may
+    emptying a file, and replacing it with a symbolic link."""
+    if isinstance(item.request, Publish):
+        return not item.request.size and not state.own(item.subject)[0].change.made
+    if not isinstance(item.request, Unlink | RemoveDirectory):
+        return bool(item.change.displaced) and state.is_kind(item.subject, Kind.SYMLINK)
+    files = state.set_of(entry := (item.request.parent, item.request.name))
+    return files is None or entry == files.main
+
+
+def volume_of(state: LocalState, item: Item) -> int:
+    """The root of the volume of a change."""
+    return volume_root(state.tree, min(directories_of(item.request), default=item.subject))
