@@ -25,15 +25,26 @@ class Flush:
     def __init__(self, parts: Disconnection) -> None:
         self._parts = parts
         self._barrier = parts.local.log.barrier()
+        self._end_at_pause = 0
+        """Where the barrier was when a pause was first seen. Each save that replaces a paused
+        change moves the barrier, also past the new changes of other programs."""
 
     def poll(self) -> ConnectionStatus:
-        """Suspend the delay of a weak connection if these changes remain. Return the status."""
+        """Suspend the delay of a weak connection if these changes remain, and are not all paused.
+        Return the status, whose ``only_paused`` then disregards later changes."""
         log, connectivity = self._parts.local.log, self._parts.servers.connectivity
         later = sum(1 for _ in log.all(self._barrier.end - 1))
-        connectivity.is_flushing = len(log) > later
+        status, pauses = self._parts.overview.status(), self._parts.reintegration.pauses
+        remain, is_paused = len(log) > later, False
+        if remain and status.paused:
+            self._end_at_pause = self._end_at_pause or self._barrier.end
+            is_paused = pauses.only_paused_before(self._end_at_pause)
+        connectivity.is_flushing = remain and not is_paused
         connectivity.expedite()
         sent, _ = self._parts.reintegration.progress
-        return replace(self._parts.overview.status(), sent=sent, later_changes=later)
+        return replace(
+            status, sent=sent, later_changes=later, only_paused=is_paused or status.only_paused
+        )
 
 
 async def send_before_exit(

@@ -46,7 +46,8 @@ class ConnectionStatus(Message):
     paused: Since2[str] = ""
     """The file and the error, for each volume whose changes wait for space or quota."""
     only_paused: Since2[bool] = False
-    """All changes wait for that, and none is being tried."""
+    """All changes wait for that, and none is being tried. In the reply to FlushLog, it is enough
+    that those do that were made before the flush began."""
     later_changes: Since2[int] = 0
     """In the reply to FlushLog, how many of ``changes`` were made after the flush began."""
 

@@ -55,8 +55,14 @@ class Causes:
     @property
     def description(self) -> str:
         """Why changes wait; empty if none does."""
-        waiting = (one for one in self._paused.values() if self._local.log.has(one.change))
-        return "; ".join(one.description for one in waiting)
+        return "; ".join(self._paused[one].description for one in self._paused if self._lasts(one))
+
+    def _lasts(self, volume: int) -> bool:
+        """A pause ends when its change leaves the log, but not at once. A program that keeps saving
+        the file would cause one attempt after the other, and nobody would see the pause."""
+        pause = self._paused[volume]
+        is_new = volume not in self._retried and trio.current_time() < pause.tried_s + RETRY_MIN_S
+        return is_new or self._local.log.has(pause.change)
 
     @property
     def is_at_rest(self) -> bool:
@@ -119,14 +125,16 @@ class Causes:
     async def retry_due(self, queries: Queries) -> None:
         """Release the volumes for which another attempt is due."""
         for volume, pause in list(self._paused.items()):
-            if not self._local.log.has(pause.change):
-                self._paused.pop(volume, None)
+            if not self._lasts(volume):
+                del self._paused[volume]
                 self._changed()
             elif volume not in self._retried and await self._is_due(queries, pause):
                 self._retried.add(volume)
                 self._changed()
 
     async def _is_due(self, queries: Queries, pause: Pause) -> bool:
+        if not self._local.log.has(pause.change):
+            return False
         waited_s = trio.current_time() - pause.tried_s
         interval_s = min((pause.tried_s - pause.since_s) / 10, RETRY_MAX_S)
         if waited_s > HOPELESS_RETRY_S or self._size(pause.change) < pause.size_bytes:

@@ -9,7 +9,7 @@ A change is held if it has an obstacle of its own (`causes.py`). These changes a
 - later moves and attribute changes of the directories above a held change.
 """
 
-from itertools import islice
+from itertools import islice, takewhile
 from typing import NamedTuple, Protocol
 
 from ....fs.attributes import Kind
@@ -19,6 +19,9 @@ from ..disconnected.records import directories_of
 from ..disconnected.volumes import volume_root
 from ..planner.units import Cache, Item, LocalState, Unit
 from .transients import Transients
+
+UNCLASSIFIED_MAX = 256
+"""Limits the work of ``Holds.holds_before``, which runs without a checkpoint."""
 
 
 class Uploading(Protocol):
@@ -64,6 +67,20 @@ class Holds:
         """Whether the log has changes, and all are classified as held."""
         log = self._local.log
         return bool(log) and all(one in self.held for one, _ in log.all(self._skipped))
+
+    def holds_before(self, end: int) -> bool:
+        """Whether all changes below ``end`` must wait, and none for an upload of its own. That
+        includes those that are not classified yet, as after each change of the causes."""
+        state, uploads = LocalState(self._local), self.obstacles.uploads
+        log = state.log
+        earlier = takewhile(end.__gt__, (one for one, _ in log.all(self._skipped)))
+        others = list(islice((one for one in earlier if one not in self.held), UNCLASSIFIED_MAX))
+        if len(others) == UNCLASSIFIED_MAX:
+            return False
+        if not all(self._must_wait(state, state.item(one)) for one in others):
+            return False
+        stores = (one for inode in log.stored() for one in log.trails.of(inode).stores if one < end)
+        return uploads is None or not any(uploads.delays(state.item(one)) for one in stores)
 
     @property
     def is_outdated(self) -> bool:

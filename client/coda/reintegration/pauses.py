@@ -33,6 +33,10 @@ class Pauses:
         causes = self.causes
         return causes.is_at_rest and causes.obstacles.uploads is None and self.holds.holds_all
 
+    def only_paused_before(self, end: int) -> bool:
+        """Like ``only_paused``, for the changes below ``end``. Later ones may be on their way."""
+        return self.causes.is_at_rest and self.holds.holds_before(end)
+
     async def sendable(self, count: int) -> list[int]:
         """Classify the whole log. Return the first ``count`` changes that need not wait."""
         self.causes.begin_attempt()

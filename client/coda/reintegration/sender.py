@@ -66,6 +66,9 @@ INLINE_MS = 1_000
 """How long the inline data of one transaction may occupy the link, delaying keep-alives."""
 ATTEMPTS_MAX = 8
 """A change that loses a race with other clients this many times becomes a conflict."""
+POSTPONED_MAX = 3
+"""After this many refusals of a later unit for lack of space, its volume is paused. A program that
+keeps saving the file keeps that unit behind other new changes, so it would never be the first."""
 PAUSE_MS = 5
 """The pause after a lost race; each further pause is twice as long."""
 APPEND_LOCK_TIMEOUT_MS = 5_000
@@ -115,6 +118,7 @@ class Sender:
         )
         self._units_max, self._changes_max = UNITS_MAX, CHANGES_MAX
         self._attempts: Counter[int] = Counter()
+        self._postponed = 0
         self._background: Background | None = None
 
     @asynccontextmanager
@@ -294,7 +298,9 @@ class Sender:
             (plan.outcomes[-1].unit + 1) // 2,
         )
         self._units_max = max(1, unit)
-        if plan.steps and not unit:
+        lacks_space = step is not None and error.code in NO_SPACE
+        self._postponed += lacks_space
+        if plan.steps and (not unit or (lacks_space and self._postponed >= POSTPONED_MAX)):
             await self._blame(plan, step, error, began_s)
 
     async def _blame(self, plan: Plan, step: Step | None, error: TideError, began_s: float) -> None:
@@ -314,6 +320,7 @@ class Sender:
             if one.change == change and isinstance(one.request, CREATING_CHANGES)
         ]
         if error.code in NO_SPACE:
+            self._postponed = 0
             if self._local.log.has(change):
                 self._pauses.causes.pause(change, _near(plan, change), error, began_s)
         elif error.code is Code.NOT_PERMITTED and made and change not in setting.owners:

@@ -57,7 +57,7 @@ async def send_unpaused(
     mount: MountClient, report: Callable[[str], None] = echo
 ) -> ConnectionStatus:
     """Wait until the present changes are sent and the mount is at least weakly connected, or
-    until only paused changes remain. Programs may add changes meanwhile.
+    until those that remain are paused. Programs may add changes meanwhile.
 
     Failure(UNREACHABLE), with the reason, if the reintegration cannot proceed.
     """

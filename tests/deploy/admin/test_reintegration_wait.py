@@ -9,13 +9,16 @@ from tidefs.client.client import Disconnection
 from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order
 from tidefs.client.coda.disconnected.overview import Overview
 from tidefs.client.coda.disconnected.phases import State
+from tidefs.client.coda.disconnected.volumes import put_volume_roots
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.mount.control import Control
 from tidefs.client.mount.flush import send_before_exit
 from tidefs.deploy.admin.offline.reintegration import send_all, send_for_snapshot, send_unpaused
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.modlog import TRANSACTIONS_VERSION
+from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.tests.client.conftest import FakeMeta, TrioClock
 from tidefs.tests.client.reintegration.conftest import laptops, set_quota
 
@@ -163,6 +166,46 @@ async def test_the_wait_ends_at_a_pause_and_an_order_retries_at_once(autojump_cl
         mount.parts.order(order)
         with trio.fail_after(1):
             assert (await send_all(mount)).paused == ""
+
+
+@pytest.mark.parametrize("order", [Order.NONE, Order.WEAK])
+@pytest.mark.parametrize("saves_in_full_volume", [False, True])
+async def test_the_wait_ends_at_a_pause_beside_a_busy_writer(
+    autojump_clock, monkeypatch, order, saves_in_full_volume
+):
+    """Each save in the full volume takes the place of a change from before the command."""
+    send, numbers = Sender.send, count(1)
+
+    async def write():
+        await anna.put("/free/log", b"%d" % next(numbers))
+        if saves_in_full_volume:
+            await anna.put("/full/new", b"too large")
+            await anna.move("/full/new", "/full/file")
+
+    async def send_between_writes(*arguments):
+        is_busy = await send(*arguments)
+        await write()
+        await trio.sleep(1)
+        return is_busy
+
+    async with laptops("anna", "bert") as (anna, bert):
+        mount = Mount(anna)
+        full, free = (
+            anna.cluster.apply(CreateVolume(one, ROOT, one.encode(), 0o755, 0, 0, Settings())).root
+            for one in ("full", "free")
+        )
+        put_volume_roots(anna.local.tree, [full, free])
+        await anna.leave()
+        set_quota(anna, full, bytes_max=1)
+        await anna.put("/full/file", b"too large")
+        await anna.put("/free/earlier", b"1")
+        monkeypatch.setattr(Sender, "send", send_between_writes)
+        mount.parts.order(order)
+        with trio.fail_after(AGEING_MS / 1_000):
+            status = await send_unpaused(mount)
+        assert status.only_paused
+        assert not anna.servers.connectivity.is_flushing
+        assert await bert.get("/free/earlier") == b"1"
 
 
 async def test_a_pause_prevents_only_snapshots_that_would_lack_changes(autojump_clock):
