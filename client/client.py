@@ -401,6 +401,7 @@ def mount_parts(
         held_changes=lambda: sender.pauses.holds.held,
         written=lambda: {one.inode for one in core.files.all_open() if one.writers},
         forget_names=core.metadata.forget_names,
+        shared_directories=core.metadata.shared_directories,
     )
 
 

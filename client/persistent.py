@@ -5,8 +5,9 @@ from .coda.contents.hand_over import HandOver
 from .coda.contents.slow_uplink import watch_uplink
 from .coda.contents.switch import SwitchingPublisher
 from .coda.disconnected.local import Local, check_cluster
+from .coda.disconnected.mount_parts import MountParts
 from .coda.disconnected.overview import Overview
-from .coda.disconnected.servers import DisconnectableServers, MountParts
+from .coda.disconnected.servers import DisconnectableServers
 from .coda.hoard.hoard import Hoard, open_hoard
 from .coda.other_history import set_cache_aside
 from .coda.reintegration.lost_history import LostHistory

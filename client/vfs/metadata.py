@@ -248,10 +248,8 @@ class Metadata:
             leased.changing((attributes.inode,))
 
     def note_shared(self, directory: int, shared_ms: int) -> None:
-        """Record how long a directory counts as shared. A mount that can work offline ignores this:
-        it would wait for a link that it has lost, only to create the name locally after all."""
-        if not self._mode.disconnects:
-            self.shared_directories.note(directory, self._clock.monotonic_ns(), shared_ms)
+        """Record how long a directory counts as shared."""
+        self.shared_directories.note(directory, self._clock.monotonic_ns(), shared_ms)
 
     def has_other_writers(self, inode: int) -> None:
         """Record that another client is about to change a file."""

@@ -169,9 +169,8 @@ class Cache:
             queries, local, Ledger(queries, local, self, self, self.corrected), trio.Lock()
         )
         core = SimpleNamespace(meta=self.servers, clock=self.clock, files={}, metadata=self)
-        sender = Sender(
-            core, local, Setting("host", self.numbers, self.newest), self, channel, self, pauses
-        )
+        setting = Setting("host", self.numbers, self.newest)
+        sender = Sender(core, local, setting, self, channel, self, pauses, None)
         for _ in range(ROUNDS_MAX):
             await channel.recover()
             if not local.log:

@@ -5,31 +5,14 @@ from collections import Counter
 
 import pytest
 import trio
-from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import MakeDirectory, RenameFlags
+from tidefs.fs.messages.meta import MakeDirectory
 
 from .distant import measured
+from .lock_files import JOBS, LOCK, TAKING, create
 from .outage_scenes import LAPSE_S, cut_off
 from .stage import play
 from .user import CALLER, settled
-
-JOBS = (b"jobs",)
-LOCK = (*JOBS, b"lock")
-
-
-async def create(user, path):
-    await (await user.create(path, 0o644)).close()
-
-
-TAKING = {
-    "mkdir": lambda user, own: user.mkdir(LOCK, 0o755),
-    "O_EXCL": lambda user, own: create(user, LOCK),
-    "symlink": lambda user, own: user.symlink(LOCK, b"owner"),
-    "mknod": lambda user, own: user.mknod(LOCK, Kind.FIFO, 0o644),
-    "link": lambda user, own: user.link(own, LOCK),
-    "RENAME_NOREPLACE": lambda user, own: user.rename(own, LOCK, RenameFlags.NOREPLACE),
-}
 
 
 async def create_plainly(user, directory, name):
@@ -147,11 +130,14 @@ def test_other_changes_and_new_trees_in_a_shared_directory_are_buffered():
     play(scene)
 
 
-def test_a_mount_that_can_work_offline_does_not_wait():
+def test_a_connected_coda_mount_waits_only_in_a_shared_directory():
     async def scene(stage):
         laptop, _ = await shared_jobs(stage, "coda")
+        await laptop.mkdir(own := (b"own",), 0o755)
+        await work_in(laptop, own)
+        assert await is_buffered(stage, lambda: laptop.mkdir((*own, b"lock"), 0o755))
         await work_in(laptop, JOBS)
-        assert await is_buffered(stage, lambda: laptop.mkdir(LOCK, 0o755))
+        assert not await is_buffered(stage, lambda: laptop.mkdir(LOCK, 0o755))
 
     play(scene)
 

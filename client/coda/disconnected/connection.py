@@ -189,6 +189,20 @@ class Connection:
         ):
             await self._waiters.park()
 
+    def is_unsent(self, number: int) -> bool:
+        """Whether a change is in the log, and is not held."""
+        return self._log.has(number) and number not in self._owner.held_changes()
+
+    async def wait_for_change(self, number: int) -> None:
+        """Wait until a change is sent or held, or the mount is disconnected. As in ``wait_sent``,
+        the sender must make progress. A backlog can take hours, so there the wait has a limit."""
+        due_ns = self._clock.monotonic_ns() + self._allowance_ns(STALLED_MS)
+        while self.is_unsent(number) and self._connectivity.phase is not Phase.DISCONNECTED:
+            is_late = self._clock.monotonic_ns() > due_ns
+            if is_late if self._connectivity.phase.may_be_stale else self._is_stalled():
+                return
+            await self._waiters.park()
+
     def wake_sender(self) -> None:
         """Record that there may be a change to send, or a lock to release."""
         self._has_work.set()

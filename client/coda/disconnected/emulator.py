@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from ....fs.attributes import Attributes, ctime_after_write, referral_epoch
+from ....fs.attributes import Attributes, Kind, ctime_after_write, referral_epoch
 from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message, Request
@@ -355,6 +355,39 @@ class Emulator:
         )
         self.log.add(made, now_ns, made=left.inode)
         self._record_entries(made, left.inode)
+
+    def withdraw(self, number: int, request: Change[Any], end: int) -> bool:
+        """Undo the logged change of a request that has given an inode a free name. Return False if
+        the changes from ``end`` on rely on it."""
+        change, trails = self.log.change(number), self.log.trails
+        subject, entries = records.subject_of(change, request), records.entries_of(request)
+        inode = self._tables.inodes.require(subject)
+        is_same = change.method == request.METHOD or (change.made and isinstance(request, Link))
+        if change.displaced or not is_same:  # the request has only cancelled a rename
+            return False
+        if any(one >= end for entry in entries for one in trails.at(entry)):
+            return False
+        if change.made and trails.of(subject).last >= end:
+            return False
+        if not change.made and isinstance(request, Link) and inode.links == 1:  # its only name
+            return False
+        inverse: Change[Any]
+        if isinstance(request, Rename):
+            inverse = Rename(*entries[1], *entries[0], RenameFlags.NOREPLACE)
+        else:
+            inverse = (RemoveDirectory if inode.kind is Kind.DIRECTORY else Unlink)(*entries[0])
+        try:
+            perform = decide(self._tables, inverse, b"")
+        except TideError:
+            return False
+        self.log.record_bases(records.directories_of(inverse))
+        self._performed(perform, now_ns := self._clock.wall_ns(), 0)
+        self.log.withdraw(number, inverse, now_ns)
+        self._record_entries(inverse, subject)
+        if change.made and isinstance(request, Link):  # a file of O_TMPFILE can get another name
+            self._tables.inodes.begin_unnamed(inode, linkable=True)
+        self._storage.commit()
+        return True
 
     def closed(self, number: int) -> None:
         """Delete an unlinked inode after its last close."""

@@ -327,6 +327,12 @@ class OfflineLog:
         if deleted in self.trails:
             self._deleted.add(deleted)
 
+    def withdraw(self, number: int, inverse: Change[Any], time_ns: int) -> None:
+        """Drop a change that ``inverse`` has just undone locally: see ``optimise.withdraw``."""
+        change = self.change(number)
+        self.tree.undo.made(inverse, records.subject_of(change, request_of(change)))
+        optimise.withdraw(self, number, inverse, time_ns)
+
     def skip_superseded(self) -> None:
         """Apply ``optimise.skip_superseded`` to the deleted files. No change may be in flight."""
         deleted, self._deleted = self._deleted, set()

@@ -404,6 +404,30 @@ def skip_superseded(log: Log, number: int) -> None:
     log.put(at, _as_unlink(change, rename)[0])
 
 
+def withdraw(log: Log, at: int, inverse: Change[Any], time_ns: int) -> None:
+    """Drop a change that gave an inode a name, and that ``inverse`` has undone. The servers must
+    not see that name even briefly, because another client has it.
+
+    The inodes retain a change each, whose arrival replaces their local versions.
+    """
+    change, request = log.change(at), request_of(log.change(at))
+    subject = subject_of(change, request)
+    if change.made:
+        for one in list(log.trails.of(subject).own):
+            log.remove(one)
+    elif isinstance(inverse, Rename) and entries_of(inverse)[1] != entries_of(request)[0]:
+        assert isinstance(request, Rename), "it was merged with an earlier rename, which remains"
+        earlier = replace(request, new_parent=inverse.new_parent, new_name=inverse.new_name)
+        log.put(at, with_request(change, earlier))
+    else:
+        log.remove(at)
+        if subject not in log.trails:  # its ctime is new
+            touch = SetAttributes(subject)
+            log.append(with_request(LoggedChange(touch.METHOD, [], time_ns), touch))
+    for directory in sorted(directories_of(inverse)):
+        _keep_time(log, directory)
+
+
 def _as_unlink(change: LoggedChange, rename: Rename) -> tuple[LoggedChange, Unlink]:
     """The removal of the old name of a rename."""
     request = Unlink(rename.parent, rename.name)

@@ -57,6 +57,8 @@ class Users(NamedTuple):
     """The files that are open for writing."""
     changed: Callable[[list[int]], None]
     """Called with inodes that have changed in the tree."""
+    shared: Callable[[int], None]
+    """Called with a directory whose entries another client has changed."""
 
 
 class _Pins:
@@ -249,6 +251,8 @@ class Revalidation:
             if known is None or known.change >= now.change or self._log.touches(now.inode):
                 continue
             if now.kind is Kind.DIRECTORY:
+                if now.data_version != known.data_version:
+                    self._users.shared(now.inode)
                 is_pinned = not now.size and now.inode in pins.places  # it would lose its entries
             else:
                 is_pinned = any(map(pins.has_entry, self._tree.names_of(now.inode)))

@@ -8,9 +8,9 @@ it revalidates everything.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -48,7 +48,7 @@ from ...modlog.log import Record, SentBatch
 from ...servers.counters import Counters
 from ...servers.future import resolved, settled, then
 from ...servers.inflight import UnansweredError
-from ...servers.interface import HeldLocks, SessionEvents, UnsentChanges
+from ...servers.interface import SessionEvents, UnsentChanges
 from ...servers.metaserver import MetaClient
 from ...servers.session import opened_inode, opens
 from ...takeover_record import OfflineRecord
@@ -56,10 +56,12 @@ from .connection import LARGE_BYTES, Connection
 from .connectivity import Connectivity
 from .doubts import Doubts
 from .emulator import Emulator, Storage
+from .exclusive import ExclusiveCreations
 from .forked_sets import ForkedSets
 from .inode_numbers import InodeNumbers
 from .local_locks import REQUESTS
 from .lock_transfer import LockTransfer
+from .mount_parts import MountParts
 from .orphans import Orphans
 from .phases import Detour, Phase, State
 from .records import Attempt, Doubt, Origin
@@ -84,50 +86,6 @@ METADATA_CHANGES = (
 )
 DELAYED = (*METADATA_CHANGES, SetAttributes, SetLock)
 """The requests that would keep a draining mount from connecting."""
-
-
-class LogWrites(Protocol):
-    """Logs what was written to a file that is still open, as an offline fsync(2) does."""
-
-    async def __call__(self, inode: int, *, appends: bool) -> None:
-        """``appends``: log the file even if it was only appended to."""
-
-
-class CutOff(Protocol):
-    """Called just before emulation starts, and before an emulating mount becomes disconnected."""
-
-    def __call__(self, *, is_disconnected: bool) -> None: ...
-
-
-class MountParts(NamedTuple):
-    """What ``DisconnectableServers`` calls in the components that are built on it."""
-
-    locks: HeldLocks
-    hand_over: Callable[[], None]
-    """Passes the write-back log to ``take_over``, because emulation is about to start."""
-    cut_off: CutOff
-    resume: Callable[[Iterable[int]], None]
-    """Resumes write-back after reconnecting. In the given directories, the remote entries may
-    differ from those that the emulator reported, even at the same version."""
-    interrupted: Callable[[], None]
-    """Called when the mount goes offline, reconnects or loses its session."""
-    changed_elsewhere: Callable[[list[int]], None]
-    """Called with inodes that other clients are about to change."""
-    holds_ended: Callable[[list[int]], Awaitable[None] | None]
-    """Waits until no fetch delays the recall of these inodes."""
-    sync_with_log: Callable[[int], None]
-    """Called with the other files of a set when one of them is created or stored offline."""
-    log_writes: LogWrites
-    must_review: Callable[[], bool]
-    """Whether open files must be compared with the servers before the mount is connected."""
-    must_stay_offline: Callable[[], bool]
-    """Whether the cache may have files that the servers have lost (`lost_history.py`)."""
-    held_changes: Callable[[], Collection[int]]
-    """The logged changes that wait for space, or for a large upload."""
-    written: Callable[[], Collection[int]]
-    """The files that are open for writing."""
-    forget_names: Callable[[int], None]
-    """Drops the vfs's entries of a directory."""
 
 
 class _Unsent:
@@ -184,7 +142,10 @@ class DisconnectableServers:
         """The open count of each inode."""
         self._orphans = Orphans(emulator.tree, self._opened)
         self.connection = Connection(connectivity, remote, emulator.log, clock, self)
-        users = Users(lambda: mount().written(), self._refreshed)
+        self.exclusive = ExclusiveCreations(
+            self, emulator, self._orphans, lambda: mount().shared_directories
+        )
+        users = Users(lambda: mount().written(), self._refreshed, self.exclusive.note_shared)
         self.revalidation = Revalidation(remote, emulator.log, numbers, connectivity, users)
         self._reads = RemoteReads(
             remote, emulator, numbers, connectivity, self.revalidation, self._learner, self.call
@@ -354,8 +315,8 @@ class DisconnectableServers:
 
     @property
     def awaited_until(self) -> int:
-        """See ``LockTransfer.awaited_until``."""
-        return self._lock_transfer.awaited_until
+        """Other clients or local calls wait for the changes below this number."""
+        return max(self._lock_transfer.awaited_until, self.exclusive.awaited_until)
 
     # --- takeover
 
@@ -504,7 +465,10 @@ class DisconnectableServers:
 
         def answer(error: TideError) -> Any:
             if self._takes_over(request, error):
-                return self._emulated(request, _doubt_of(request, error))
+                doubt = _doubt_of(request, error)
+                if doubt is None and self.exclusive.concern(request):
+                    return self.exclusive.create(request)
+                return self._emulated(request, doubt)
             self._tree_updater.refused(request, error)
             return None
 
@@ -529,9 +493,11 @@ class DisconnectableServers:
         return error.code is Code.NOT_CACHED and self.emulates
 
     def start(self, request: Request[R], payload: Sequence[Buffer] = ()) -> Awaitable[R]:
-        if self.emulates and self._must_wait(request):
-            return self.call(request, payload)
         if self.emulates or self._orphans.concern(request):
+            if self.exclusive.concern(request):
+                return self.exclusive.create(request)
+            if self.emulates and self._must_wait(request):
+                return self.call(request, payload)
             return resolved(lambda: self._emulated(request))
         coming = self._remote.start(self.numbers.to_servers(request), payload)
         return then(coming, self._learner(request), self._instead(request))

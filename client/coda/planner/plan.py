@@ -5,7 +5,7 @@ Each logged change is replayed on a working copy of the remote state (`draft.py`
 same request if it commutes with what other clients have done, and a conflict otherwise.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -14,6 +14,7 @@ from ....fs.messages.meta import Link, Publish, Rename
 from ....fs.messages.modlog import Guard
 from ..disconnected.file_sets import FileSet
 from ..disconnected.inode_numbers import InodeNumbers
+from ..disconnected.records import entries_of
 from .attribute_rules import change_attributes
 from .content_rules import ContentRules
 from .draft import Contents, Draft, Facts, Outcome, Progress, Step
@@ -37,6 +38,8 @@ class Setting:
     contended: set[int] = field(default_factory=set)
     has_watches: bool = False
     """Whether the servers can enforce ``Plan.watched``."""
+    exclusive: Container[int] = ()
+    """The changes that fail if their name is taken (`disconnected/exclusive.py`)."""
 
 
 class Plan(NamedTuple):
@@ -47,6 +50,8 @@ class Plan(NamedTuple):
     progress: Progress
     watched: dict[int, list[Guard]]
     """By change, the guards that leases must stand in for, because they are too many."""
+    taken: int = 0
+    """An ``exclusive`` change whose name is taken. The plan must then not be sent."""
 
     @property
     def steps(self) -> list[Step]:
@@ -106,7 +111,8 @@ class _Planner:
         self.draft = draft = Draft(local, setting.numbers, setting.contents, facts, before.copy())
         placement = Placement(draft, setting.host, setting.owners)
         self.contents = ContentRules(draft, placement, setting.contended)
-        self._setting = setting
+        self._setting, self._placement = setting, placement
+        self._taken = 0
         self._names = NameRules(draft, placement)
         self._refusals = Refusals(draft, refusals)
 
@@ -123,6 +129,8 @@ class _Planner:
             elif item.number in refused:
                 self._refusals.refuse(item, refused[item.number], refused)
             else:
+                if item.number in setting.exclusive and self._is_taken(item):
+                    self._taken = self._taken or item.number
                 self.contents.compare_sets(item)
                 if item.number not in draft.progress.done and not self._refusals.withholds(item):
                     self._apply(item)
@@ -130,6 +138,10 @@ class _Planner:
             draft.finish()
         if not refused and self.contents.complete_sets():
             draft.finish()
+
+    def _is_taken(self, item: Item) -> bool:
+        entry = entries_of(item.request)[-1]
+        return self._placement.find_directory(entry[0]) and self.draft.lookup(entry) is not None
 
     def _apply(self, item: Item) -> None:
         if item.sets_attributes:
@@ -161,4 +173,4 @@ class _Planner:
         ]
         sent = {step.change for one in outcomes for step in one.steps}
         watched = {change: one for change, one in draft.watched.items() if change in sent}
-        return Plan(draft.guards, outcomes, draft.progress, watched)
+        return Plan(draft.guards, outcomes, draft.progress, watched, self._taken)

@@ -154,9 +154,10 @@ class Reintegration:
         ledger = Ledger(queries, local, self._servers, self._containers, self._metadata.forget)
         channel = Channel(queries, local, ledger, self._servers.revalidation.listing)
         git = GitReferences(core, self._servers, self._containers, local, ledger, self._host)
-        setting = self._setting(core)
+        setting, withdraw = self._setting(core), self._servers.exclusive.withdraw
+        setting.exclusive = self._servers.exclusive.awaited
         sender = Sender(
-            core, local, setting, Uploads(core, self._uploader), channel, git, self.pauses
+            core, local, setting, Uploads(core, self._uploader), channel, git, self.pauses, withdraw
         )
         # The servers could still apply the last request of a process that died while sending.
         if (earlier := local.log.sender) not in (

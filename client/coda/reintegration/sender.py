@@ -97,12 +97,15 @@ class Sender:
         channel: Channel,
         git: GitReferences,
         pauses: Pauses,
+        withdraw: Callable[[int], None],
     ) -> None:
+        """``withdraw``: called with ``Plan.taken``."""
         self._core = core
         self._local, self._containers = local, uploads.containers
         self._channel = channel
         self._git = git
         self._pauses = pauses
+        self._withdraw = withdraw
         self._setting = setting
         self._uploads = uploads
         self._survey = Survey(Queries(core.meta), uploads, local, setting.numbers)
@@ -158,7 +161,9 @@ class Sender:
             if items[0].change.is_append and self._attempts[items[0].number]:
                 await self._stop_appends(items[0].subject, held)
             made, lost_race = await self._survey.plan(inodes, planner), self._survey.lost_race
-            if lost_race and made.steps and made.steps[0].change not in self._setting.contended:
+            if made.taken:
+                self._withdraw(made.taken)
+            elif lost_race and made.steps and made.steps[0].change not in self._setting.contended:
                 await self._refused(made, lost_race, trio.current_time())
             else:
                 await self._attempt(made)

@@ -1,0 +1,189 @@
+"""Lets a lock file exclude other machines while the emulator serves the mount.
+
+A call that creates a name only if that is free (``excludes_in``) is logged like any change, so it
+keeps its place behind the earlier ones. It then waits for its transaction. If the planner finds the
+name taken, the change is withdrawn instead of becoming a conflict, and the call fails.
+
+| phase | the call waits |
+|---|---|
+| leased: BACKGROUND, FINISHING | unless the mount has just made the directory |
+| stale: WEAK, SENDING, DRAINING | only in a shared directory, because a wait is expensive |
+| DISCONNECTED | never |
+
+A change that is held, or that the sender does not reach in time, remains an ordinary one.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import OrderedDict, deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar
+
+from msgspec.structs import asdict, replace
+
+from ....fs.attributes import Attributes
+from ....fs.errors import Code, TideError
+from ....fs.limits import SHARED_DIRECTORY_MS
+from ....fs.messages.base import Message, Request
+from ....fs.messages.meta import Change, Entry, Link, MakeDirectory, Open
+from ....fs.ports.clock import Clock
+from ...cache.shared_directories import SharedDirectories, excludes_in
+from ...servers.session import opens
+from .connection import Connection
+from .connectivity import NS_PER_MS, Connectivity
+from .emulator import Emulator
+from .inode_numbers import InodeNumbers
+from .orphans import Orphans
+from .phases import Phase
+from .records import EntryKey, entries_of
+
+log = logging.getLogger(__name__)
+
+R = TypeVar("R", bound=Message)
+
+NEW_DIRECTORY_MS = 10_000
+"""How long a directory that the mount has made counts as its own. An archive fills it sooner."""
+NAMES_MAX = 32
+"""The last awaited names, whose changes a weakly connected mount sends without delay."""
+
+
+class Servers(Protocol):
+    """The parts of ``DisconnectableServers`` that a creation uses."""
+
+    numbers: InodeNumbers
+    connection: Connection
+    clock: Clock
+
+    @property
+    def connectivity(self) -> Connectivity: ...
+
+    def call(self, request: Request[R]) -> Awaitable[R]: ...
+
+
+@dataclass
+class _Creation:
+    """``end``: the end of the log after the call's changes."""
+
+    request: Change[Any]
+    end: int
+    is_withdrawn: bool = False
+
+
+class ExclusiveCreations:
+    """The exclusive creations of one mount."""
+
+    def __init__(
+        self,
+        servers: Servers,
+        emulator: Emulator,
+        orphans: Orphans,
+        shared: Callable[[], SharedDirectories],
+    ) -> None:
+        self.awaited: dict[int, _Creation] = {}
+        """By number, the logged changes whose calls wait."""
+        self._servers = servers
+        self._emulator, self._log = emulator, emulator.log
+        self._orphans = orphans
+        self._shared = shared
+        self._made_ns: OrderedDict[int, int] = OrderedDict()
+        """When the new directories were made, the oldest first."""
+        self._names: deque[EntryKey] = deque(maxlen=NAMES_MAX)
+        self._overdue = 0
+        """The last change whose call gave up. Further calls would wait behind it in vain."""
+
+    @property
+    def awaited_until(self) -> int:
+        """A call waits for a change below this number, or other machines for a lock's removal."""
+        removals = (one for entry in self._names for one in self._log.trails.at(entry)[-1:])
+        return max([*self.awaited, *removals], default=-1) + 1
+
+    def concern(self, request: Request[Any]) -> bool:
+        """Whether a program's request may have to wait, and so belongs to ``create``."""
+        phase = self._servers.connectivity.phase
+        if phase is Phase.DISCONNECTED or not isinstance(request, Change):
+            return False
+        if not (directory := excludes_in(request)):
+            return False
+        # A delayed call may be logged in another phase.
+        return not phase.may_be_stale or phase.delays_writers or self._is_shared(directory)
+
+    def _is_shared(self, directory: int) -> bool:
+        return self._shared().is_shared(directory, self._servers.clock.monotonic_ns())
+
+    def note_shared(self, directory: int) -> None:
+        """Record that another client has changed the entries of a directory."""
+        self._shared().note(directory, self._servers.clock.monotonic_ns(), SHARED_DIRECTORY_MS)
+
+    async def create(self, request: Any) -> Any:
+        """Serve a program's request. The sender's own requests must not wait for the sender."""
+        is_orphan = self._orphans.concern(request)
+        reply = await self._servers.call(request)
+        # No checkpoint lies between the logging and this line, so the change is not planned yet.
+        numbers = self._log.trails.at(entries_of(request)[-1])
+        if not numbers or self._servers.connectivity.phase is Phase.CONNECTED:
+            return reply
+        if self._must_wait(excludes_in(request)):
+            creation = _Creation(request, self._log.end)
+            await self._wait(numbers[-1], creation)
+            if creation.is_withdrawn:
+                if is_orphan and isinstance(request, Link):
+                    self._orphans.inodes.add(request.inode)
+                raise TideError(Code.EXISTS, "another client has created the name")
+            reply = await self._updated(request, reply)
+        if isinstance(request, MakeDirectory):
+            self._forget_old_directories()
+            self._made_ns[reply.attributes.inode] = self._servers.clock.monotonic_ns()
+        return reply
+
+    def _must_wait(self, directory: int) -> bool:
+        servers, phase = self._servers, self._servers.connectivity.phase
+        if phase is Phase.DISCONNECTED or servers.numbers.is_local_only(directory):
+            return False
+        if servers.connection.is_unsent(self._overdue):
+            return False
+        if self._is_shared(directory):
+            return True
+        self._forget_old_directories()
+        return not (phase.may_be_stale or directory in self._made_ns)
+
+    def _forget_old_directories(self) -> None:
+        since_ns = self._servers.clock.monotonic_ns() - NEW_DIRECTORY_MS * NS_PER_MS
+        while next(iter(self._made_ns.values()), since_ns) < since_ns:
+            self._made_ns.popitem(last=False)
+
+    async def _wait(self, number: int, creation: _Creation) -> None:
+        self.awaited[number] = creation
+        self._names.append(entries_of(creation.request)[-1])
+        try:
+            await self._servers.connection.wait_for_change(number)
+        finally:
+            self.awaited.pop(number, None)
+        if self._servers.connection.is_unsent(number) and not creation.is_withdrawn:
+            self._overdue = number
+            path = self._log.tree.path(excludes_in(creation.request))
+            log.warning("new names in %s exclude no other machine until the log is sent", path)
+
+    async def _updated(self, request: Request[Any], reply: Message) -> Message:
+        """The reply after a transaction, which has replaced the local versions of its inodes."""
+        is_connected = self._servers.connectivity.phase is Phase.CONNECTED
+        if is_connected and opens(request) and isinstance(reply, Entry):
+            with suppress(TideError):  # the file is then an orphan, or is announced later
+                await self._servers.call(Open(reply.attributes.inode, 0))
+        current = {
+            field: known.attributes()
+            for field, value in asdict(reply).items()
+            if isinstance(value, Attributes) and (known := self._log.tree.inode(value.inode))
+        }
+        if hasattr(reply, "leased"):
+            reply = replace(reply, leased=False)
+        return replace(reply, **current)
+
+    def withdraw(self, number: int) -> None:
+        """Fail the call of a change whose name is taken. It must not be in flight. If other calls
+        have built on the change, it becomes an ordinary one."""
+        creation = self.awaited.pop(number)
+        self.note_shared(excludes_in(creation.request))
+        creation.is_withdrawn = self._emulator.withdraw(number, creation.request, creation.end)

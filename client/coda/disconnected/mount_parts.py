@@ -1,0 +1,52 @@
+"""What `servers.py` calls in the components of a mount that are built on it."""
+
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from typing import NamedTuple, Protocol
+
+from ...cache.shared_directories import SharedDirectories
+from ...servers.interface import HeldLocks
+
+
+class LogWrites(Protocol):
+    """Logs what was written to a file that is still open, as an offline fsync(2) does."""
+
+    async def __call__(self, inode: int, *, appends: bool) -> None:
+        """``appends``: log the file even if it was only appended to."""
+
+
+class CutOff(Protocol):
+    """Called just before emulation starts, and before an emulating mount becomes disconnected."""
+
+    def __call__(self, *, is_disconnected: bool) -> None: ...
+
+
+class MountParts(NamedTuple):
+    """What ``DisconnectableServers`` calls in the components that are built on it."""
+
+    locks: HeldLocks
+    hand_over: Callable[[], None]
+    """Passes the write-back log to ``take_over``, because emulation is about to start."""
+    cut_off: CutOff
+    resume: Callable[[Iterable[int]], None]
+    """Resumes write-back after reconnecting. In the given directories, the remote entries may
+    differ from those that the emulator reported, even at the same version."""
+    interrupted: Callable[[], None]
+    """Called when the mount goes offline, reconnects or loses its session."""
+    changed_elsewhere: Callable[[list[int]], None]
+    """Called with inodes that other clients are about to change."""
+    holds_ended: Callable[[list[int]], Awaitable[None] | None]
+    """Waits until no fetch delays the recall of these inodes."""
+    sync_with_log: Callable[[int], None]
+    """Called with the other files of a set when one of them is created or stored offline."""
+    log_writes: LogWrites
+    must_review: Callable[[], bool]
+    """Whether open files must be compared with the servers before the mount is connected."""
+    must_stay_offline: Callable[[], bool]
+    """Whether the cache may have files that the servers have lost (`lost_history.py`)."""
+    held_changes: Callable[[], Collection[int]]
+    """The logged changes that wait for space, or for a large upload."""
+    written: Callable[[], Collection[int]]
+    """The files that are open for writing."""
+    forget_names: Callable[[int], None]
+    """Drops the vfs's entries of a directory."""
+    shared_directories: SharedDirectories

@@ -1,0 +1,235 @@
+"""Lock files exclude on a `coda` mount that logs its changes, while the servers are reachable."""
+
+import os
+
+import pytest
+import trio
+from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order
+from tidefs.client.coda.disconnected.exclusive import NEW_DIRECTORY_MS
+from tidefs.client.coda.disconnected.phases import Phase
+from tidefs.client.coda.disconnected.revalidation import INTERVAL_S
+from tidefs.client.coda.reintegration.sender import Sender
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.ids import ROOT
+from tidefs.fs.limits import KIB
+from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
+
+from .lock_files import JOBS, LOCK, TAKING, create
+from .slow_link import SlowLink
+from .stage import play
+from .user import CALLER, settled
+
+OURS, THEIRS = (*JOBS, b"ours"), (*JOBS, b"theirs")
+SMALL = (b"small",)
+each_phase = pytest.mark.parametrize(
+    "phase", [Phase.BACKGROUND, Phase.WEAK], ids=lambda one: one.name
+)
+
+
+class Site:
+    """An office that has changed JOBS, and a laptop that has cached it."""
+
+    async def start(self, stage, phase):
+        network = stage.cluster.network
+        network.slow_links["laptop"] = SlowLink(network, "laptop", 125_000, 0.05)
+        self.office, self.laptop = await stage.mount("office"), await stage.mount("laptop", "coda")
+        self.parts = stage.cluster.mounts["laptop"].disconnection
+        self._administer = self.office.vfs.core.meta.call
+        quota = Settings(bytes_max=10 * KIB)
+        self._small = await self._administer(CreateVolume("s", ROOT, SMALL[0], 0o777, 0, 0, quota))
+        await self.laptop.mkdir(JOBS, 0o777)
+        await create(self.laptop, OURS)
+        await create(self.office, THEIRS)
+        for path in (), JOBS, SMALL:
+            await self.laptop.entries(path)
+        await trio.sleep(3)
+        self.parts.order(Order.DISCONNECT)
+        if phase is Phase.BACKGROUND:
+            file = await self.laptop.create((*SMALL, b"large"), 0o644)
+            await file.write(0, b"x" * 20 * KIB)
+            await file.close()
+        self.parts.order(Order.WEAK if phase is Phase.WEAK else Order.NONE)
+        await self.reaches(phase)
+
+    async def reaches(self, phase):
+        while self.parts.servers.connectivity.phase is not phase:  # noqa: ASYNC110 - virtual time
+            await trio.sleep(0.1)
+
+    async def connect(self):
+        await self._administer(SetVolume(self._small.root, Settings(bytes_max=100 * KIB)))
+        self.parts.order(Order.NONE)
+        await self.reaches(Phase.CONNECTED)
+
+    async def waits(self, call):
+        """Whether a call returns only after a change has been sent."""
+        before = self.parts.local.log.done_count
+        await call
+        return self.parts.local.log.done_count > before
+
+
+def run(phase, scene):
+    async def whole(stage):
+        await (site := Site()).start(stage, phase)
+        await scene(site)
+        await site.connect()
+        assert site.parts.local.conflicts.is_empty
+        assert await names(site.laptop) == await names(site.office)
+
+    play(whole)
+
+
+async def names(user):
+    return {one.name for one in await user.entries(JOBS)}
+
+
+async def succeeds(call):
+    try:
+        await call
+    except TideError as error:
+        if error.code is not Code.EXISTS:
+            raise
+        return False
+    return True
+
+
+async def loses(site, call):
+    """Let the office take LOCK after the laptop has logged its call, but before it sends it."""
+    send, is_taken = Sender.send, False
+
+    async def send_second(sender, is_due):
+        nonlocal is_taken
+        if site.parts.servers.exclusive.awaited and not is_taken:
+            is_taken = await succeeds(site.office.mkdir(LOCK, 0o755))
+        return await send(sender, is_due)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Sender, "send", send_second)
+        return not await succeeds(call) and is_taken
+
+
+@each_phase
+@pytest.mark.parametrize("way", TAKING)
+def test_a_lock_has_one_owner(phase, way):
+    async def scene(site):
+        laptop, office = site.laptop, site.office
+        assert await loses(site, TAKING[way](laptop, OURS))
+        assert (await laptop.look(OURS)).links == 1
+        assert (await laptop.look(LOCK)).inode == (await office.look(LOCK)).inode
+        await office.rmdir(LOCK)
+        await trio.sleep(INTERVAL_S if phase is Phase.WEAK else 0)
+        await TAKING[way](laptop, OURS)
+        assert not await succeeds(TAKING[way](office, THEIRS))
+        assert await names(office) | {b"ours"} == {b"ours", b"theirs", b"lock"}
+
+    run(phase, scene)
+
+
+@each_phase
+def test_machines_take_turns_under_a_lock(phase):
+    async def scene(site):
+        inside, turns = [], {site.laptop: 0, site.office: 0}
+
+        async def work(user):
+            while min(turns.values()) < 3:
+                if await succeeds(user.mkdir(LOCK, 0o755)):
+                    inside.append(user)
+                    await trio.sleep(0.3)
+                    assert inside == [user]
+                    inside.remove(user)
+                    turns[user] += 1
+                    await user.rmdir(LOCK)
+                    await trio.sleep(3)
+                await trio.sleep(0.2)
+
+        async with trio.open_nursery() as nursery:
+            for user in turns:
+                nursery.start_soon(work, user)
+
+    run(phase, scene)
+
+
+def test_a_weak_mount_sends_the_removal_of_a_lock_at_once():
+    async def scene(site):
+        await site.laptop.mkdir(LOCK, 0o755)
+        await site.laptop.rmdir(LOCK)
+        await trio.sleep(AGEING_MS / 4_000)
+        assert b"lock" not in await names(site.office)
+
+    run(Phase.WEAK, scene)
+
+
+def test_a_failed_rename_leaves_the_rename_before_it():
+    async def scene(site):
+        await site.laptop.rename(OURS, moved := (*JOBS, b"moved"), 0)
+        assert await loses(site, TAKING["RENAME_NOREPLACE"](site.laptop, moved))
+        await site.connect()
+        assert await names(site.office) == {b"moved", b"theirs", b"lock"}
+
+    run(Phase.WEAK, scene)
+
+
+def test_an_unnamed_file_can_get_another_name_after_a_failed_link():
+    async def scene(site):
+        laptop, vfs = site.laptop, site.laptop.vfs
+        jobs = (await laptop.look(JOBS)).inode
+        known, opened = await settled(vfs.tmpfile(jobs, 0o644, os.O_RDWR, CALLER))
+        await settled(vfs.write(opened.handle, 0, b"data"))
+        await settled(vfs.flush(opened.handle, 0))
+        assert await loses(site, laptop.link_inode(known.attributes.inode, LOCK))
+        await laptop.link_inode(known.attributes.inode, other := (*JOBS, b"other"))
+        await settled(vfs.release(opened.handle))
+        await site.connect()
+        assert (await site.office.read_all(other))[1] == b"data"
+
+    run(Phase.BACKGROUND, scene)
+
+
+def test_a_new_tree_needs_no_wait_until_it_is_old():
+    async def scene(site):
+        laptop, tree = site.laptop, (*JOBS, b"tree")
+        assert await site.waits(laptop.mkdir(tree, 0o755))
+        assert not await site.waits(laptop.mkdir((*tree, b"below"), 0o755))
+        assert not await site.waits(create(laptop, (*tree, b"below", b"file")))
+        await trio.sleep(NEW_DIRECTORY_MS / 1000 + 1)
+        assert await site.waits(laptop.mkdir((*tree, b"later"), 0o755))
+
+    run(Phase.BACKGROUND, scene)
+
+
+def test_a_weak_mount_waits_in_its_own_directory_only_once_another_client_changes_it():
+    async def scene(site):
+        laptop, own = site.laptop, (*JOBS, b"own")
+        await laptop.mkdir(own, 0o755)
+        for name in b"1", b"2", b"3":
+            assert not await site.waits(laptop.mkdir((*own, name), 0o755))
+            await trio.sleep(AGEING_MS / 1000 + INTERVAL_S)
+        await site.office.mkdir((*own, b"lock"), 0o755)
+        await site.office.rmdir((*own, b"lock"))
+        await trio.sleep(INTERVAL_S)
+        assert await site.waits(laptop.mkdir((*own, b"lock"), 0o755))
+
+    run(Phase.WEAK, scene)
+
+
+def test_a_held_creation_returns():
+    async def scene(site):
+        await site.laptop.mkdir((*SMALL, b"lock"), 0o755)
+        assert await site.office.entries(SMALL) == []
+
+    run(Phase.BACKGROUND, scene)
+
+
+@each_phase
+def test_only_one_call_waits_for_a_sender_that_makes_no_progress(phase, caplog):
+    async def scene(site):
+        async def send_nothing(*_):
+            return False
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Sender, "send", send_nothing)
+            await site.laptop.mkdir(LOCK, 0o755)
+            with trio.fail_after(1):
+                await site.laptop.mkdir((*JOBS, b"second"), 0o755)
+        assert caplog.text.count("/jobs exclude no other machine") == 1
+
+    run(phase, scene)
