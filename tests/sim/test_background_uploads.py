@@ -124,7 +124,7 @@ def test_an_editor_saves_again_and_again_beside_an_upload(run: Run) -> None:
         await laptop.write_offline(LARGE)
         for size in (1, 2):
             await user.rename(path("text"), path("text~"), 0)
-            await put(user, b"x" * size, path("text"))
+            await put(user, b"x" * size, path("text"), exclusive=False)
             await user.unlink(path("text~"))
             await user.change((), NewAttributes(atime_ns=size, mtime_ns=size))
             assert await rest_is_sent(laptop) == {"text": size}
@@ -153,7 +153,7 @@ def test_a_change_that_becomes_related_while_it_is_planned_waits(run: Run, monke
         await rest_is_sent(laptop)
         await user.rename(BIG, path("moved"), 0)
         monkeypatch.setattr(Survey, "plan", plan_late)
-        await put(user, b"1", path("new"))
+        await put(user, b"1", path("new"), exclusive=False)
         assert await rest_is_sent(laptop) == {}
         await all_arrive(laptop, {"moved": LARGE, "big": b"12"})
 
@@ -166,7 +166,7 @@ def test_a_small_save_overtakes_many_uploads(run: Run) -> None:
         laptop.bytes_per_s //= 2
         laptop.order(Order.DISCONNECT)
         for name, data in files.items():
-            await put(laptop.user, data, path(name))
+            await put(laptop.user, data, path(name), exclusive=False)
             laptop.order(Order.NONE)
             await rest_is_sent(laptop)
         await put(laptop.user, b"1", path("small"))

@@ -32,7 +32,7 @@ async def put(user, path, data, flags=os.O_TRUNC):
     try:
         file = await user.open(names(path), os.O_WRONLY | flags)
     except TideError:
-        file = await user.create(names(path), 0o644)
+        file = await user.create(names(path), 0o644, exclusive=False)
     await file.write(0, data)
     await file.close()
 

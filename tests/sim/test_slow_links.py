@@ -108,8 +108,10 @@ async def until(condition: Callable[[], object]) -> None:
         await trio.sleep(0.1)
 
 
-async def put(user: User, content: bytes, path: tuple[bytes, ...] = BIG) -> None:
-    file = await user.create(path, 0o644)
+async def put(
+    user: User, content: bytes, path: tuple[bytes, ...] = BIG, *, exclusive: bool = True
+) -> None:
+    file = await user.create(path, 0o644, exclusive=exclusive)
     for start in range(0, len(content), MIB):
         await file.write(start, content[start : start + MIB])
     await file.close()

@@ -122,6 +122,7 @@ class Reintegration:
             self._servers.numbers,
             self._containers.newest,
             has_watches=core.meta.cluster_version >= WATCHES_VERSION,
+            exclusive=self._servers.exclusive.awaited,
         )
 
     async def run(self) -> None:
@@ -155,7 +156,6 @@ class Reintegration:
         channel = Channel(queries, local, ledger, self._servers.revalidation.listing)
         git = GitReferences(core, self._servers, self._containers, local, ledger, self._host)
         setting, withdraw = self._setting(core), self._servers.exclusive.withdraw
-        setting.exclusive = self._servers.exclusive.awaited
         sender = Sender(
             core, local, setting, Uploads(core, self._uploader), channel, git, self.pauses, withdraw
         )
