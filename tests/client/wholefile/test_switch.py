@@ -54,7 +54,7 @@ async def test_a_save_beside_a_full_volume_returns_after_its_arrival(autojump_cl
 async def test_a_directory_beside_a_full_volume_is_synced_to_the_servers(autojump_clock):
     async with laptops("anna") as (anna,):
         await hold_a_change(anna)
-        await anna.mkdir("/free/new")
+        await anna.move("/free/f", "/free/new")
         inode = (await anna.look("/free")).inode
         assert anna.local.log.touches(inode)
         await anna.user.sync_directory((b"free",))
