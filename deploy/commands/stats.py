@@ -10,7 +10,7 @@ import trio
 
 from ...fs.errors import TideError
 from ...fs.process.quantities import parse_duration
-from ..admin.mounts.statistics import StatisticsReader
+from ..admin.mounts.statistics_reader import StatisticsReader
 from ..admin.offline.connection_format import connection_lines
 from ..console import table
 from ..exits import Exit, Failure

@@ -28,11 +28,12 @@ from .forked_sets import ForkedSets
 from .frames import Writes
 from .inode_numbers import InodeNumbers
 from .journal import Contents, Journal, Verifier, always
+from .mount_parts import MountParts
 from .offline_log import OfflineLog
 from .phases import State
 from .records import HISTORY, ORDER, HoardEntry, entry_given_by
 from .salvage import described, unused_changes
-from .servers import DisconnectableServers, MountParts
+from .servers import DisconnectableServers
 from .tree import Tree
 
 
