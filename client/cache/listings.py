@@ -22,6 +22,9 @@ TINY_DIRECTORY_ENTRIES = 32
 SMALL_DIRECTORY_ENTRIES = 256
 """A directory with at most this many entries is listed at its first lookup."""
 LOOKUPS_MIN = 5
+TURN_WEIGHT = 16
+"""The weight of a lookup during the turn of a writer. Each lookup there waits for the write-back
+log too, so on a long link the turn would end before a later lookup could begin the listing."""
 CONTENDED_WEIGHT = 4
 """A lookup in a contended directory counts this often, because a turn has time for only a few."""
 ENTRIES_PER_LOOKUP = 64
@@ -123,12 +126,16 @@ class Lookups:
     def __init__(self) -> None:
         self._counts: OrderedDict[int, tuple[int, int | None]] = OrderedDict()
 
-    def should_list(self, directory: int, names: int, recalled_ns: int | None = None) -> bool:
+    def should_list(
+        self, directory: int, names: int, recalled_ns: int | None = None, *, writes: bool = False
+    ) -> bool:
         """Count a lookup in a directory of ``names`` entries. Return whether to list it now.
-        Each recall restarts the count, since a listing would not outlast the next one."""
+        Each recall restarts the count, since a listing would not outlast the next one.
+        ``writes``: the mount holds the write lease."""
         count, since_ns = self._counts.pop(directory, (0, None))
         count = count + 1 if since_ns == recalled_ns else 1
-        weight = count if recalled_ns is None else count * CONTENDED_WEIGHT
+        contended_weight = TURN_WEIGHT if writes else CONTENDED_WEIGHT
+        weight = count if recalled_ns is None else count * contended_weight
         listed = min(weight * ENTRIES_PER_LOOKUP, NAMES_LISTED_MAX)
         if weight >= LOOKUPS_MIN and names <= listed:
             return True

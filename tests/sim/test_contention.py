@@ -94,13 +94,14 @@ def test_a_reader_does_not_end_write_back(round_trip_s, poll_s, pause_s):
     run(scene, round_trip_s)
 
 
-@pytest.mark.parametrize(("round_trip_s", "most"), [(0.001, 250), (0.02, 550)])
-def test_two_mounts_fill_one_directory(round_trip_s, most):
+@pytest.mark.parametrize(("round_trip_s", "files", "most"), [(0.001, 200, 250), (0.02, 600, 550)])
+@pytest.mark.parametrize("head_start", [10, 10.7, 13.3])
+def test_two_mounts_fill_one_directory(round_trip_s, files, most, head_start):
     async def scene(stage, one, other):
         made = repeat(stage, lambda number: create(other, b"x%d" % number), CALL_S)
-        await trio.sleep(10 * round_trip_s)
+        await trio.sleep(head_start * round_trip_s)
         made.clear()
-        assert (await cost(one, fill(one, 200))).total() <= most
+        assert (await cost(one, fill(one, files))).total() <= most
         assert len(made) > 20
 
     run(scene, round_trip_s)

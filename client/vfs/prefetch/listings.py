@@ -281,7 +281,8 @@ class Prefetch:
         if self._counted_on != self._attributes.leases.connection:
             self._lookups, self._counted_on = Lookups(), self._attributes.leases.connection
         recalled_ns = self._attributes.turns.returned_ns(inode)
-        is_cheaper = self._lookups.should_list(inode, directory.attributes.size, recalled_ns)
+        size, writes = directory.attributes.size, self._attributes.owned(inode)
+        is_cheaper = self._lookups.should_list(inode, size, recalled_ns, writes=writes)
         # The other writer of a contended directory holds write leases on its new files, and has
         # just sent its changes.
         is_contended = recalled_ns is not None
