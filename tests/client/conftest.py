@@ -17,6 +17,7 @@ from tidefs.client.coda.contents.emulation import OfflineEmulation
 from tidefs.client.file_io import read
 from tidefs.client.modes import MODES
 from tidefs.client.salvage import NoSalvage
+from tidefs.client.servers import write_window
 from tidefs.client.servers.counters import Counters
 from tidefs.client.servers.open_gate import OpenGate
 from tidefs.client.vfs.core import Environment
@@ -25,7 +26,7 @@ from tidefs.client.wholefile.opening import open_containers
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import FILE_CACHE_BYTES, KIB, READDIR_ENTRIES_MAX
+from tidefs.fs.limits import DIRTY_MAX_BYTES, FILE_CACHE_BYTES, KIB, READDIR_ENTRIES_MAX
 from tidefs.fs.messages import locks, meta, names, prefetch
 from tidefs.fs.messages.base import METHODS, Done, from_wire
 from tidefs.fs.messages.leases import (
@@ -710,6 +711,12 @@ def cluster():
 def mount_on():
     """``async with mount_on(cluster, "nfs", "uncached") as (first, second)``."""
     return mounted
+
+
+@pytest.fixture
+def unmeasured_writes(monkeypatch):
+    """A new mount buffers without first measuring its link, so its pushes keep their first size."""
+    monkeypatch.setattr(write_window, "UNSENT_FIRST_BYTES", DIRTY_MAX_BYTES)
 
 
 @pytest.fixture

@@ -40,6 +40,7 @@ async def test_failed_writes_are_repeated(autojump_clock, cluster, on, detail):
         assert not cluster.weather.write_failures
 
 
+@pytest.mark.usefixtures("unmeasured_writes")
 async def test_a_failure_resends_all_uncommitted_data(autojump_clock, cluster, on):
     """A new grant may have different replicas, so earlier pushes must not count."""
     data = os.urandom(3 * MIB)

@@ -53,6 +53,7 @@ async def test_a_second_flush_has_nothing_to_do(autojump_clock, cluster, on):
         assert mount.known_to_answer("fsync", handle, False) is None
 
 
+@pytest.mark.usefixtures("unmeasured_writes")
 async def test_a_large_file_is_pushed_to_chunks_by_write_behind(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
@@ -69,6 +70,7 @@ async def test_a_large_file_is_pushed_to_chunks_by_write_behind(autojump_clock, 
         assert bytes(await mount.read(handle, 0, len(data))) == data
 
 
+@pytest.mark.usefixtures("unmeasured_writes")
 async def test_the_first_write_to_a_fresh_chunk_precedes_the_others(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         _, handle = await new_file(mount)
