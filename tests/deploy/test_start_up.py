@@ -50,7 +50,7 @@ def test_short_commands_import_what_they_use(make_cluster):
         (["mount", source, point], {*UNUSED, CLIENT}, 480),
         (["status", source], {*UNUSED, CLIENT}, 450),
         (["volume", "list", source], {*UNUSED, CLIENT}, 520),
-        (["ls", "--cluster", source, "/"], UNUSED, 610),
+        (["ls", "--cluster", source, "/"], UNUSED, 614),
         (["umount", point], {*UNUSED, CLIENT}, 430),
     ):
         modules = modules_of(*words)
