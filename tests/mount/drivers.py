@@ -32,7 +32,8 @@ both_drivers = pytest.mark.parametrize(
 )
 
 PYFUSE3_CANNOT = {
-    "locks": "locks are local to one machine",
+    "locks": "locks are local to one mount, so a shared database can be corrupted. `tidefs mount`"
+    " and `tidefs status` warn of that",
     "fallocate": "fallocate fails with EOPNOTSUPP",
     "lseek": "the whole file is reported as data",
     "copy_file_range": "the kernel copies the data; chunks are not cloned",

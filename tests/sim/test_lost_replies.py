@@ -204,17 +204,19 @@ def test_a_buffered_batch_applies_once_although_the_mount_closes_its_session(mon
 
     async def scene(stage):
         laptop, office = await laptop_and_office(stage)
+        await laptop.mkdir(own := (b"own",), 0o755)  # in a shared directory, a mkdir waits
         for name in (b"1", b"2", b"3"):  # the mount acquires a write lease on the directory
-            await create(laptop, (name,), name)
+            await create(laptop, (*own, name), name)
             await trio.sleep(0.1)
-        await laptop.sync_directory(())
+        await laptop.sync_directory(own)
         with stage.kept_back("m1", "laptop"):
-            await laptop.mkdir((b"new",), 0o755)
+            await laptop.mkdir((*own, b"new"), 0o755)
             await stage.seen("laptop>m1", "Reintegrate#")
             await stage.cluster.mounts["laptop"].disconnection.servers.changed.wait()
-            await laptop.rename((b"new",), (b"moved",), 0)
+            await laptop.rename((*own, b"new"), (*own, b"moved"), 0)
         await met_servers(stage.cluster, "laptop")
-        assert await names(office) == {b"1", b"2", b"3", b"moved", *DOCUMENT}
+        found = {entry.name for entry in await office.entries(own)}
+        assert found == {b"1", b"2", b"3", b"moved"}
         assert not conflicts_of(stage.cluster, "laptop")
 
     play(scene)

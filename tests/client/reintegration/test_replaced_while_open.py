@@ -38,11 +38,11 @@ def test_the_mount_has_listed_the_directory_before_the_outage(theirs):
         order(Order.NONE)
         await met_servers(stage.cluster, "laptop")
 
-        (conflict,) = conflicts_of(stage.cluster, "laptop")
-        assert (await office.read_all(tuple(conflict.ours.encode().split(b"/")[1:])))[1] == b"ours"
-        if theirs != "remove directory":
-            assert conflict.path == "/work/document"
-            assert await names(office) == {b"work"}
+        found = {one.path: one for one in conflicts_of(stage.cluster, "laptop")}
+        assert found.keys() == {"/work/document", *["/work"] * (theirs == "remove directory")}
+        ours = found["/work/document"].ours
+        assert (await office.read_all(tuple(ours.encode().split(b"/")[1:])))[1] == b"ours"
+        assert await names(office) == {b"work"}
         if theirs == "replace":
             assert (await office.read_all(DOCUMENT))[1] == b"theirs"
 

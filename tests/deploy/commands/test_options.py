@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 from click.testing import CliRunner
-from tidefs.deploy.admin.mounts import statistics
+from tidefs.deploy.admin.mounts import statistics_reader
 from tidefs.deploy.api.admin import commands
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
@@ -81,7 +81,7 @@ def test_watch_prints_json_lines(monkeypatch):
         counts = {key: {"read": total} for key in ("operations", "waited", "round_trips")}
         return {**counts, "recalls": total, "dirty_bytes": total}
 
-    monkeypatch.setattr(statistics, "read_json", sample)
+    monkeypatch.setattr(statistics_reader, "read_json", sample)
     result = run("stats", "mnt", "--watch", "1ms", "--json")
     found = [json.loads(line) for line in result.stdout.splitlines()]
     assert [(one["operations"], one["recalls"], one["dirty_bytes"]) for one in found] == [

@@ -134,6 +134,7 @@ def request(kind, directory, file, session):
         "secret": SECRET,
         "overwritten": [],
         "guards": [],
+        "needs_leases": False,
         "chunks": [],
         **dict.fromkeys(("snapshot", "since", "until"), SNAPSHOT),
     }
