@@ -34,6 +34,9 @@ REMEDY_WITH_DATA = (
     "export the data, compare it with the current file, and copy back what you need. For a database"
     " or a repository, run its program again instead"
 )
+REMEDY_FOR_BRANCH = (
+    "this is a Git branch with your commits: run `git merge` with its name, then `git branch -d`"
+)
 
 
 class RecordedChange(NamedTuple):
@@ -75,6 +78,8 @@ class RecordedChange(NamedTuple):
         has_data = self.saved.pieces or self.saved.container
         is_exported = has_data and self.outcome is Outcome.LOST
         remedy = REMEDY_WITH_DATA if is_exported else REMEDIES[self.outcome]
+        if self.outcome is Outcome.COPIED and ".git/refs/heads/" in self.path:
+            remedy = REMEDY_FOR_BRANCH
         if self.saved.top and self.batch.point:
             remedy += f" (`find -inum {self.saved.top}` in the mount finds inode-{self.saved.top})"
         return remedy

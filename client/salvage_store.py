@@ -202,7 +202,8 @@ class SalvageStore:
             return unrecorded
         first, error = lost[0]
         detail = f"changes of {first_names(change.path for change, _ in lost)} were not applied"
-        detail += f" ({first.cause})"
+        has_one_cause = all(change.cause == first.cause for change, _ in lost)
+        detail += f" ({first.cause})" if has_one_cause else f" ({first.path}: {first.cause})"
         if first.source is None:
             return error.copy(detail)
         cache = shlex.quote(self._point or str(first.source.parent.parent))

@@ -392,7 +392,8 @@ class Rule:
         merged = merged_permissions(request, before, now, is_limited=is_limited)
         if merged == request:
             return Send((request,))
-        cause = f"{CHANGED}, so it has no readers that either side has excluded"
+        mode = now.mode if merged.mode is None else merged.mode
+        cause = f"{CHANGED}, so it has mode {mode:o} and no readers that either side has excluded"
         notice = _notice(inode, Outcome.RESTRICTED, cause, None)
         return Send((merged,), notices=(notice._replace(arguments=record.arguments),))
 

@@ -624,9 +624,12 @@ class LinkKeeper:
         """A description, by address, of why there is no link."""
         if self._search is None or not self._search.errors:
             return "the metaserver takes too long"
+        # The addresses that the user has given come first: a server's Unix socket is tried too.
+        given = self._members.configured
+        errors = sorted(self._search.errors.items(), key=lambda failed: failed[0] not in given)
         return "no metaserver accepts the session: " + "; ".join(
             str(error) if address in error.detail else f"{address}: {error}"
-            for address, error in self._search.errors.items()
+            for address, error in errors
         )
 
 

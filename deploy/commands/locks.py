@@ -69,7 +69,8 @@ def _lines(reports: list[Lock]) -> list[str]:
     if any(one.protected for one in reports):
         lines.append(
             "protected: readers wait for the unreachable holder; `tidefs clients list` shows how"
-            " long, and `tidefs clients evict` ends the wait"
+            " long, and `tidefs clients evict` ends the wait, but fails that client's calls in"
+            " progress and ends all its locks"
         )
     return lines
 

@@ -460,6 +460,7 @@ def _run(program: str, paths: list[Path]) -> None:
     if code:
         raise Failure(
             Exit.FAILURE,
-            f"{arguments[0]} exited with code {code}, so nothing is changed: use another tool, or"
-            " choose a version with `tidefs conflicts resolve`",
+            f"{arguments[0]} exited with code {code}, so nothing is changed. A merge tool fails"
+            " if the edits overlap: use an interactive one, or choose a version with"
+            " `tidefs conflicts resolve`",
         )

@@ -239,6 +239,11 @@ def test_a_cause_has_paths_and_no_text_about_devices():
     assert f": {POINT}/old, inode 77: the locks are lost\n" in salvage(POINT).stdout
 
 
+def test_the_copy_of_a_git_branch_is_to_be_merged():
+    save([noted(Outcome.COPIED)._replace(entry=(ROOT, b".git/refs/heads/main.conflict"))])
+    assert "`git merge`" in " ".join(salvage(POINT).stdout.split())
+
+
 def test_a_batch_of_release_0_5_has_lost_changes():
     save([noted(Outcome.MERGED)])
     (path,) = Path(directory_of(None, POINT)).glob("aside/*")
@@ -262,6 +267,12 @@ class TestTheEndOfAClient:
         assert f"changes of {POINT}/old were not applied ({CAUSE.detail})" in str(error)
         assert f"`tidefs salvage {POINT}`" in str(error)
         assert os_error(error).strerror == str(error), "for the Python API"
+
+    def test_one_of_several_causes_is_named_with_its_file(self):
+        other = lost(ROOT)._replace(cause=TideError(Code.STALE_VERSION, "another cause"))
+        store = save([lost(OLD), other])
+        error = store.final_error(self.errors(store).take_unreported())
+        assert f"were not applied ({POINT}/old: {CAUSE.detail})" in str(error)
 
     def test_a_discarded_loss_fails_nothing(self):
         errors = self.errors(save([lost(OLD)]))
