@@ -252,7 +252,7 @@ class Recalls:
         )
 
     def _changes_to_send(self, recall: _Recall) -> Work | None:
-        is_idle = not (recall.has_unsent or recall.busy or recall.replayed)
+        is_idle = not (recall.has_unsent or recall.busy) and recall.replayed is None
         if is_idle and not self._open_files.is_announcing(recall.inodes):
             return None
         return partial(self._send, recall)

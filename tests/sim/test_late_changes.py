@@ -681,3 +681,28 @@ def test_the_data_of_another_mount_gets_no_more_readers(call, mode):
         assert (public in tree) == (call != "chmod" and mode == 0o755)
 
     play(scene)
+
+
+@pytest.mark.smoke
+def test_a_recall_waits_for_the_file_that_a_late_log_is_writing(caplog):
+    async def scene(stage):
+        user, colleague = await buffering(stage, size=40 * KIB), await stage.mount("c1")
+        write_back, found = user.vfs.core.write_back, []
+        inode = (await user.look(A)).inode
+
+        async def read():
+            found.append(await contents(colleague, A))
+
+        async with outage(stage):
+            await write(user, A, b"new")
+        async with trio.open_nursery() as nursery:
+            with stage.kept_back("c0", stage.cluster.chunkservers[0].host):
+                while write_back.late_lease_among([inode]) is None:  # noqa: ASYNC110
+                    await trio.sleep(0.001)
+                nursery.start_soon(read)
+                await trio.sleep(1)
+                assert not found
+        assert found[0][:4] == b"newo"
+
+    play(scene)
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
