@@ -8,12 +8,13 @@ from mmap import PAGESIZE
 
 import pytest
 import trio
-from tidefs.client.fuse import notifications
+from tidefs.client.fuse import invalidation, notifications
 from tidefs.client.fuse.file_sizes import FileSizes
 from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.late_replies import Replies
 from tidefs.client.fuse.protocol.notify import invalidate_pages
 from tidefs.tests.depth import deep
+from tidefs.tests.sim import linux_connection
 from tidefs.tests.sim.conditions import ViolationError
 from tidefs.tests.sim.linux_connection import Sight
 from tidefs.tests.sim.linux_programs import DATA, LOG, SUBJECTS, mount_kernels, share_directory
@@ -197,8 +198,11 @@ MUTATIONS = {
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", MUTATIONS)
-def test_the_model_detects_a_defect(name):
+def test_the_model_detects_a_defect(name, monkeypatch):
     patched, (subject, sight, message) = MUTATIONS[name]
+    if subject == "names":  # the race needs a name with a time to live, and a slow thread
+        monkeypatch.setattr(invalidation, "KERNEL_UNCACHED_LOOKUPS_MIN", 1)
+        monkeypatch.setattr(linux_connection, "PREEMPTED_IN", 0.3)
     for seed in range(100):
         try:
             with patched():
