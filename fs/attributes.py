@@ -20,10 +20,15 @@ RESTORE_XATTR = b"trusted.tidefs.restore"
 MIRROR_XATTR = b"trusted.tidefs.mirror"
 """Of the root of a mirror's target volume: the time of its data, and the lag above which the leader
 warns. Both are decimal nanoseconds, with a space between them."""
+MIRROR_ROUND_XATTR = b"trusted.tidefs.mirror_round"
+"""Of the same root: the name of the snapshot to which a promotion would return."""
 MIRROR_STATE_XATTR = b"trusted.tidefs.mirror_state"
 """Marks the root of the volume in which mirrors store their state."""
+MIRROR_OBSTACLES_XATTR = b"trusted.tidefs.mirror_obstacles"
+"""Of the same root: a line of text for each volume that a promotion would not serve."""
 UNLISTED_XATTRS = frozenset(
-    {BACKUP_XATTR, FAILED_BACKUP_XATTR, RESTORE_XATTR, MIRROR_XATTR, MIRROR_STATE_XATTR}
+    {BACKUP_XATTR, FAILED_BACKUP_XATTR, RESTORE_XATTR}
+    | {MIRROR_XATTR, MIRROR_ROUND_XATTR, MIRROR_STATE_XATTR, MIRROR_OBSTACLES_XATTR}
 )
 """Stored but not listed, so that copies and snapshot restores ignore them."""
 _REFERRAL = "referral@"

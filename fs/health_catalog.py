@@ -318,6 +318,28 @@ GROUPS = (
                 " cause",
             ),
             Check(
+                "MIRROR_UNPROTECTED",
+                WARNING,
+                "On the target of a mirror: a promotion would not serve a volume of the source as"
+                " it should, and that volume is not excluded",
+                "Follow the remedy that `tidefs mirror promote --dry-run` prints, or exclude the"
+                " volume with `tidefs mirror run --exclude`",
+            ),
+            Check(
+                "TWO_ACTIVE_COPIES",
+                WARNING,
+                "A mirror command has found that a volume accepts changes in this cluster and in"
+                " another. Both clusters report it",
+                "Run `tidefs mirror demote OLD NEW`. If the other cluster is gone for good, run"
+                " `tidefs mirror promote --force` for this one",
+            ),
+            Check(
+                "VOLUMES_RETIRED",
+                NOTICE,
+                "`tidefs mirror demote` has made volumes read-only",
+                "Work in the promoted cluster, and mirror from there to this one",
+            ),
+            Check(
                 "RECOVERY_HOLD",
                 WARNING,
                 "Garbage collection is suspended, because a recovery or a restore has not been"

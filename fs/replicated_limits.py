@@ -40,6 +40,8 @@ INLINE_MAX_BYTES = 16 * _KIB
 """The largest file whose data is stored in its inode on the metaservers, not in chunks."""
 FILE_MAX_BYTES = 1 << 53
 """The maximum size of a file."""
+CLUSTER_NAME_MAX = 4_096
+"""Characters in the id or the SOURCE of a cluster that has a copy of a volume."""
 VOLUME_NAME_MAX = 64
 """The maximum number of characters in the name of a volume."""
 VOLUMES_MAX = 1_000  # a lookup by name scans all volumes, and one reply lists them all

@@ -38,6 +38,9 @@ from ..vfs.interface import FileSystem, Known, ListingState, Opened, OpenedDirec
 from .snapshot_xattr import FAILED_READS_XATTR, SNAPSHOT_XATTR
 
 NAMES_SHOWN = 10
+_LISTED_BY_NUMBER = re.compile(r"\(inode ([0-9]{1,12})\)")
+"""How `tidefs snapshot list` gives a directory without a path: one in the retained copy of a moved
+volume, or one that a mirror has removed."""
 _NOT_FOUND = frozenset(
     {Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.NAME_TOO_LONG, Code.ACCESS_DENIED}
 )
@@ -84,8 +87,14 @@ async def _directory(meta: MetaServers, top: int, path: str, from_top: bool) -> 
         except TideError as error:
             if error.code is Code.ACCESS_DENIED:
                 raise error.copy(f"this machine may not look up {walked}") from None
+            listed = _LISTED_BY_NUMBER.fullmatch(path)
+            if listed and (error.data.is_moved or error.code in _NOT_FOUND):
+                return int(listed[1])
             if error.data.is_moved:
-                return _in_retained_copy(path, error)
+                raise error.copy(
+                    "the volume has moved, and its retained copy has no paths: give PATH as"
+                    " `tidefs snapshot list SOURCE` shows it"
+                ) from None
             if error.code not in _NOT_FOUND:
                 raise
             start = "volume" if from_top else "file system"
@@ -100,18 +109,6 @@ async def _directory(meta: MetaServers, top: int, path: str, from_top: bool) -> 
             )
         inode = found.inode
     return inode
-
-
-def _in_retained_copy(path: str, refusal: TideError) -> int:
-    """The retained copy of a moved volume answers no lookups outside its snapshots, so
-    `tidefs snapshot list` gives its directories by number."""
-    listed = re.fullmatch(r"\(inode ([0-9]{1,12})\)", path)
-    if listed is None:
-        raise refusal.copy(
-            "the volume has moved, and its retained copy has no paths: give PATH as"
-            " `tidefs snapshot list SOURCE` shows it"
-        ) from None
-    return int(listed[1])
 
 
 async def _depth(meta: MetaServers, top: int, names: Sequence[str]) -> int:

@@ -151,6 +151,9 @@ class Volume:
     "retained" for the old copy of a migrated volume. A referral leads to the volume
     ``member_volume`` of the cluster with the SOURCE ``member_cluster``, which has its usage and
     its settings.
+
+    ``role`` is "active", "standby" for a copy that only a mirror or a migration changes, or
+    "retired" for a read-only former copy.
     """
 
     name: str
@@ -167,6 +170,7 @@ class Volume:
     state: str = "active"
     member_cluster: str = ""
     member_volume: str = ""
+    role: str = "active"
 
 
 @dataclass(frozen=True)

@@ -8,12 +8,14 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.messages.referrals import GetReferral, ReopenVolume
+from ...fs.messages.roles import ROLES_VERSION, SetRole
 from ...fs.messages.snapshots import SetTrash
 from ...fs.messages.volumes import (
     CreateVolume,
     ListVolumes,
     MountVolume,
     RemoveVolume,
+    Role,
     Settings,
     SetVolume,
     Volume,
@@ -24,6 +26,7 @@ from ..exits import Exit, Failure
 from . import results
 from .leader.batching import RequestSender
 from .leader.paths import NO_SUCH_PATH, Directories, inode_at, shown
+from .leader.session import Session
 
 ROOT_MODE = 0o755
 """The default mode of the root directory of a new volume. Its owner is the user who creates it."""
@@ -95,7 +98,7 @@ async def mount(session: RequestSender, name: str, path: str | None) -> results.
     volume = await named(session, name)
     parent, entry = await free_entry(session, path)
     mounted = await session.call(MountVolume(volume.root, parent, entry))
-    return await _report(session, replace(mounted, state=volume.state))
+    return await _report(session, replace(mounted, state=volume.state, role=volume.role))
 
 
 async def remove(session: RequestSender, name: str, *, force: bool) -> None:
@@ -137,13 +140,31 @@ async def unlink(session: RequestSender, name: str) -> results.Volume:
 
 
 async def reopen(
-    session: RequestSender, source: str, name: str, *, writable: bool, force: bool
+    session: Session, source: str, name: str, *, writable: bool, force: bool
 ) -> results.Volume:
-    """With ``writable`` make a retained copy an ordinary volume, and with ``force`` also a moving
-    volume. ``source``: the cluster, as a word of the commands that a refusal suggests."""
-    volume = await named(session, name)
-    if volume.state is VolumeState.MOVED and not (writable or force):
+    """Make a retained copy readable; with ``writable`` make it or a retired volume active, and with
+    ``force`` also a moving volume. ``source``: the cluster, as a word of suggested commands."""
+    volume, writable = await named(session, name), writable or force
+    has_roles = session.meta.cluster_version >= ROLES_VERSION
+    if volume.state is VolumeState.MOVED and not (writable or has_roles):
         raise Failure(Exit.FAILURE, _why_retained(shlex.quote(source), name))
+    if volume.state is VolumeState.ACTIVE and volume.role is Role.STANDBY:
+        raise Failure(
+            Exit.FAILURE,
+            f"volume {name} is a standby: run `tidefs mirror promote {shlex.quote(source)}`, or"
+            " repeat the `tidefs volume migrate` that has created it",
+        )
+    if volume.role is not Role.RETIRED:
+        await _end_move(session, volume, force=force)
+    is_retired = volume.role is Role.RETIRED or (has_roles and volume.state is VolumeState.MOVED)
+    if writable and is_retired:
+        await session.call(SetRole(volume.root, Role.ACTIVE))
+    # An arriving volume has got its final name.
+    found = (await session.call(ListVolumes())).volumes
+    return await _report(session, next((one for one in found if one.root == volume.root), volume))
+
+
+async def _end_move(session: RequestSender, volume: Volume, *, force: bool) -> None:
     try:
         await session.call(ReopenVolume(volume.root, force))
     except TideError as error:
@@ -156,16 +177,13 @@ async def reopen(
             f"{error.detail}: start all its clusters, and wait. Add --force only if one is lost for"
             " good, because two clusters may then accept writes",
         ) from None
-    # An arriving volume has got its final name.
-    found = (await session.call(ListVolumes())).volumes
-    return await _report(session, next((one for one in found if one.root == volume.root), volume))
 
 
 def _why_retained(source: str, name: str) -> str:
     return (
-        f"volume {name} stays closed: its inodes are those from before the move, so old working"
-        " directories, bind mounts and offline changes would write to it without an error, and not"
-        " to the moved volume.\n"
+        f"volume {name} stays closed: below cluster version {ROLES_VERSION} it cannot be read-only,"
+        " so old working directories, bind mounts and offline changes would write to it without an"
+        " error, and not to the moved volume.\n"
         f"To read a snapshot, take its PATH and NAME from `tidefs snapshot list {source}`, and run"
         f" `tidefs mount {source} MOUNTPOINT --volume {name} --snapshot 'PATH@NAME'`.\n"
         "If this copy must replace the moved volume, add --writable"
@@ -253,6 +271,7 @@ async def _described(session: RequestSender, volume: Volume, path: str | None) -
         state=_STATES[volume.state],
         member_cluster=referral.location.contact.name if referral else "",
         member_volume=referral.location.volume if referral else "",
+        role=volume.role.name.lower(),
     )
 
 

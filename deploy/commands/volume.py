@@ -9,6 +9,7 @@ import click
 from ...client.modes import DEFAULT_MODE
 from ...fs.errors import TideError
 from ...fs.imports import on_demand
+from ...fs.messages.volumes import MIRROR_STATE_VOLUME
 from ...fs.process.quantities import (
     UNIT_WORDS,
     format_size,
@@ -42,6 +43,8 @@ _NOTES = {
     "leaving": " (moving to another cluster)",
     "arriving": " (moving to this cluster)",
     "retained": " (retained copy of a moved volume)",
+    "standby": " (standby, read-only)",
+    "retired": " (retired, read-only)",
 }
 
 
@@ -199,6 +202,8 @@ def list_(source: str, as_json: bool) -> None:
             del row["inode"]  # only the library reports it
             if all(one.state == "active" for one in found):
                 del row["state"], row["member_cluster"], row["member_volume"]
+            if all(one.role == "active" for one in found):
+                del row["role"]
         print_json({"volumes": rows})
     else:
         print_lines(table([HEADING, *(_row(one) for one in found)]))
@@ -287,6 +292,13 @@ def remove(source: str, name: str, force: bool) -> None:
     """
     with_session(Target(source), lambda admin: admin.remove_volume(name, force=force))
     click.echo(f"volume {name} is " + ("being deleted" if force else "removed"))
+    if name == MIRROR_STATE_VOLUME:
+        click.echo(
+            "warning: that was the state of the mirrors into this cluster. Their standby volumes"
+            " now need `tidefs mirror run --overwrite`, which compares all files, or `tidefs mirror"
+            " promote --force`, which restores no paths or settings",
+            err=True,
+        )
 
 
 @volume.command("link", short_help="Attach a volume of another cluster at a path")
@@ -379,14 +391,14 @@ def migrate(
     click.echo(run_with_sites(work))
 
 
-@volume.command("reopen", short_help="Make the retained copy of a moved volume writable")
+@volume.command("reopen", short_help="Open the retained copy of a moved volume")
 @source_argument
 @_name
 @click.option(
     "--writable",
     is_flag=True,
-    help="Accept that working directories, bind mounts and offline changes from before the move"
-    " write to this copy, and not to the moved volume.",
+    help="Make the copy, or a retired volume, active. Working directories, bind mounts and offline"
+    " changes from before the move then write to this copy, and not to the moved volume.",
 )
 @click.option(
     "--force",
@@ -395,21 +407,23 @@ def migrate(
     " lost for good. If that cluster returns, two clusters may accept writes.",
 )
 def reopen(source: str, name: str, writable: bool, force: bool) -> None:
-    """Make the copy NAME, which `tidefs volume migrate` has retained, an ordinary volume.
+    """Make the copy NAME, which `tidefs volume migrate` has retained, readable again.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
     The volume has the files, snapshots and trash from the time of the move. No referral changes.
-    The command needs --writable or --force. `tidefs mount --volume NAME --snapshot` reads the
-    snapshots of a copy without reopening it.
+    The volume is retired, so changes fail with EROFS, unless you add --writable or --force.
     """
     target = Target(source)
     work = partial(volumes.reopen, source=target.source, name=name, writable=writable, force=force)
     found = in_session(target, work)
     click.echo(f"reopened {_sentence(found)}")
+    if found.role == "retired":
+        click.echo("the volume is retired, so it is read-only: --writable makes it active")
+        return
     click.echo(
-        "warning: clients that used this copy before the move can write to it again: look for"
-        " their changes before you remove it",
+        "warning: clients that used this copy earlier can write to it again: look for their changes"
+        " before you remove it",
         err=True,
     )
 
@@ -441,7 +455,7 @@ def _row(one: Volume) -> list[str]:
     if one.state == "referral":
         leads = f"{where} (referral to volume {one.member_volume} of {one.member_cluster})"
         return [one.name, *["-"] * (len(HEADING) - 2), leads]
-    where += _NOTES.get(one.state, "")
+    where += _NOTES.get(one.state) or _NOTES.get(one.role, "")
     return [
         one.name,
         format_size(one.stored_bytes),

@@ -19,6 +19,7 @@ from ..messages import (
     raft,
     recovery,
     referrals,
+    roles,
     snapshots,
     volumes,
 )
@@ -43,6 +44,7 @@ ADMINISTRATIVE_REQUESTS = frozenset(
         EvictClient,
         *(referrals.LinkVolume, referrals.SetContact, referrals.ReopenVolume, referrals.BeginMove),
         *(referrals.AbortMove, referrals.FreezeVolume, referrals.PrepareVolume),
+        roles.SetRole,
         *(own_snapshots.CreateOwnSnapshot, own_snapshots.RemoveOwnSnapshot),
         own_snapshots.SetOwnSchedule,
         *(access.AddAccess, access.RemoveAccess, access.Enrol, access.Identify),

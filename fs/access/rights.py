@@ -32,6 +32,7 @@ from ..messages import (
     referrals,
     replace,
     replica_count,
+    roles,
     snapshot_usage,
     snapshots,
     trash,
@@ -96,6 +97,7 @@ UNLIMITED_ONLY_REQUESTS = frozenset(
         *(referrals.LinkVolume, referrals.SetContact, referrals.ReopenVolume, referrals.ListMoves),
         *(referrals.BeginMove, referrals.KeepMove, referrals.AbortMove, referrals.ReportMove),
         *(referrals.FreezeVolume, referrals.PrepareVolume),
+        *(roles.SetRole, roles.NoteCopies, roles.FindWriters, roles.ListAccessRoots),
     }
 )
 """The requests that are denied to a client whose access any option of `tidefs access add`

@@ -11,6 +11,8 @@ from .meta import Change
 
 ROOT_VOLUME = "root"
 """The name of the volume with the root of the tree."""
+MIRROR_STATE_VOLUME = "tidefs-mirror"
+"""The name of the volume in which the target of a mirror has the state of that mirror."""
 
 
 class VolumeState(IntEnum):
@@ -21,6 +23,23 @@ class VolumeState(IntEnum):
     FROZEN = 2
     PREPARED = 3
     MOVED = 4
+
+
+class Role(IntEnum):
+    """The part that a volume has among its copies (`metaserver/state/role_rules.py`)."""
+
+    ACTIVE = 0
+    STANDBY = 1
+    """Only one session changes it: that of a mirror or a migration."""
+    RETIRED = 2
+    """Nobody changes it."""
+
+
+class OtherCluster(Message):
+    """The id of a cluster, and its SOURCE as the noting command knew it, for messages."""
+
+    cluster: str
+    name: str
 
 
 class Settings(Message):
@@ -58,7 +77,12 @@ class Volume(Message):
     trash_s: Since2[int | None] = None
     """In ``Volumes`` only: the trash retention, if the volume has its own."""
     state: Since2[VolumeState] = VolumeState.ACTIVE
-    """In ``Volumes`` only."""
+    """In ``Volumes`` only, like the following fields."""
+    role: Since2[Role] = Role.ACTIVE
+    partner: Since2[OtherCluster | None] = None
+    """The other cluster of the last mirror command that has concerned the volume."""
+    rival: Since2[OtherCluster | None] = None
+    """A cluster in which a copy of this active volume was found to be active too."""
 
 
 class Volumes(Message):

@@ -202,8 +202,8 @@ class Layouts:
     def _draft_to_write(self, request: GetLayout, session: int) -> _Draft | None:
         """Return None if a grant must wait for the chunkservers' reports."""
         self._check_alive(session)  # a reservation of an ended session would never be released
-        if self._state.tables.volume_states.any:
-            check_change(self._state.tables, request)
+        if self._state.tables.volume_states.any or self._state.tables.volume_roles.restrict:
+            check_change(self._state.tables, request, session)
         is_preallocated = self._state.is_preallocated(request.inode)
         existing = (
             []

@@ -18,7 +18,7 @@ from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import LEASE_BATCH_MAX, SESSION_SLOTS
 from ...fs.messages import chunk as chunk_messages
-from ...fs.messages import meta, own_snapshots, referrals
+from ...fs.messages import meta, own_snapshots, referrals, roles
 from ...fs.messages.base import Done, Message, Request
 from ...fs.messages.check import CheckCopies, CompareCopies, DamagedBlocks, ListDamage, ReadCopies
 from ...fs.messages.chunkservers import (
@@ -140,6 +140,10 @@ class Service:
             referrals.FreezeVolume: lambda request, caller: _awaited(moves.freeze(request)),
             referrals.PrepareVolume: lambda request, caller: _awaited(moves.prepare(request)),
             referrals.CheckOpen: lambda request, caller: _awaited(moves.check_open(request)),
+            roles.FindWriters: lambda request, caller: _awaited(moves.find_writers(request)),
+            roles.ListAccessRoots: lambda request, caller: Answer(
+                self._state.access_roots(request.root)
+            ),
             meta.Release: self._release,
             meta.KeepUpload: self._keep_upload,
             meta.DiscardUpload: self._discard_upload,
@@ -578,7 +582,7 @@ class Service:
     async def _acquire_write_lease(self, request: Claim, caller: Caller) -> Answer:
         session, inode = self._leasing_session(caller), request.inode
         self._state.attributes(inode)
-        check_change(self._state.tables, request)
+        check_change(self._state.tables, request, session)
         claimed = await self._coherence.grant_write_lease(
             session, inode, lambda: self._recalls.session_on(caller.peer) == session
         )

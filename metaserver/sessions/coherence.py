@@ -45,13 +45,14 @@ from ...fs.messages.meta import (
 from ...fs.messages.modlog import Reintegrate
 from ...fs.messages.quotas import SetQuota
 from ...fs.messages.referrals import LinkVolume
+from ...fs.messages.roles import SetRole
 from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
-from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume, VolumeState
+from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume
 from ..replication.driver import Driver
 from ..state.entries import JoinMove, PinChunks
 from ..state.machine import State
 from ..state.read_requests import Answer
-from ..state.volume_rules import state_at, volume_of
+from ..state.volume_rules import is_writable, volume_of
 from .arbiter import Arbiter, GracePeriod, Obstacle
 from .leases import NO_SESSION, CountedMarks, Leases
 from .read_write_sets import (
@@ -77,7 +78,7 @@ Answering: TypeAlias = Callable[[], Answered]
 _OF_SCOPES = (SetVolume, SetQuota, RemoveVolume)
 """The changes that alter a scope: the facts about a volume in the reply that grants a write
 lease."""
-_OF_ALL = (*_OF_SCOPES, CreateSnapshot, PinChunks, JoinMove)
+_OF_ALL = (*_OF_SCOPES, CreateSnapshot, PinChunks, JoinMove, SetRole)
 _OF_VOLUMES = (*_OF_ALL, CreateVolume, MountVolume, LinkVolume)
 _OF_SIZES = (SetAttributes, Commit, Publish, Punch, Reintegrate)
 """The changes that can alter the size of a file."""
@@ -460,7 +461,8 @@ class Coherence:
                     await self._wait_next_finished()
                 while obstacle := self._for_write_lease(ticket, session, inode):
                     await self._wait(obstacle, session, inodes, ())
-                if is_connected() and self._is_active(inode) and self._recalls.make_space(1):
+                may_write = is_writable(self._state.tables, inode, session)
+                if is_connected() and may_write and self._recalls.make_space(1):
                     self._leases.grant_write_lease(session, inode)
                     return True
         finally:
@@ -496,11 +498,8 @@ class Coherence:
             or self._state.is_limited(inode, scoped=scoped)
             or self.is_locked_by_others(session, inode, LockKind)
             or self._appends.is_requested(inode)
-            or not self._is_active(inode)
+            or not is_writable(self._state.tables, inode, session)
         )
-
-    def _is_active(self, inode: int) -> bool:
-        return state_at(self._state.tables, inode) is VolumeState.ACTIVE
 
     def is_locked_by_others(self, session: int, inode: int, kinds: Iterable[LockKind]) -> bool:
         """Whether another session holds or awaits a lock. Cached locks would delay that session,

@@ -81,6 +81,13 @@ From cluster version 5 on:
 | 0xd8 volume                     | StateRecord: see ``tables/referrals.py``            |
 | 0xd9 id of a move               | Move                                                |
 
+From cluster version 6 on:
+
+| key                             | value (codec.pack)                                  |
+|---------------------------------|-----------------------------------------------------|
+| 0xda session                    | nothing: this silent session's locks are protected  |
+| 0xdb volume                     | RoleRecord: see ``tables/roles.py``                 |
+
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes plus 19 other bytes; LMDB allows 511.
 """
@@ -176,6 +183,7 @@ GENERATION = b"\xd7"
 VOLUME_STATE = b"\xd8"
 MOVE = b"\xd9"
 PROTECTED = b"\xda"
+VOLUME_ROLE = b"\xdb"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

@@ -72,7 +72,7 @@ class State(Queries):
             if len(self._past) == _PAST_STATES_MAX:
                 del self._past[next(iter(self._past))]
             past = self._past[snapshot.epoch] = State(Past(self.tables.kv, history, snapshot.epoch))
-            past.tables.volume_states.any = False
+            past.tables.volume_states.any = past.tables.volume_roles.restrict = False
         return self._past[snapshot.epoch]
 
     def digest(self) -> int:

@@ -17,6 +17,7 @@ from ...fs.messages import meta
 from ...fs.messages.access import Access
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.names import FindNames, FoundNames
+from ...fs.messages.roles import AccessRoots
 from ...fs.messages.snapshots import Schedule
 from ...fs.messages.volumes import Volume
 from . import keys
@@ -292,9 +293,16 @@ class Queries:
                 self.mounted_in(one.root),
                 self.tables.trash.of(one.root).retention_s,
                 self.tables.volume_states.of(one.root),
+                self.tables.volume_roles.get(one.root),
             )
             for one in found
         ]
+
+    def access_roots(self, volume: int) -> AccessRoots:
+        """Answer a ``ListAccessRoots``."""
+        wanted = {one.directory for one in self.tables.accesses.all()} - {0, volume}
+        found = filter(None, map(self.tables.inodes.get, sorted(wanted)))
+        return AccessRoots([one.number for one in found if one.volume == volume and one.links])
 
     def check_space(self, inode: int) -> None:
         """Raise OVER_QUOTA if a quota that applies to a file is certainly exhausted."""

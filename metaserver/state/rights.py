@@ -45,6 +45,7 @@ from ...fs.snapshot_inodes import DIRECTORY, TRASH, is_in_snapshot, is_in_trash,
 from . import keys, trash_view
 from .history import Past
 from .kv import KeyValue
+from .role_rules import check_open_to_users
 from .tables.catalog import Tables
 from .tables.inode import Inode, decoded
 from .tables.xattrs import Xattrs
@@ -263,6 +264,9 @@ class Rights:
         # Until the migration is complete, a machine that is limited to a directory sees nothing.
         self._volume = 0 if access.directory and tables.totals.migrated_index else access.volume
         self._user = User(SUPERUSER if access.uid == ANY_USER else access.uid, access.groups)
+        self._needs_open_volume = (
+            tables.volume_roles.restrict and not access.volume and self._user.uid != SUPERUSER
+        )
 
     def check(self, request: Request[Any]) -> None:
         """Raise a TideError that names the missing permission."""
@@ -276,16 +280,19 @@ class Rights:
         self._check_values(request)
 
     def check_volume(self, request: Request[Any]) -> None:
-        """Check only the volumes. No other change can alter the result: an inode stays in its
+        """Check only the volumes. No change of a file can alter the result: an inode stays in its
         volume."""
         for needed in _needs(request):
             if not self._is_in_volume(needed.inode):
                 raise HiddenError(Code.STALE_HANDLE, f"inode {needed.inode}")
+            if not isinstance(request, meta.ResumeSession):  # it names files of all volumes
+                self._check_copy(needed.inode)
 
     def allowed(self, request: Request[Any]) -> list[int]:
         """The inodes of a request for which the machine may get an answer."""
         needs = _needs(request)
-        return [one.inode for one in needs if self._is_in_volume(one.inode) and self._permits(one)]
+        needs = [one for one in needs if self._is_in_volume(one.inode) and self._permits(one)]
+        return [one.inode for one in needs if self._is_open(one.inode)]
 
     def may_search(self, tables: Tables, directory: Inode) -> bool:
         """Whether a path may lead through a directory of ``tables``, which may be a snapshot."""
@@ -312,6 +319,17 @@ class Rights:
     def _is_in_volume(self, number: int) -> bool:
         inode = self._find(number)[0] if self._volume else None
         return inode is None or inode.volume == self._volume
+
+    def _check_copy(self, number: int) -> None:
+        if self._needs_open_volume and (inode := self._find(number)[0]) is not None:
+            check_open_to_users(self._tables, inode.volume)
+
+    def _is_open(self, number: int) -> bool:
+        try:
+            self._check_copy(number)
+        except TideError:
+            return False
+        return True
 
     def _permits(self, needed: Needed) -> bool:
         """Whether the user has a permission. The owner has all permissions, as in NFS (RFC 1813,

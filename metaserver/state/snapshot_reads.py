@@ -244,9 +244,12 @@ def _read_acl(state: State, request: meta.ListXattrs | meta.GetXattr, directory:
 
 def _attributes(state: State, directory: int) -> Attributes:
     """The attributes of ``.snapshots``: the read permissions of its parent, and no write
-    permission."""
-    above = state.tables.inodes.require(directory).attributes()
-    count = len(state.tables.history.list.of_directory(directory))
+    permission. A directory that a mirror has removed has those of its last snapshot."""
+    snapshots = state.tables.history.list
+    epochs = snapshots.of_directory(directory)
+    is_removed = bool(epochs) and state.tables.inodes.get(directory) is None
+    tables = state.at(snapshots.at(epochs[-1])).tables if is_removed else state.tables
+    above, count = tables.inodes.require(directory).attributes(), len(epochs)
     return msgspec.structs.replace(
         above,
         inode=inode_in(DIRECTORY, directory),

@@ -99,3 +99,5 @@ QUOTA_ERRORS_REPEATED = 6
 has been deleted. In version 5, that holds only while a session is silent."""
 BUFFERED_XATTRS = 6
 """A batch that is no transaction can change extended attributes."""
+VOLUME_ROLES = 6
+"""A volume can be a standby, or retired (``role_rules.py``)."""

@@ -5,6 +5,8 @@
 | REFERRAL         | only the root's attributes | NOT_SUPPORTED |
 | FROZEN, PREPARED | all                        | BUSY          |
 | MOVED            | STALE_HANDLE               | STALE_HANDLE  |
+
+A volume in none of these states follows the rules of its role (`role_rules.py`).
 """
 
 from collections.abc import Iterable
@@ -19,6 +21,7 @@ from ...fs.messages.replace import Replace
 from ...fs.messages.volumes import VolumeState
 from ...fs.snapshot_inodes import is_in_trash
 from .rights import inodes_of
+from .role_rules import check_role, check_volume_request, may_change
 from .tables.catalog import Tables
 from .trash_view import inode_with_acl
 
@@ -74,7 +77,14 @@ def check_read(tables: Tables, inode: int, *, of_entries: bool = False) -> None:
         raise _refusal(tables, inode)
 
 
-def check_change(tables: Tables, request: Request[Any]) -> None:
+def is_writable(tables: Tables, inode: int, session: int) -> bool:
+    """Whether the volume of an inode accepts the changes of a session."""
+    if tables.volume_roles.restrict and not may_change(tables, volume_of(tables, inode), session):
+        return False
+    return state_at(tables, inode) is VolumeState.ACTIVE
+
+
+def check_change(tables: Tables, request: Request[Any], session: int) -> None:
     """Check a change, or a request for the right to make one."""
     if isinstance(request, snapshots.CreateSnapshot):  # a move copies a snapshot
         check_read(tables, request.directory, of_entries=True)
@@ -83,6 +93,10 @@ def check_change(tables: Tables, request: Request[Any]) -> None:
             is_removal = isinstance(request, meta.Unlink | meta.RemoveDirectory)
             if not (is_removal and tables.volumes.get(volume_of(tables, inode)).removed):
                 raise _refusal(tables, inode)
+        elif tables.volume_roles.restrict:
+            check_role(tables, volume_of(tables, inode), request, session)
+    if tables.volume_roles.restrict:
+        check_volume_request(tables, request, session)
 
 
 def check_batch(tables: Tables, batch: Reintegrate) -> None:

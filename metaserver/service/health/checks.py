@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from ....fs.messages.health import Alert
 from ..leader import Leader
-from . import data, moves, servers
+from . import copies, data, moves, servers
 from .authority import check_authority
 
 Check = Callable[[Leader], Iterable[Alert]]
@@ -24,7 +24,10 @@ CHECKS: tuple[Check, ...] = (
     data.check_schedules,
     servers.check_maintenance,
     data.backup_old,
-    data.mirror_lag,
+    copies.mirror_lag,
+    copies.check_promotion,
+    copies.check_rivals,
+    copies.check_demoted,
     data.recovery_hold,
     data.former_members,
     moves.check_moves,
@@ -58,7 +61,10 @@ FOR_LIMITED: dict[Check, Check] = {
     data.check_schedules: data.count_schedules,
     servers.check_maintenance: servers.check_maintenance,
     data.backup_old: data.backup_old,
-    data.mirror_lag: _names_only(data.mirror_lag),
+    copies.mirror_lag: _names_only(copies.mirror_lag),
+    copies.check_promotion: _names_only(copies.check_promotion),
+    copies.check_rivals: _names_only(copies.check_rivals),
+    copies.check_demoted: _names_only(copies.check_demoted),
     data.recovery_hold: data.recovery_hold,
     data.former_members: _names_only(data.former_members),
     moves.check_moves: _names_only(moves.check_moves),

@@ -1,17 +1,16 @@
 """Health checks of the stored data: replicas, damage, space, snapshots, backups, recoveries."""
 
-import re
 from collections.abc import Iterator
 
 import trio
 
-from ....fs.attributes import BACKUP_XATTR, FAILED_BACKUP_XATTR, MIRROR_XATTR, RESTORE_XATTR
+from ....fs.attributes import BACKUP_XATTR, FAILED_BACKUP_XATTR, RESTORE_XATTR
 from ....fs.ids import ROOT, ServerId, server_name
 from ....fs.limits import MIB, REPLICAS_DEFAULT
 from ....fs.messages.health import ERROR, NOTICE, WARNING, Alert, from_sentence
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.recovery import RECOVERY_HOLD
-from ....fs.process.quantities import format_clock, format_size
+from ....fs.process.quantities import format_size
 from ...chunks.placement import SPACE_PARTS
 from ...state.tables.recovery import EXPIRED, FOR_SPACE, NOT_PINNED
 from ...state.tables.servers import is_replica_count_chosen
@@ -232,7 +231,6 @@ it until it rejoins."""
 _CREATE = "run `tidefs backup create SOURCE FILE`, and keep the file on another machine"
 _RUN = "run `tidefs backup run SOURCE -- COMMAND`, or read the log of the service that runs it"
 _TIME_DIGITS_MAX = 20
-_MIRROR_MARK = re.compile(rb"(\d{1,20}) (\d{1,20})")
 
 
 def backup_old(leader: Leader) -> Iterator[Alert]:
@@ -262,27 +260,6 @@ def _overdue(leader: Leader, what: str, last_ns: int, configured_ms: int | None)
     if last_ns and 0 < max_age_ms < age_ms:
         return f"the last backup of the {what} is {age_ms / 3_600_000:,.1f} hours old"
     return ""
-
-
-def mirror_lags(leader: Leader) -> list[tuple[str, float, float]]:
-    """For each target volume of a mirror: its name, its lag and the limit, in seconds."""
-    tables, now_ns, found = leader.state.tables, leader.ports.clock.wall_ns(), []
-    for volume in tables.volumes.all():
-        mark = _MIRROR_MARK.fullmatch(tables.xattrs.get(volume.root, MIRROR_XATTR) or b"")
-        if mark and not volume.removed:
-            found.append((volume.name, max(0, now_ns - int(mark[1])) / 1e9, int(mark[2]) / 1e9))
-    return found
-
-
-def mirror_lag(leader: Leader) -> Iterator[Alert]:
-    """Report the target volumes of a mirror that are too far behind their source."""
-    if late := [(lag_s, name) for name, lag_s, limit_s in mirror_lags(leader) if lag_s > limit_s]:
-        lag_s, name = max(late)
-        cause = f"the mirror of volume {name} is {format_clock(lag_s, with_hours=True)} behind"
-        if len(late) > 1:
-            cause += f" ({len(late)} volumes are late)"
-        remedy = "see `tidefs mirror status TARGET`, and the output of `tidefs mirror run`"
-        yield Alert("MIRROR_LAG", WARNING, cause, remedy)
 
 
 def recovery_hold(leader: Leader) -> Iterator[Alert]:

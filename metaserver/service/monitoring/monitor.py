@@ -27,7 +27,7 @@ from ...replication.driver import Driver
 from ...state.snapshots.held_space import TOTAL
 from ..chunkservers import listed
 from ..health.checks import alerts
-from ..health.data import mirror_lags
+from ..health.copies import mirror_lags
 from ..leader import Leader
 from ..member_status import MemberView
 from ..server_list import all_servers

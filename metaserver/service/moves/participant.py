@@ -16,7 +16,8 @@ from ....fs.limits import (
 )
 from ....fs.log import WarningLimiter
 from ....fs.messages import referrals
-from ....fs.messages.referrals import Blocker, Blockers, Coordinator, OpenChecked, Phase
+from ....fs.messages.referrals import Blocker, Blockers, Coordinator, OpenChecked, Phase, Use
+from ....fs.messages.roles import FindWriters
 from ....fs.messages.volumes import VolumeState
 from ....fs.ports import Ports
 from ....fs.rpc.backoff import Backoff
@@ -89,6 +90,13 @@ class MoveParticipant:
                     return OpenChecked(may_open, self.is_switching)
                 await self._changed.wait()
         raise FrozenError(name)
+
+    async def find_writers(self, request: FindWriters) -> Blockers:
+        """Answer a ``FindWriters``."""
+        self._tables.volumes.require(request.root)
+        found = await self._writers.blockers(request.root, is_recalled=True)
+        found = [one for one in found if one.use in (Use.WRITING, Use.LOCKED)]
+        return Blockers(found[:BLOCKERS_NAMED], len(found))
 
     # --- voting ------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Checks the states of volumes, and the moves that the cluster coordinates."""
+"""Checks the states and roles of volumes, and the moves that the cluster coordinates."""
 
 from collections.abc import Iterator
 
@@ -31,6 +31,9 @@ def check_referrals(tables: Tables) -> Iterator[Finding]:
             if is_referral != bool(referral_epoch(root.attributes())):
                 reason = "its root and its state disagree on whether it is a referral"
                 yield found(f"volume {volume.name}", reason)
+    for copies in tables.volume_roles.all():
+        if not tables.volumes.exists(copies.root):
+            yield found(f"the role of volume {copies.root}", "there is no such volume")
     yield from _of_moves(tables)
 
 

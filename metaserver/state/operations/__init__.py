@@ -20,6 +20,7 @@ from . import (  # noqa: F401
     reintegrate,
     rename,
     resize,
+    roles,
     sessions,
     snapshots,
     trash,

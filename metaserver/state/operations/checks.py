@@ -6,6 +6,7 @@ from ....fs.errors import Code, ErrorData, TideError
 from ....fs.messages.base import Request
 from ....fs.messages.locks import LockKind, SetLock, TestLock, Unlock
 from ....fs.messages.meta import Commit, GetLayout, Publish, Punch, SetAttributes
+from ....fs.messages.volumes import Role
 from ....fs.replicated_limits import (
     FILE_MAX_BYTES,
     LINKS_MAX,
@@ -184,6 +185,8 @@ def check_not_in_trash(tables: Tables, request: Request[Any]) -> None:
 
 
 def check_no_snapshots(tables: Tables, inode: Inode, where: str) -> None:
-    """Raise NOT_EMPTY for a directory that has snapshots: they would become unreachable."""
-    if inode.number in tables.history.directories:
+    """Raise NOT_EMPTY for a directory that has snapshots: they would lose their path. A standby
+    must follow its source, where the directory has none, so these are then reached by number."""
+    is_standby = tables.volume_roles.of(inode.volume) is Role.STANDBY
+    if inode.number in tables.history.directories and not is_standby:
         raise TideError(Code.NOT_EMPTY, f"{where} has snapshots: remove them first")

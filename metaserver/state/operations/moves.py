@@ -17,7 +17,7 @@ from ....fs.messages.referrals import (
     Progress,
     ReopenVolume,
 )
-from ....fs.messages.volumes import VolumeState
+from ....fs.messages.volumes import Role, VolumeState
 from ....fs.replicated_limits import AUTHORITIES_MAX_BYTES, MOVES_MAX, VOLUME_NAME_MAX
 from .. import keys
 from .. import move_protocol as protocol
@@ -25,7 +25,8 @@ from ..effects import Context, MovesChanged
 from ..entries import FollowMove, JoinMove, NoteReport
 from ..tables.catalog import Tables
 from ..tables.referrals import StateRecord
-from ..versions import REFERRALS
+from ..tables.roles import RoleRecord
+from ..versions import REFERRALS, VOLUME_ROLES
 from ..volume_rules import SWITCHING, FrozenError, volume_of
 from . import referrals, volumes
 from .checks import check_supported
@@ -165,6 +166,9 @@ def join_move(tables: Tables, request: JoinMove, payload: Buffer) -> Perform:
     if not protocol.may_join(state) or request.state not in SWITCHING:
         raise TideError(Code.INVALID, f"volume {volume.name} has moved, or is a referral")
     _check_no_nested(tables, volume.root)
+    role = tables.volume_roles.of(volume.root)
+    if request.state is VolumeState.FROZEN and role is not Role.ACTIVE:
+        raise TideError(Code.INVALID, f"volume {volume.name} is a {role.name.lower()} copy")
     if request.state is VolumeState.PREPARED:
         volumes.check_volume_name(request.name)
         if tables.inodes.require(volume.root).mounted_in:
@@ -210,10 +214,15 @@ def reopen_volume(tables: Tables, request: ReopenVolume, payload: Buffer) -> Per
 def _enter(
     tables: Tables, record: StateRecord, standing: protocol.Standing, context: Context
 ) -> Message:
+    is_reopened = record.state is VolumeState.MOVED and standing.state is VolumeState.ACTIVE
     if record.state is VolumeState.FROZEN and standing.state is VolumeState.MOVED:
         _retain(tables, record, context)
     elif record.state is VolumeState.PREPARED and standing == (VolumeState.ACTIVE, True):
         _rename(tables, record.root, record.name)
+        tables.volume_roles.clear(record.root)
+    elif is_reopened and tables.totals.version >= VOLUME_ROLES:
+        # Old working directories and offline changes still name the inodes of this copy.
+        tables.volume_roles.put(RoleRecord(record.root, Role.RETIRED))
     if standing == (VolumeState.ACTIVE, False):
         tables.volume_states.delete(record.root)
     else:
@@ -229,6 +238,7 @@ def _retain(tables: Tables, record: StateRecord, context: Context) -> None:
     if root.mounted_in:
         volumes.unmount(tables, volume, root, context)
         volumes.mount(tables, root, None, b"", context)
+    tables.volume_roles.clear(record.root)
     if volume.name == record.name:
         _rename_retained(tables, record.root, record.name)
     for key, _ in list(tables.kv.scan(keys.SCHEDULE)):

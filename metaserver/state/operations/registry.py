@@ -112,15 +112,20 @@ def logged_request(method: int, fields: list[object]) -> Request[Any]:
 
 
 def decide(
-    tables: Tables, request: Request[Any], payload: Buffer, session: int = NO_SESSION
+    tables: Tables,
+    request: Request[Any],
+    payload: Buffer,
+    session: int = NO_SESSION,
+    sender: int = NO_SESSION,
 ) -> Perform:
-    """Run the decide phase of the operation for ``request``."""
+    """Run the decide phase of the operation for ``request``. A change in a batch has no
+    ``session``, because the machine of its log has the rights, but the ``sender`` of the batch."""
     if session != NO_SESSION and (machine := tables.sessions.machine(session)):
         check_rights(tables, machine, request)
     if tables.totals.version >= UNCHANGED_IN_TRASH:
         check_not_in_trash(tables, request)
-    if tables.volume_states.any:
-        check_change(tables, request)
+    if tables.volume_states.any or tables.volume_roles.restrict:
+        check_change(tables, request, sender or session)
     row = OPERATIONS[request.METHOD]
     if row.of_session is not None:
         return row.of_session(tables, request, session)

@@ -199,7 +199,7 @@ def _apply_batch(
                 log.take(number := batched.inode)
             else:
                 _check_unchanged(tables, batched, request, context.session)
-            perform = decide(tables, request, piece)
+            perform = decide(tables, request, piece, sender=context.session)
         except TideError as error:
             refused.append((at, error))
             continue

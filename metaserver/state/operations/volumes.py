@@ -136,6 +136,8 @@ def remove(tables: Tables, volume: VolumeRecord, root: Inode | None, context: Co
         tables.volumes.put(volume)
         tables.history.end_all(volume.root)
         tables.trash.remove_volume(volume.root)
+        record = tables.volume_roles.get(volume.root)
+        tables.volume_roles.put(replace(record, partner=None, rival=None))
     if root is not None and root.links:
         if root.mounted_in:
             unmount(tables, volume, root, context)
@@ -143,6 +145,7 @@ def remove(tables: Tables, volume: VolumeRecord, root: Inode | None, context: Co
             tables.inodes.lose_name(root, context)
             _end_moves_to(tables, volume.root)
             tables.volume_states.delete(volume.root)
+            tables.volume_roles.clear(volume.root)
         tables.inodes.put(root)
 
 

@@ -20,6 +20,7 @@ from .inodes import Inodes
 from .quotas import Quotas
 from .recovery import BackupPins, Recoveries, Terms
 from .referrals import MoveRecords, VolumeStates
+from .roles import VolumeRoles
 from .servers import Servers
 from .sessions import Sessions
 from .trash import Trash
@@ -40,6 +41,7 @@ class Tables:
         self.totals = _totals_in(packed)
         self.volumes = Volumes(kv, self.totals)
         self.volume_states = VolumeStates(kv)
+        self.volume_roles = VolumeRoles(kv)
         self.moves = MoveRecords(kv)
         self.history = history = History(kv, self.totals)
         self.back_references = BackReferences(history)

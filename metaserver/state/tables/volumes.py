@@ -24,6 +24,7 @@ from ....fs.process.quantities import format_size
 from .. import keys
 from ..kv import KeyValue
 from ..records import Totals, VolumeRecord
+from .roles import RoleRecord
 
 
 def described(
@@ -31,6 +32,7 @@ def described(
     parent: int,
     trash_s: int | None = None,
     state: VolumeState = VolumeState.ACTIVE,
+    copies: RoleRecord = RoleRecord(0),  # noqa: B008 - immutable
 ) -> Volume:
     """A volume as clients see it, mounted in the directory ``parent`` (0: not mounted)."""
     return Volume(
@@ -47,6 +49,9 @@ def described(
         volume.removed,
         trash_s,
         state,
+        copies.role,
+        copies.partner,
+        copies.rival,
     )
 
 

@@ -19,6 +19,7 @@ from tidefs.fs.messages import (
     prefetch,
     quotas,
     referrals,
+    roles,
     snapshots,
     volumes,
 )
@@ -26,7 +27,7 @@ from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.feed import ReportCloses
 from tidefs.fs.messages.replace import Replace
 from tidefs.fs.messages.trash import Restore, RestoreEntries
-from tidefs.fs.messages.volumes import VolumeState
+from tidefs.fs.messages.volumes import Role, VolumeState
 from tidefs.fs.snapshot_inodes import TRASH_DIRECTORIES, inode_in
 from tidefs.metaserver.sessions.read_write_sets import (
     READ_SETS,
@@ -37,6 +38,7 @@ from tidefs.metaserver.sessions.read_write_sets import (
     write_set,
 )
 from tidefs.metaserver.state.entries import (
+    INTERNAL_METHODS,
     CorrectCounts,
     CorrectRecords,
     CorrectUsage,
@@ -213,6 +215,8 @@ BUILDERS = {
     referrals.AbortMove: st.just(referrals.AbortMove(MOVE)),
     referrals.ReopenVolume: st.builds(referrals.ReopenVolume, INODES, st.booleans()),
     # A client cannot send these: see test_the_steps_of_a_move_touch_the_path.
+    roles.SetRole: st.builds(roles.SetRole, INODES, st.sampled_from(Role)),
+    roles.NoteCopies: st.builds(roles.NoteCopies, INODES, st.none(), st.none()),
     JoinMove: st.just(FREEZE),
     NoteReport: st.sampled_from(VOTES),
     FollowMove: st.just(LEAVE),
@@ -361,16 +365,22 @@ def test_the_steps_of_a_move_touch_the_path(cluster, steps):
     assert check_touched(cluster, steps, by_leader=True) == {3, VOLUME}
 
 
+@pytest.mark.parametrize("role", [None, Role.STANDBY, Role.RETIRED])
 @settings(max_examples=20, phases=[Phase.generate])
 @given(st.data())
-def test_no_request_changes_a_frozen_volume(data):
+def test_no_request_changes_a_volume_that_is_frozen_or_not_active(role, data):
     """Inodes 2 to 9 are in the volume. A snapshot raises only the versions of its directory."""
     cluster, others = Cluster(), {referrals.ReopenVolume, snapshots.CreateSnapshot}
     session, root = cluster.session(), cluster.do(new_volume("u", 1, b"a")).root
     for parent, name in product((root, cluster.directory(b"d", root)), (b"a", b"b", b"c")):
         cluster.do(meta.SetXattr(cluster.file(name, parent), b"trusted.x", b"", 0))
     log = cluster.do(modlog.BeginLog(0)).log
-    cluster.do(msgspec.structs.replace(FREEZE, root=root))
+    if role is None:
+        cluster.do(msgspec.structs.replace(FREEZE, root=root))
+    else:
+        cluster.apply(roles.SetRole(root, role), session=cluster.session(), sequence=1)
+        others |= {roles.SetRole, volumes.RemoveVolume, volumes.MountVolume}  # not of its files
+        others |= {kind for kind in BUILDERS if kind.METHOD in INTERNAL_METHODS}
     before = [picture(cluster.state, one) for one in range(2, 10)]
     for sequence, kind in enumerate((one for one in BUILDERS if one not in others), 1):
         request = data.draw(BUILDERS[kind])

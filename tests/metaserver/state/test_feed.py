@@ -104,7 +104,7 @@ WITH_EVENTS = {
     *(kind.__name__ for kind in SUBJECTS),
 }
 WITHOUT_EVENTS = {
-    *("SetContact", "BeginMove", "AbortMove", "JoinMove", "ReopenVolume"),
+    *("SetContact", "BeginMove", "AbortMove", "JoinMove", "ReopenVolume", "SetRole", "NoteCopies"),
     *("NoteReadings", "CreateUnnamed", "Reap", "EmptyBin", "PurgeHour", "SetTrash"),
     *("CreateSnapshot", "RemoveSnapshot", "SetSchedule", "SetLock", "Unlock", "Withdraw"),
     *("ReserveHandles", "GrantChunk", "CutTail", "CopyOnWrite", "BeginLog", "AddWriter"),
