@@ -1,6 +1,6 @@
 """``tidefs mirror``: maintain a standby copy of the volumes on a second cluster."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -10,8 +10,9 @@ from ...fs.process.quantities import format_clock
 from ..admin.access.joining import split_token
 from ..admin.leader.target import Target, source_without_cluster
 from ..console import table
-from ..mirror import operations
-from ..mirror.volume import KEEP, Options
+from ..mirror import demotion, promotion, rounds, verification
+from ..mirror.intent import KEEP
+from ..mirror.status import status as read_status
 from .common import (
     as_duration,
     as_json_fields,
@@ -31,6 +32,11 @@ def _as_interval(context: click.Context, parameter: click.Parameter, text: str |
     if every_ms is not None and not 0 < every_ms <= EVERY_MAX_DAYS * 86_400_000:
         raise click.BadParameter(f"give a time above 0 and up to {EVERY_MAX_DAYS}d, such as 15m")
     return every_ms or 0
+
+
+def _volume_option(text: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    help_text = f"{text} Can be repeated."
+    return click.option("--volume", "names", metavar="NAME", multiple=True, help=help_text)
 
 
 @click.group()
@@ -56,30 +62,38 @@ def mirror() -> None:
     "--keep",
     metavar="N",
     type=click.IntRange(min=1),
-    default=KEEP,
-    show_default=True,
-    help="The number of rounds whose snapshots the target retains for each volume.",
+    help="The number of rounds whose snapshots the target retains for each volume. TARGET remembers"
+    f" it. Default: the last one given, or {KEEP}.",
 )
+@_volume_option("Copy only this volume, and end its exclusion.")
 @click.option(
-    "--volume",
-    "names",
+    "--exclude",
+    "excluded",
     metavar="NAME",
     multiple=True,
-    help="Copy only this volume. Can be repeated.",
+    help="Do not copy this volume, and do not report it as unprotected. TARGET remembers it. Can be"
+    " repeated.",
+)
+@click.option(
+    "--allow-unsecured",
+    is_flag=True,
+    help="Copy a secured SOURCE to a TARGET that is not secured. TARGET remembers it.",
 )
 @bandwidth_option
 @click.option(
     "--overwrite",
     is_flag=True,
-    help="Accept a target that may have newer data: the former source, or the mirror of a source"
-    " that was restored. A snapshot retains that data.",
+    help="Accept a target that may have newer data: the former source, or the mirror of a volume"
+    " that was restored or replaced. A snapshot retains that data.",
 )
 def run(
     source: str,
     target: str,
     every_ms: int,
-    keep: int,
+    keep: int | None,
     names: tuple[str, ...],
+    excluded: tuple[str, ...],
+    allow_unsecured: bool,
     bytes_per_s: int,
     overwrite: bool,
 ) -> None:
@@ -88,13 +102,17 @@ def run(
     SOURCE and TARGET are cluster directories, or metaserver addresses (host:port, comma-separated).
 
     A round transfers only the changes, and ends with a snapshot in TARGET. After any failure,
-    repeat the command. Exit code 8: some volumes have failed. Exit code 4: another mirror command
-    uses TARGET, or a restore is unfinished.
+    repeat the command. Exit code 8: some volumes have failed, or a promotion would not fully serve
+    them. Exit code 4: another mirror command uses TARGET, or a restore is unfinished.
     """
     if overwrite and every_ms:
         raise click.UsageError("--overwrite is for a single round: omit --every")
-    options = Options(every_ms, keep, bytes_per_s, overwrite)
-    run_with_sites(lambda: operations.run(source, target, names, options))
+    if both := sorted({*names} & {*excluded}):
+        raise click.UsageError(f"volume {both[0]} is given to both --volume and --exclude")
+    options = rounds.RunOptions(
+        names, excluded, every_ms, keep or 0, bytes_per_s, overwrite, allow_unsecured
+    )
+    run_with_sites(lambda: rounds.run(source, target, options))
 
 
 def service_arguments(words: Sequence[str]) -> tuple[Path | None, list[str]]:
@@ -110,9 +128,11 @@ def service_arguments(words: Sequence[str]) -> tuple[Path | None, list[str]]:
         source.source,
         target.source,
         f"--every={given['every_ms']}ms",
-        f"--keep={given['keep']}",
+        *([f"--keep={given['keep']}"] if given["keep"] else []),
         f"--bandwidth={given['bytes_per_s']}",
         *(f"--volume={name}" for name in given["names"]),
+        *(f"--exclude={name}" for name in given["excluded"]),
+        *(["--allow-unsecured"] if given["allow_unsecured"] else []),
     ]
 
 
@@ -133,15 +153,15 @@ def status(target: str, as_json: bool) -> None:
 
     TARGET is the cluster that has the copy. The source need not be reachable.
     """
-    found = run_with_sites(lambda: operations.status(target))
+    found, problems = run_with_sites(lambda: read_status(target))
     if as_json:
-        print_json({"volumes": [*map(as_json_fields, found)]})
+        print_json({"volumes": [*map(as_json_fields, found)], "problems": problems})
         return
     rows = [["VOLUME", "STATE", "LAG", "SNAPSHOT"]]
     for one in found:
         lag = "-" if one.lag_s is None else format_clock(one.lag_s, with_hours=True)
         rows.append([one.volume, one.state, lag, one.snapshot or "-"])
-    print_lines(table(rows))
+    print_lines([*table(rows), *problems])
     for one in found:
         for name in one.retained:
             click.echo(
@@ -157,17 +177,54 @@ def verify(source: str, target: str) -> None:
 
     SOURCE and TARGET are cluster directories, or metaserver addresses (host:port, comma-separated).
 
-    The command also reports changes of TARGET since that round. Exit code 1: something differs.
+    Exit code 1: something differs, or a promotion would not fully serve a volume that is not
+    excluded.
     """
-    run_with_sites(lambda: operations.verify(source, target, click.echo))
+    run_with_sites(lambda: verification.verify(source, target, click.echo))
+
+
+@mirror.command(short_help="Make the source read-only, for a switch or after its return")
+@source_argument
+@click.argument("target", metavar="[TARGET]", required=False)
+@_volume_option("Retire only this volume.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Retire the volumes although files are open for writing or locked, or although a promotion"
+    " of TARGET would not fully serve them.",
+)
+def demote(source: str, target: str | None, names: tuple[str, ...], force: bool) -> None:
+    """Retire the volumes of SOURCE that have a copy in TARGET, so that changes fail with EROFS.
+
+    SOURCE and TARGET are cluster directories, or metaserver addresses (host:port, comma-separated).
+
+    If TARGET is a standby, one round precedes and one follows, so that its promotion loses nothing.
+    Without TARGET, the command retires all volumes that have a copy anywhere. Exit code 4: files
+    are open for writing or locked. `tidefs mirror promote SOURCE --force` undoes the demotion.
+    """
+    run_with_sites(lambda: demotion.demote(source, target, names, force=force))
 
 
 @mirror.command(short_help="End the mirror, and make the target ready for work")
 @_target
-def promote(target: str) -> None:
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Change nothing, but show the round to which each volume would return, and its age.",
+)
+@_volume_option("Promote only this volume, even if it is excluded.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Also promote a volume that lacks its last round, or the private directories above it. On"
+    " a cluster that is no standby: undo `demote`, and forget the other active copies.",
+)
+def promote(target: str, dry_run: bool, names: tuple[str, ...], force: bool) -> None:
     """Return each volume of TARGET to its last complete round, and apply its path and settings.
 
     TARGET is the cluster that has the copy. The source need not be reachable. Further rounds into
-    TARGET are refused. If the command is interrupted, repeat it.
+    TARGET are refused. If the command is interrupted, repeat it. Exit code 8: some volumes are not
+    fully served. Exit code 1: none was promoted.
     """
-    run_with_sites(lambda: operations.promote(target))
+    options = promotion.PromoteOptions(frozenset(names), force, dry_run)
+    run_with_sites(lambda: promotion.promote(target, options, click.echo))

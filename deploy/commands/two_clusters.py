@@ -13,9 +13,9 @@ from ...fs.process.quantities import parse_size
 from ..admin.tasks import interruptible
 
 if TYPE_CHECKING:
-    from ..mirror import operations
+    from ..mirror import failures
 else:
-    operations = on_demand("..mirror.operations", __package__)
+    failures = on_demand("..mirror.failures", __package__)
 
 T = TypeVar("T")
 
@@ -41,7 +41,7 @@ def run_with_sites(work: Callable[[], Awaitable[T]]) -> T:
 
     async def main() -> T:
         async with interruptible():
-            with operations.failures():
+            with failures.failures():
                 return await work()
 
     set_up("error")

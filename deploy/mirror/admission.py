@@ -1,72 +1,81 @@
-"""Decides whether a volume of the source may overwrite the target's volume of the same name."""
+"""Applies the verdict on a round: the state with which it begins, or the reason for a refusal."""
 
 import time
 
 from msgspec.structs import replace
 
+from ...fs.coverage import has_files
 from ...fs.messages.meta import CheckHistory, Position
 from ...fs.messages.volumes import Volume
 from ..admin.leader.paths import attributes_of
+from ..console import shell_word
 from ..exits import Exit, Failure
+from .failures import WrongDirection
+from .life_cycle import Copy, Verdict, kinship_of, round_verdict
 from .sites import Site
-from .state import Origin, Phase, State, States
+from .state import Origin, State, States
+
+_RETAINS = "--overwrite, which retains its data in a snapshot"
+_REFUSALS = {
+    Verdict.FORMER_SOURCE: "volume {name} of {target} is the former source. To fail back, stop its"
+    " clients and add --overwrite: a snapshot then retains the work that was not mirrored",
+    Verdict.PROMOTED: "volume {name} of {target} was promoted: stop this mirror. To fail back,"
+    " mirror in the other direction",
+    Verdict.RETIRED_LATER: "volume {name} of {target} was promoted and then retired, so it may have"
+    f" newer data: mirror in the other direction, or add {_RETAINS}",
+    Verdict.OTHER_MIRROR: "{target} has the mirror of this volume from another cluster: check"
+    f" SOURCE, or add {_RETAINS}",
+    Verdict.REPLACED: "{target} has the copy of another volume with this name, which the source has"
+    f" replaced: run one round with {_RETAINS}",
+    Verdict.STATE_LOST: "{target} has lost the state of this standby: run one round with"
+    f" {_RETAINS}",
+    Verdict.OTHER_DATA: "{target} has other data in this volume: check the order of SOURCE and"
+    " TARGET, remove that volume, use a new target, or add --exclude {name}",
+}
+_OF_ALL_VOLUMES = (Verdict.FORMER_SOURCE, Verdict.PROMOTED, Verdict.RETIRED_LATER)
 
 
-class WrongDirection(Failure):
-    """A refusal that concerns all volumes, and that no later round can overcome."""
-
-    def __init__(self, message: str) -> None:
-        super().__init__(Exit.USAGE, message)
-
-
-async def admit(source: States, target: States, volume: Volume, *, overwrite: bool) -> State:
+async def admit(
+    source: States, target: States, volume: Volume, departed: list[Copy], *, overwrite: bool
+) -> State:
     """The state with which a round of a source volume begins; otherwise Failure. Only reads."""
-    ours, theirs, name = source.site.name, target.site.name, volume.name
-    reverse = await source.read(volume)
-    if reverse is not None and reverse.phase is not Phase.PROMOTED:
-        raise WrongDirection(
-            f"volume {name} of {ours} is the target of a mirror: check the order of SOURCE and"
-            f" TARGET, or first run `tidefs mirror promote {ours}`"
-        )
+    name, reverse = volume.name, await source.read(volume)
+    original = source.copy_of(volume, reverse)
     origin = Origin(source.site.cluster, volume.root, source.site.history, Position())
-    fresh = State(origin, time.time_ns(), 0 if reverse is None else reverse.promotions)
+    fresh = State(origin, time.time_ns(), original.promotions, ancestors=sorted(original.lineage))
     if (copy := target.volumes.get(name)) is None:
         return fresh
-    state = await target.read(copy)
-    is_former_source = reverse is not None and _is_origin(reverse, target.site, copy)
-    if reverse and is_former_source and reverse.promotions > (state.promotions if state else 0):
-        if not overwrite:
-            raise WrongDirection(
-                f"volume {name} of {theirs} is the former source. To fail back, stop its clients"
-                " and add --overwrite: a snapshot then retains the work that was not mirrored"
-            )
-        return await _reversed(fresh, reverse, state, source.site, target.site)
-    if state is None:
-        if (await attributes_of(target.site, copy.root)).size:
-            raise Failure(
-                Exit.FAILURE,
-                f"{theirs} has other data in this volume: check the order of SOURCE and TARGET,"
-                " use a new target, or select other volumes with --volume",
-            )
-        return fresh
-    if state.phase is not Phase.MIRRORING:
-        raise WrongDirection(
-            f"volume {name} of {theirs} was promoted: stop this mirror. To fail back, mirror in"
-            " the other direction"
-        )
-    if not _is_origin(state, source.site, volume):
+    if not has_files(copy):
         raise Failure(
             Exit.FAILURE,
-            f"{theirs} has the mirror of another volume with this name, from cluster"
-            f" {state.origin.cluster}: check SOURCE, remove the target's volume, or use a new"
-            " target",
+            f"in {target.site.name}, a referral or a retained copy has this name: remove that with"
+            f" `tidefs volume unlink {shell_word(target.site.name)} {name}` or `volume remove`, or"
+            f" add --exclude {name}",
         )
+    state = await target.read(copy)
+    known = target.copy_of(copy, state)
+    is_empty = not (await attributes_of(target.site, copy.root)).size
+    kinship = kinship_of(original, known, departed, is_empty=is_empty)
+    verdict = round_verdict(original, known, kinship, overwrite=overwrite)
+    if verdict is Verdict.TAKE_OVER:
+        fresh.promotions = max(fresh.promotions, known.promotions)
+        return await _taken_over(fresh, reverse, state, source.site, target.site, copy)
+    if verdict is not Verdict.CONTINUE:
+        message = _REFUSALS[verdict].format(name=name, target=target.site.name)
+        raise (
+            WrongDirection(message)
+            if verdict in _OF_ALL_VOLUMES
+            else Failure(Exit.FAILURE, message)
+        )
+    assert state is not None
     if not (overwrite or await continues(state.origin, source.site)):
         raise Failure(
             Exit.FAILURE,
-            f"{ours} was restored or recovered, so the target may have newer data: promote the"
-            " target, or add --overwrite, which retains its last round in a snapshot",
+            f"{source.site.name} was restored or recovered, so the target may have newer data:"
+            " promote the target, or add --overwrite, which retains its last round in a snapshot",
         )
+    state.ancestors = sorted({*state.ancestors, *fresh.ancestors})
+    state.promotions = max(state.promotions, fresh.promotions)  # the source may have been a standby
     return state
 
 
@@ -76,19 +85,22 @@ async def continues(origin: Origin, site: Site) -> bool:
     return checked.continues and site.history == origin.history
 
 
-def _is_origin(state: State, site: Site, volume: Volume) -> bool:
-    return (state.origin.cluster, state.origin.root) == (site.cluster, volume.root)
-
-
-async def _reversed(
-    state: State, reverse: State, earlier: State | None, source: Site, target: Site
+async def _taken_over(
+    state: State,
+    reverse: State | None,
+    earlier: State | None,
+    source: Site,
+    target: Site,
+    copy: Volume,
 ) -> State:
-    """Take over the common snapshot of the mirror in the other direction."""
+    """Inherit the volume's snapshots, and the common one of a mirror in the other direction."""
     state.has_old_quotas = True
-    state.own_in_target += reverse.own_in_source
     if earlier is not None:
         state.rounds, state.retained = earlier.rounds, earlier.retained
         state.own_in_target += earlier.own_in_target
+    if reverse is None or reverse.origin.identity != (target.cluster, copy.root):
+        return state
+    state.own_in_target += reverse.own_in_source
     last = reverse.last
     is_intact = reverse.is_last_trusted and await continues(reverse.origin, target)
     if last is not None and is_intact and last.target_history == source.history:

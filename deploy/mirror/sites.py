@@ -6,13 +6,19 @@ from typing import NamedTuple, TypeVar
 
 from ...fs.attributes import RESTORE_XATTR
 from ...fs.codec import Buffer
+from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
+from ...fs.messages.access import GetAuthority
 from ...fs.messages.base import Message, Request
 from ...fs.messages.locks import ListLocks
+from ...fs.messages.meta import GetStatus
+from ...fs.messages.referrals import Contact
+from ...fs.messages.roles import ROLES_VERSION
 from ...fs.messages.snapshots import Snapshot
-from ...fs.messages.volumes import ListVolumes
+from ...fs.messages.volumes import ListVolumes, OtherCluster
 from ...fs.snapshot_inodes import inode_in
-from ..admin.leader.target import Target
+from ..admin.leader.member_clusters import contact_of
+from ..admin.leader.target import Target, authority_of
 from ..admin.library_errors import command_errors
 from ..api.admin.connecting import open_connection
 from ..api.files.tree import Tree
@@ -38,6 +44,15 @@ class Site:
         self.cluster = self.meta.cluster
         self.history = self.meta.history or 0
         self.session: int | None = None
+
+    @property
+    def has_roles(self) -> bool:
+        return self.meta.cluster_version >= ROLES_VERSION
+
+    @property
+    def as_other(self) -> OtherCluster:
+        """How another cluster names this one."""
+        return OtherCluster(self.cluster, self.name)
 
     async def call(self, request: Request[R], payload: Sequence[Buffer] = ()) -> R:
         return await self.meta.call(request, payload, session=self.session)
@@ -87,3 +102,20 @@ async def open_site(source: str | Target) -> AsyncIterator[Site]:
             # A machine with limited access would miss volumes, and may not list locks.
             await site.call(ListLocks(ROOT, 0, 1))
             yield site
+
+
+async def contact_at(site: Site) -> Contact:
+    is_secured = bool(await authority_at(site))
+    return contact_of(site.target, await site.call(GetStatus()), is_secured=is_secured)
+
+
+async def authority_at(site: Site) -> bytes:
+    """The certificates of a cluster's authority; empty if it is not secured."""
+    if known := authority_of(site.target):
+        return known.encode()
+    try:  # a Unix socket needs no identity
+        return (await site.call(GetAuthority())).certificate
+    except TideError as error:
+        if error.code is not Code.UNKNOWN_METHOD:  # only a secured metaserver has the handler
+            raise
+        return b""

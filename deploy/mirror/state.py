@@ -1,39 +1,48 @@
 """What a target records about each mirrored volume, and its lock (docs/reference/formats.md)."""
 
 import os
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from enum import StrEnum
-from typing import Literal
+from typing import Literal, TypeVar
+from urllib.parse import quote
 
 import msgspec
 import trio
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from ...fs.attributes import MIRROR_STATE_XATTR, Kind
+from ...fs.coverage import has_files
 from ...fs.errors import Code, TideError
 from ...fs.messages import meta
 from ...fs.messages.locks import ListLocks
+from ...fs.messages.roles import NoteCopies, SetRole
 from ...fs.messages.snapshots import SetTrash
-from ...fs.messages.volumes import CreateVolume, Settings, Volume
-from ..admin.leader.paths import attributes_of
+from ...fs.messages.volumes import (
+    MIRROR_STATE_VOLUME,
+    CreateVolume,
+    OtherCluster,
+    Role,
+    Settings,
+    Volume,
+)
+from ..admin.leader.paths import attributes_of, entries_of
 from ..api.files.async_file import AsyncFile, open_inode
 from ..api.files.locks import lock_open_file
 from ..console import echo, on_one_line
 from ..exits import Exit, Failure
 from ..recovery.file_backup import WAIT_S, living_volumes, xattr_of
 from ..recovery.manifest import SavedVolume
+from .intent import Intent
+from .life_cycle import Copy, Identity, Phase
 from .sites import Site
 
-STATE_VOLUME = "tidefs-mirror"
+T = TypeVar("T")
 
-
-class Phase(StrEnum):
-    MIRRORING = "mirroring"
-    PROMOTING = "promoting"
-    CONFIGURING = "configuring"
-    """The files are those of the last complete round; the settings are being applied."""
-    PROMOTED = "promoted"
+STATE_VOLUME = MIRROR_STATE_VOLUME
+_STATE_FILE = re.compile(rb"(\d+)\.json")
+_INTENT_PREFIX = b"source-"
 
 
 class Origin(Struct):
@@ -43,6 +52,10 @@ class Origin(Struct):
     root: int
     history: int
     position: meta.Position
+
+    @property
+    def identity(self) -> Identity:
+        return self.cluster, self.root
 
 
 class SnapshotId(Struct):
@@ -59,6 +72,9 @@ class Round(Struct):
     target: SnapshotId
     settings: SavedVolume
     target_history: int
+    gates: list[str] = field(default_factory=list)
+    """Those above the source volume: see ``gates.py``."""
+    is_source_retired: bool = False
 
 
 class State(Struct):
@@ -71,14 +87,15 @@ class State(Struct):
     format: Literal[1] = 1
     phase: Phase = Phase.MIRRORING
     is_source_removed: bool = False
+    """Only release 0.5 sets it. An intent supersedes it."""
     has_old_quotas: bool = False
-    """The volume has been a source, and its quotas could refuse a round."""
+    """The volume may have a path, quotas, schedules or nested volumes, as an active one does."""
     last: Round | None = None
     """The last complete round: the common snapshot."""
     is_last_trusted: bool = True
     """False if its snapshots may differ: after a restore of the source or a failed verification."""
     copying: SnapshotId | None = None
-    """The source's snapshot of the round in progress."""
+    """The source's snapshot of the round in progress. If set, the volume differs from ``last``."""
     committing: Round | None = None
     """A round that is complete as soon as the target has its snapshot."""
     examined: SnapshotId | None = None
@@ -92,6 +109,19 @@ class State(Struct):
     """The target's snapshots with data that the source may lack."""
     session: int = 0
     """Only of a migration: the session in the target that has written the copy last."""
+    is_exclusive: bool = False
+    """Only mirror commands have changed the volume since ``examined``."""
+    ancestors: list[Identity] = field(default_factory=list)
+    """The lineage of the origin."""
+    lacks_path: bool = False
+    """The promotion could not attach the volume."""
+
+    @property
+    def has_own_round(self) -> bool:
+        """False while ``last`` is inherited from the mirror in the other direction, and so has the
+        files from before the promotion of the source."""
+        names = {one.name for one in self.own_in_source}
+        return self.last is not None and self.last.source.name in names
 
 
 class States:
@@ -103,6 +133,8 @@ class States:
         self.volumes: dict[str, Volume] = {}
         self.root = 0
         """Of the state volume; 0: there is none."""
+        self.kept: set[int] = set()
+        """The standbys of which this session has become the keeper, under the lock."""
 
     async def refresh(self) -> "States":
         self.volumes = await living_volumes(self.site)
@@ -119,32 +151,54 @@ class States:
 
     async def read(self, volume: Volume) -> State | None:
         """The state of a volume; None if it has never been a target."""
-        while self.root:
-            try:
-                found = await self.site.call(meta.Lookup(self.root, _file_name(volume)))
-                async with await open_inode(self.site.tree, found.attributes.inode) as file:
-                    return msgspec.json.decode(await file.read(), type=State)
-            except (msgspec.DecodeError, UnicodeError) as error:
-                raise Failure(
-                    Exit.FOREIGN,
-                    f"the mirror state of volume {volume.name} in {self.site.name} is damaged, or"
-                    f" is of a later release ({error}): use that release, or a new target",
-                ) from None
-            except TideError as error:
-                if error.code is Code.NO_ENTRY:
-                    break
-                if error.code is not Code.STALE_HANDLE:
-                    raise
-                await self.refresh()  # the file was just replaced, or its volume removed
-        return None
+        return await self._read(b"%d.json" % volume.root, State, f"volume {volume.name}")
 
     async def write(self, volume: Volume, state: State) -> None:
         """Replace a state atomically and durably, under the lock."""
-        inode = await self._create(b"new")
-        async with await open_inode(self.site.tree, inode, os.O_RDWR | os.O_TRUNC) as file:
-            await file.write(msgspec.json.encode(state))
-            await file.fsync()
-        await self.site.call(meta.Rename(self.root, b"new", self.root, _file_name(volume), 0))
+        await self._write(b"%d.json" % volume.root, state)
+
+    async def intents(self) -> dict[str, Intent]:
+        """By the id of the source."""
+        names = [name for name in await self._files() if name.startswith(_INTENT_PREFIX)]
+        found = [await self._read(name, Intent, "a source") for name in names]
+        return {one.cluster: one for one in found if one is not None}
+
+    async def write_intent(self, intent: Intent) -> None:
+        await self._write(
+            _INTENT_PREFIX + quote(intent.cluster, safe="").encode() + b".json", intent
+        )
+
+    def copy_of(self, volume: Volume, state: State | None) -> Copy:
+        return self._copy(volume.root, volume.role, state)
+
+    async def copies(self) -> dict[str, Copy]:
+        """The facts about each volume that has files."""
+        volumes = [one for one in self.volumes.values() if has_files(one)]
+        return {one.name: self.copy_of(one, await self.read(one)) for one in volumes}
+
+    async def departed(self) -> list[Copy]:
+        """The promoted volumes that were removed or moved since. Their state files stay."""
+        served, found = {one.root for one in self.volumes.values() if has_files(one)}, []
+        for name in await self._files():
+            if (number := _STATE_FILE.fullmatch(name)) and int(number[1]) not in served:
+                state = await self._read(name, State, "a removed volume")
+                if state is not None and state.phase is Phase.PROMOTED:
+                    found.append(self._copy(int(number[1]), Role.RETIRED, state))
+        return found
+
+    async def keep(self, volume: Volume) -> None:
+        """Become the keeper of a standby, if the cluster has roles."""
+        if self.site.has_roles:
+            await self.site.call(SetRole(volume.root, Role.STANDBY))
+        self.kept.add(volume.root)
+
+    async def note_copies(
+        self, volume: Volume, partner: OtherCluster | None, rival: OtherCluster | None
+    ) -> None:
+        """Record the other clusters of a volume, if the cluster has roles."""
+        if self.site.has_roles and (volume.partner, volume.rival) != (partner, rival):
+            await self.site.call(NoteCopies(volume.root, partner, rival))
+            self.volumes[volume.name] = replace(volume, partner=partner, rival=rival)
 
     async def create_volume(self, name: str) -> Volume:
         """Create a private, detached volume."""
@@ -168,8 +222,47 @@ class States:
         async with await open_inode(self.site.tree, inode) as file:
             await self._lock(file, inode)
             self.site.session = self.site.meta.session
+            self.kept.clear()
             await self.refresh()
             yield
+
+    def _copy(self, root: int, role: Role, state: State | None) -> Copy:
+        identity = self.site.cluster, root
+        if state is None:
+            return Copy(identity, role, None, None, frozenset({identity}), 0)
+        origin = state.origin.identity
+        lineage = frozenset({identity, origin, *state.ancestors})
+        return Copy(identity, role, state.phase, origin, lineage, state.promotions)
+
+    async def _files(self) -> list[bytes]:
+        return sorted(await entries_of(self.site, self.root)) if self.root else []
+
+    async def _read(self, name: bytes, kind: type[T], subject: str) -> T | None:
+        while self.root:
+            try:
+                found = await self.site.call(meta.Lookup(self.root, name))
+                async with await open_inode(self.site.tree, found.attributes.inode) as file:
+                    return msgspec.json.decode(await file.read(), type=kind)
+            except (msgspec.DecodeError, UnicodeError) as error:
+                raise Failure(
+                    Exit.FOREIGN,
+                    f"the mirror state of {subject} in {self.site.name} is damaged, or is of a"
+                    f" later release ({error}): use that release, or a new target",
+                ) from None
+            except TideError as error:
+                if error.code is Code.NO_ENTRY:
+                    break
+                if error.code is not Code.STALE_HANDLE:
+                    raise
+                await self.refresh()  # the file was just replaced, or its volume removed
+        return None
+
+    async def _write(self, name: bytes, content: Struct) -> None:
+        inode = await self._create(b"new")
+        async with await open_inode(self.site.tree, inode, os.O_RDWR | os.O_TRUNC) as file:
+            await file.write(msgspec.json.encode(content))
+            await file.fsync()
+        await self.site.call(meta.Rename(self.root, b"new", self.root, name, 0))
 
     async def _lock(self, file: AsyncFile, inode: int) -> None:
         other = "another mirror command" if self._name == STATE_VOLUME else "another migration"
@@ -190,8 +283,3 @@ class States:
 async def has_states(site: Site, root: int) -> bool:
     """Whether a volume is a state volume."""
     return bool(await xattr_of(site, root, MIRROR_STATE_XATTR))
-
-
-def _file_name(volume: Volume) -> bytes:
-    """A new volume can have the name of a removed one, but not its root."""
-    return b"%d.json" % volume.root

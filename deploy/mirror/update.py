@@ -10,21 +10,20 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from ...fs.attributes import Attributes, Kind, was_rewritten
-from ...fs.messages.meta import GetAttributes, RemoveDirectory, Unlink
-from ...fs.messages.volumes import MountVolume
+from ...fs.attributes import Attributes, Kind
+from ...fs.messages.meta import RemoveDirectory, SetAttributes, Unlink
 from ...fs.snapshot_inodes import split
-from ..admin.leader.batching import call_each
 from ..admin.leader.paths import Directories, attributes_of
 from ..admin.restores.snapshot_restore import Difference, SnapshotRestore
 from ..api.admin.server_files import TOP, ServerFiles, ServerPaths, in_thread
 from ..api.files.results import stat_of
-from ..console import echo
-from ..exits import Exit, Failure
 from .contents import Basis, Meter
+from .gates import access_list
 from .sites import View
-from .walk import SOURCE, Walk, is_directory, printable, relative
+from .walk import SOURCE, Walk, is_directory, relative
 from .worklist import Entry, Stage, open_worklist
+
+_OF_OTHERS = 0o077
 
 
 class Common(NamedTuple):
@@ -34,29 +33,23 @@ class Common(NamedTuple):
     target: View
 
 
-async def update(wanted: View, before: View, common: Common | None, meter: Meter) -> None:
-    """Make the volume of which ``before`` is a fresh snapshot equal to ``wanted``. Without
-    ``common``, the whole trees are compared."""
+async def update(
+    wanted: View, live: View, before: View | None, common: Common | None, meter: Meter
+) -> None:
+    """Make the standby ``live`` equal to ``wanted``. ``before``: a fresh snapshot of it, unless it
+    is unchanged since ``common``. Without ``common``, the whole trees are compared."""
     with open_worklist() as worklist:
-        walk = Walk(wanted, before._replace(snapshot=0), worklist, meter)
+        walk = Walk(wanted, live, worklist, meter)
         if common is None:
             walk.add(b"", True)
         else:
             await walk.add_changes(common.source, wanted)
-            await walk.add_changes(common.target, before)
+            if before is not None:
+                await walk.add_changes(common.target, before)
             # The root of a nested volume changes without a change of this volume.
             for [path] in (await _names(wanted, [*await wanted.other_volumes()])).values():
                 walk.add(path, False)
-        await _Update(walk, before, common).run()
-
-
-def disturbed(what: str) -> Failure:
-    """The error for a change that another client has made during an update."""
-    return Failure(
-        Exit.FAILURE,
-        f"another client is changing the target ({what}): stop it and repeat the command, which"
-        " retains that client's data in a snapshot",
-    )
+        await _Update(walk, common).run()
 
 
 async def _names(view: View, inodes: list[int]) -> dict[int, list[bytes]]:
@@ -66,11 +59,10 @@ async def _names(view: View, inodes: list[int]) -> dict[int, list[bytes]]:
 
 
 class _Update:
-    def __init__(self, walk: Walk, before: View, common: Common | None) -> None:
+    def __init__(self, walk: Walk, common: Common | None) -> None:
         self._walk = walk
         self._later = walk.worklist.add
-        self._target = before.site
-        self._before = before
+        self._target = walk.target.site
         self._common = common
         self._earlier_names: dict[int, list[bytes]] = {}
         self._earlier_paths = ServerPaths(self._target, as_user=False)
@@ -83,19 +75,13 @@ class _Update:
 
     async def _visit(self, entry: Entry) -> None:
         path, is_deep, then, now = entry
-        if now is not None and now.inode in self._walk.target_volumes:
-            name = self._walk.target_volumes[now.inode]
-            if then is not None and self._walk.source_volumes.get(then.inode) == name:
-                return
-            await self._target.call(MountVolume(now.inode, 0, b""))
-            echo(f"detached volume {name} from {printable(path)}, where the source lacks it")
-            self._changes_parent(entry)
-            entry = entry._replace(now=(now := None))
         await self._walk.descend(entry, wholly=is_deep or is_directory(then) != is_directory(now))
         if is_directory(then):
             if not is_directory(now):
                 await self._remove(entry)
                 await self._step(SnapshotRestore.restore_directory, entry._replace(now=None))
+            elif await self._has_other_permissions(then, now):
+                await self._close(now)
             self._later(Stage.FINISH_DIRECTORY, Entry(path))
             return
         if is_directory(now):
@@ -123,8 +109,8 @@ class _Update:
             if then.kind is not Kind.FILE:
                 if not await self._walk.attribute_difference(then, now):
                     return
-            elif basis is None or basis.became(now):
-                await self._walk.contents.update(then, await self._undisturbed(first), basis)
+            elif await self._prepare_rewrite(then, now, basis):
+                await self._walk.contents.update(then, now, basis)
                 await self._finish(first._replace(now=await attributes_of(self._target, now.inode)))
                 return
         for one in names:
@@ -132,13 +118,37 @@ class _Update:
         differences = [self._difference(one._replace(now=None)) for one in names]
         await in_thread(partial(self._copier(basis).create_file, differences))
 
+    async def _prepare_rewrite(
+        self, then: Attributes, now: Attributes, basis: Basis | None
+    ) -> bool:
+        """Whether a file can get its new data in place. One that others may have opened must not
+        get the data of another, more private file."""
+        if basis is not None and not basis.became(now):
+            return False
+        if await self._has_other_permissions(then, now):
+            if basis is None and now.mode & _OF_OTHERS:
+                return False
+            await self._close(now)
+        return True
+
+    async def _has_other_permissions(self, then: Attributes, now: Attributes) -> bool:
+        if (then.mode, then.uid, then.gid) != (now.mode, now.uid, now.gid):
+            return True
+        wanted = await access_list(self._walk.source.site, then)
+        return wanted != await access_list(self._target, now)
+
+    async def _close(self, now: Attributes) -> None:
+        """Deny all access until ``_finish``: the old permissions must not expose the new contents,
+        nor the new ones the old. Mode 0 also empties the mask of an ACL (acl(5))."""
+        await self._target.call(SetAttributes(now.inode, mode=0))
+
     async def _finish_directory(self, entry: Entry) -> None:
         if is_directory(entry.then):
             await self._finish(entry)
 
     async def _finish(self, entry: Entry) -> None:
-        if entry.then is None or entry.now is None:
-            raise disturbed(f"{printable(entry.path)} was removed")
+        assert entry.then is not None
+        assert entry.now is not None
         if await self._walk.attribute_difference(entry.then, entry.now):
             await self._step(SnapshotRestore.restore_attributes, entry)
 
@@ -146,24 +156,12 @@ class _Update:
         """Make a name unused. A directory must be empty."""
         self._changes_parent(entry)
         if entry.now is not None:
-            await self._undisturbed(entry)
             request = RemoveDirectory if is_directory(entry.now) else Unlink
             name = await self._walk.paths.old_entry(TOP / relative(entry.path))
             await self._target.call(request(*name))
 
     def _changes_parent(self, entry: Entry) -> None:
         self._later(Stage.FINISH_DIRECTORY, Entry(entry.path.rpartition(b"/")[0]))
-
-    async def _undisturbed(self, entry: Entry) -> Attributes:
-        """The current attributes. Failure unless the snapshot ``before`` has the same data."""
-        assert entry.now is not None
-        now, inode = await self._walk.paths.current(TOP / relative(entry.path)), entry.now.inode
-        [old] = await call_each(self._target, [GetAttributes(self._before.inode(inode))])
-        if old is None or now.inode != inode:
-            raise disturbed(f"{printable(entry.path)} was created")
-        if now.kind is Kind.FILE and was_rewritten(old.attributes, now):
-            raise disturbed(f"{printable(entry.path)} was written")
-        return now
 
     # --- bases
 

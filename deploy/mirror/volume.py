@@ -1,71 +1,63 @@
 """The round of one volume, and the return to its last complete round.
 
-1. Record the names of the round's snapshots, so that a later round can remove them.
-2. Snapshot the target. Retain that snapshot if it may have data that the mirror did not write.
-3. Snapshot the source, and make the target equal to that snapshot.
-4. Snapshot the target again, and check that no other client has changed it.
-5. Record the round, and create the target's snapshot with the round's name. That is the commit.
-6. Remove the mirror's snapshots that are no longer needed.
+1. ``prepare``: record the names of the round's snapshots, so that a later round can remove them.
+   Become the keeper of the standby. If other clients could write to it, retain what they wrote.
+2. ``take_snapshot``: snapshot the source.
+3. ``copy``: make the standby equal to that snapshot.
+4. Record the round, and create the target's snapshot with the round's name. That is the commit.
+5. Remove the mirror's snapshots that are no longer needed.
 
 A failure needs no clean-up: the next round starts from whatever step was reached.
 """
 
-import os
-from collections.abc import Callable
 from typing import NamedTuple
 
-from ...fs.attributes import MIRROR_XATTR
-from ...fs.errors import Code, TideError
-from ...fs.messages.meta import CheckHistory, Position, SetXattr
-from ...fs.messages.quotas import OwnerKind, SetQuota
-from ...fs.messages.snapshots import RemoveSnapshot, Snapshot
-from ...fs.messages.volumes import Settings, SetVolume, Volume
-from ..admin import quotas
-from ..admin.leader.paths import attributes_of
-from ..admin.snapshots import requests
-from ..admin.snapshots.changes import stream_changes
-from ..console import echo
-from ..exits import Failure
-from ..recovery.file_backup import timestamp
-from ..recovery.volume_settings import ClusterSettings
-from .admission import admit, continues
-from .contents import Meter
-from .sites import Site, View
-from .state import Round, SnapshotId, State, States
-from .update import Common, disturbed, update
-from .walk import Walk
-from .worklist import open_worklist
+from msgspec.structs import replace
 
-KEEP = 24
+from ...fs.attributes import MIRROR_ROUND_XATTR, MIRROR_XATTR
+from ...fs.messages.meta import CheckHistory, Position, SetXattr
+from ...fs.messages.snapshots import Snapshot
+from ...fs.messages.volumes import Role, Volume
+from ..admin.leader.paths import attributes_of
+from ..console import echo
+from ..exits import Exit, Failure
+from ..recovery.file_backup import remove_xattr, timestamp
+from ..recovery.volume_settings import ClusterSettings
+from . import snapshots, takeover
+from .admission import continues
+from .contents import Meter
+from .gates import gates_above
+from .intent import KEEP
+from .sites import Site, View
+from .snapshots import existing, find
+from .state import Round, SnapshotId, State, States
+from .update import Common, update
+from .walk import printable
+
 LATE_AFTER_INTERVALS = 3
 ASSUMED_INTERVAL_MS = 86_400_000
 
 
 class Options(NamedTuple):
-    """The options of `tidefs mirror run`. 0: no interval, or no limit."""
+    """0: no interval, or no limit."""
 
     every_ms: int = 0
     keep: int = KEEP
     bytes_per_s: int = 0
-    overwrite: bool = False
     reports_lag: bool = True
-    """Whether the volume gets the mark that the health check reads."""
+    """Whether the volume gets the marks that the health checks read."""
 
 
-async def mirror_volume(
-    source: States, target: States, volume: Volume, settings: ClusterSettings, options: Options
-) -> "VolumeMirror":
-    """Run one round for a volume of the source. The caller holds the lock of ``target``."""
-    state = await admit(source, target, volume, overwrite=options.overwrite)
-    if volume.name not in target.volumes:
-        target.volumes[volume.name] = await target.create_volume(volume.name)
-    mirror = VolumeMirror(target, target.volumes[volume.name], state, options)
-    await mirror.run_round(source.site, volume, settings)
-    return mirror
+class PlannedRound(NamedTuple):
+    """A round whose snapshot of the source exists."""
+
+    source: View
+    snapshot: Snapshot
+    round: Round
 
 
 class VolumeMirror:
-    """A volume of the target, with its state."""
+    """A volume of the target, with its state. Changes need the lock of ``states``."""
 
     def __init__(self, states: States, volume: Volume, state: State, options: Options) -> None:
         self.volume = volume
@@ -84,54 +76,90 @@ class VolumeMirror:
         """The time from which the lag counts."""
         return self.state.last.source.made_ns if self.state.last else self.state.began_ns
 
+    async def claim(self) -> None:
+        """Make the volume a standby that only this session changes."""
+        if self.volume.root not in self._states.kept:
+            if self.volume.role is not Role.STANDBY:
+                self.state.is_exclusive, self.state.has_old_quotas = False, True
+                await self.save()
+            await self._states.keep(self.volume)
+
+    # --- a round
+
     async def run_round(self, site: Site, volume: Volume, settings: ClusterSettings) -> None:
-        state, source, name = self.state, View(site, volume.root), self._new_name()
+        planned = await self.prepare(View(site, volume.root))
+        await self.copy(await self.take_snapshot(site, volume, settings, planned))
+
+    async def prepare(self, source: View) -> SnapshotId:
+        """Step 1. Returns the name of the round."""
+        state, name = self.state, self._new_name()
         await self._resume(source)
-        in_source, in_target = SnapshotId(name), SnapshotId(name)
-        start, end = SnapshotId(f"before-{name}"), SnapshotId(f"check-{name}")
-        state.own_in_source.append(in_source)
-        state.own_in_target += [start, end, in_target]
+        state.own_in_source.append(planned := SnapshotId(name))
+        state.own_in_target.append(SnapshotId(name))
         await self.save()
+        await self.claim()
         await self._mark()
+        await self._retain_foreign_data()
+        return planned
 
-        before = await self._examine(start, await find(source, state.copying))
-        snapshot = await _create(source, in_source)
-        state.origin.position = (await site.call(CheckHistory(Position()))).now
-        state.copying = in_source
-        saved = await settings.describe(volume, snapshot)
-        await self._lift_quotas()
-        await self.save()
-        await self._remove_unneeded(source, end, in_target)
+    async def take_snapshot(
+        self, site: Site, volume: Volume, settings: ClusterSettings, planned: SnapshotId
+    ) -> PlannedRound:
+        """Step 2. A caller with several volumes does this for all before it copies one."""
+        source = View(site, volume.root)
+        snapshot = await snapshots.create(source, planned)
+        self.state.origin.position = (await site.call(CheckHistory(Position()))).now
+        taken = Round(
+            planned,
+            SnapshotId(planned.name),
+            await settings.describe(volume, snapshot),
+            self.live.site.history,
+            gates=sorted({*(await gates_above(site, volume)).values()}),
+            is_source_retired=volume.role is Role.RETIRED,
+        )
+        return PlannedRound(source, snapshot, taken)
 
-        await update(source.at(snapshot), before, await self._trusted_common(source), self.meter)
-        await self._check(source.at(snapshot), before, self.live.at(await _create(self.live, end)))
-        state.examined = end
-        state.committing = Round(in_source, in_target, saved, self.live.site.history)
+    async def copy(self, planned: PlannedRound) -> None:
+        """Steps 3 to 5."""
+        state, (source, snapshot, taken) = self.state, planned
+        is_changed = state.copying is not None or state.has_old_quotas or not state.has_own_round
+        state.copying = taken.source
         await self.save()
-        await _create(self.live, in_target)
+        await self._remove_unneeded(source, taken.target)
+        await self._clear_settings()
+        wanted, common = source.at(snapshot), await self._trusted_common(source)
+        for path in await takeover.end_redirected_accesses(wanted, self.live, common):
+            is_changed = True
+            self._say(
+                f"the source may have another directory at {printable(path)}, so the accesses that"
+                " are limited to it reach nothing: see `tidefs access list`, and add them again"
+            )
+        before = await self._working_snapshot() if is_changed else None
+        await update(wanted, self.live, before, common, self.meter)
+        state.committing = taken
+        await self.save()
+        await snapshots.create(self.live, replace(taken.target))
         if not await self.settle():
-            await self._remove_unneeded(source)
-            raise disturbed("at the end of the round")
+            raise Failure(Exit.FAILURE, "the round's snapshot was removed: repeat the command")
         await self.save()
         await self._mark()
         await self._remove_unneeded(source)
 
     async def settle(self) -> bool:
-        """Count the committing round as complete if its snapshot exists, and equals the checked
-        one. Only reads."""
+        """Count the committing round as complete if its snapshot exists. Only reads."""
         state = self.state
         committing, state.committing = state.committing, None
-        if committing is None:
-            return False
-        found = await existing(self.live, [committing.target])
-        checked = await find(self.live, state.examined)
-        if not found or checked is None or await _differ(checked, self.live.at(found[0])):
+        if committing is None or not (found := await existing(self.live, [committing.target])):
             return False
         for one in (committing.target, *state.own_in_target):
             if one.name == committing.target.name:
                 one.made_ns = found[0].made_ns
-        state.last, state.examined, state.copying = committing, committing.target, None
+        is_of_0_5 = not state.is_exclusive and self._options.reports_lag
         state.is_last_trusted = True
+        if is_of_0_5 and (checked := await find(self.live, state.examined)):
+            # Release 0.5 has compared this snapshot with the source, but others could still write.
+            state.is_last_trusted = not await snapshots.differ(checked, self.live.at(found[0]))
+        state.last, state.examined, state.copying = committing, committing.target, None
         state.rounds.append(committing.target)
         return True
 
@@ -142,32 +170,27 @@ class VolumeMirror:
         ours, theirs = await find(source, last.source), await find(self.live, last.target)
         return Common(ours, theirs) if ours and theirs else None
 
-    async def compare_live(self, last: View, report: Callable[[str], None]) -> None:
-        """Report the differences between the volume and its snapshot ``last``."""
-        planned = SnapshotId(f"check-{self._new_name()}")
-        self.state.own_in_target.append(planned)
-        await self.save()
-        now = self.live.at(await _create(self.live, planned))
-        with open_worklist() as worklist:
-            walk = Walk(last, now, worklist, self.meter)
-            await walk.add_changes(last, now)
-            await walk.compare(report, data=True)
-        await _remove(self.live, [planned], [])
+    # --- a promotion
 
-    async def roll_back(self) -> None:
-        """Make the volume equal to its newest complete round, if it has one."""
-        if found := await existing(self.live, self.state.rounds):
-            start, last = SnapshotId(f"before-{self._new_name()}"), self.live.at(found[-1])
-            self.state.own_in_target.append(start)
-            await self.save()
-            before = await self._examine(start, None)
-            await self._lift_quotas()
-            await self.save()
-            await update(last, before, Common(last, last), self.meter)
+    async def roll_back(self, snapshot: Snapshot | None) -> None:
+        """Make the volume equal to one of its snapshots, if there is one."""
+        await self.claim()
+        await self._retain_foreign_data()
+        await self._clear_settings()
+        if snapshot is not None:
+            last, before = self.live.at(snapshot), await self._working_snapshot()
+            await update(last, self.live, before, Common(last, last), self.meter)
 
     async def remove_working_snapshots(self) -> None:
         """Remove the mirror's snapshots in the target that are no complete rounds."""
-        await _remove(self.live, self.state.own_in_target, [*self.state.rounds])
+        await snapshots.remove_unneeded(self.live, self.state.own_in_target, [*self.state.rounds])
+
+    async def remove_marks(self) -> None:
+        """End the health checks of the volume."""
+        for name in (MIRROR_ROUND_XATTR, MIRROR_XATTR):
+            await remove_xattr(self.live.site, self.volume.root, name)
+
+    # --- the parts
 
     def _new_name(self) -> str:
         """The random part distinguishes the mirrors of one source."""
@@ -183,7 +206,7 @@ class VolumeMirror:
             await self.save()
         if not await continues(state.origin, source.site):
             state.origin.history, state.origin.position = source.site.history, Position()
-            state.is_last_trusted, state.copying = False, None
+            state.is_last_trusted = False
             if state.last is not None:
                 self._retain(state.last.target, "the source was restored")
         await self._remove_unneeded(source)
@@ -198,29 +221,30 @@ class VolumeMirror:
             self._say(f"the common snapshot {last.source.name} was removed: comparing all files")
         return common
 
-    async def _examine(self, name: SnapshotId, copied: View | None) -> View:
-        """Step 2. ``copied``: the snapshot that an unfinished round was copying."""
-        now = self.live.at(await _create(self.live, name))
-        earlier = await find(self.live, self.state.examined)
-        if earlier is None:
-            if (await attributes_of(now.site, now.inode(now.root))).size:
-                self._retain(name, "the target may have data that the mirror did not write")
-        elif await _differ(earlier, now):
-            if self.state.copying is None:
-                self._retain(name, "the target has changes that no round has made")
-            elif copied is None or not await self._is_partial_copy(copied, earlier, now):
-                self._retain(name, "an unfinished round or another client has changed the target")
-        self.state.examined = name
-        return now
+    async def _working_snapshot(self) -> View:
+        """Snapshot the volume as it is. That also makes the chunkservers refuse the writes that
+        earlier sessions were granted, such as those of a stopped round."""
+        planned = SnapshotId(f"before-{self._new_name()}")
+        self.state.own_in_target.append(planned)
+        await self.save()
+        return self.live.at(await snapshots.create(self.live, planned))
 
-    async def _is_partial_copy(self, copied: View, earlier: View, now: View) -> bool:
-        with open_worklist() as worklist:
-            walk = Walk(copied, now, worklist, self.meter)
-            await walk.add_changes(earlier, now)
-            try:
-                return await walk.is_partial_copy()
-            except Failure:  # an unreadable file in that snapshot must not stop all later rounds
-                return False
+    async def _retain_foreign_data(self) -> None:
+        """Look, once, at a volume that other clients could change until its claim."""
+        state = self.state
+        if state.is_exclusive:
+            return
+        now, taken = await self._working_snapshot(), state.own_in_target[-1]
+        earlier = await find(self.live, state.examined)
+        if earlier is None:
+            is_foreign = bool((await attributes_of(now.site, now.inode(now.root))).size)
+        else:
+            is_foreign = await snapshots.differ(earlier, now)
+        if is_foreign:
+            self._retain(taken, "the target may have data that the source lacks")
+            state.copying = state.copying or taken  # the volume differs from its last round
+        state.examined, state.is_exclusive = taken, self.live.site.has_roles
+        await self.save()
 
     def _retain(self, snapshot: SnapshotId, reason: str) -> None:
         state = self.state
@@ -228,84 +252,30 @@ class VolumeMirror:
         state.retained.append(snapshot)
         self._say(f"{reason}. The target's snapshot {snapshot.name} stays until you remove it")
 
-    async def _check(self, wanted: View, before: View, after: View) -> None:
-        def refuse(difference: str) -> None:
-            raise disturbed(difference)
-
-        with open_worklist() as worklist:
-            walk = Walk(wanted, after, worklist, Meter(f"{self.volume.name}, final check"))
-            await walk.add_changes(before, after)
-            await walk.compare(refuse, data=False)
-
-    async def _lift_quotas(self) -> None:
+    async def _clear_settings(self) -> None:
+        """Not before ``_retain_foreign_data`` of all volumes: a detached one changes its parent."""
+        site = self.live.site
         if self.state.has_old_quotas:
-            root = self.volume.root
-            await self._call(SetVolume(root, Settings(bytes_max=0, inodes_max=0)))
-            for one in await quotas.reports(self.live.site, self.volume.name):
-                if one.bytes_max or one.inodes_max:
-                    await self._call(SetQuota(root, OwnerKind[one.kind.upper()], one.id, 0, 0))
+            await takeover.detach(site, self.volume)
+            await takeover.end_schedules(site, self.volume)
+            await takeover.lift_quotas(site, self.volume)
             self.state.has_old_quotas = False
 
     async def _mark(self) -> None:
         if not self._options.reports_lag:
             return
+        root, last = self.volume.root, self.state.last
         limit_ms = LATE_AFTER_INTERVALS * (self._options.every_ms or ASSUMED_INTERVAL_MS)
-        mark = b"%d %d" % (self.data_ns, limit_ms * 10**6)
-        await self._call(SetXattr(self.volume.root, MIRROR_XATTR, mark, 0))
+        await self._call(
+            SetXattr(root, MIRROR_XATTR, b"%d %d" % (self.data_ns, limit_ms * 10**6), 0)
+        )
+        if last is not None and self.state.has_own_round:
+            await self._call(SetXattr(root, MIRROR_ROUND_XATTR, last.target.name.encode(), 0))
 
     async def _remove_unneeded(self, source: View, *planned: SnapshotId) -> None:
         state = self.state
         del state.rounds[: -self._options.keep]
-        await _remove(self.live, state.own_in_target, [*state.rounds, state.examined, *planned])
-        await _remove(
-            source, state.own_in_source, [state.last.source if state.last else None, state.copying]
-        )
-
-
-async def existing(volume: View, wanted: list[SnapshotId]) -> list[Snapshot]:
-    """Those of the snapshots that exist, the oldest first."""
-    if not wanted:
-        return []
-    times = {os.fsencode(one.name): one.made_ns for one in wanted}
-    found = [one.snapshot for one in (await requests.listing(volume.site, volume.root)).snapshots]
-    return [one for one in found if times.get(one.name) in (0, one.made_ns)]
-
-
-async def find(volume: View, wanted: SnapshotId | None) -> View | None:
-    """The tree of a snapshot, if it exists."""
-    found = await existing(volume, [wanted] if wanted else [])
-    return volume.at(found[0]) if found else None
-
-
-async def _create(volume: View, planned: SnapshotId) -> Snapshot:
-    created = await volume.site.call(requests.creation(volume.root, planned.name))
-    planned.made_ns = created.made_ns
-    return created
-
-
-async def _remove(volume: View, own: list[SnapshotId], needed: list[SnapshotId | None]) -> None:
-    """Remove the snapshots that are not needed from the cluster, and from the list ``own``."""
-    names = {one.name for one in needed if one is not None}
-    for found in await existing(volume, [one for one in own if one.name not in names]):
-        await remove_snapshot(volume.site, volume.root, found.name)
-    own[:] = [one for one in own if one.name in names]
-
-
-async def remove_snapshot(site: Site, directory: int, name: bytes) -> None:
-    """Remove a snapshot, if it exists."""
-    try:
-        await site.call(RemoveSnapshot(directory, name))
-    except TideError as error:
-        if error.code is not Code.NO_ENTRY:
-            raise
-
-
-async def _differ(since: View, until: View) -> bool:
-    differs = False
-
-    def note(path: bytes, is_deep: bool) -> None:
-        nonlocal differs
-        differs = True
-
-    await stream_changes(since.site, since.root, since.snapshot, until.snapshot, note)
-    return differs
+        needed = [*state.rounds, state.examined, *planned]
+        await snapshots.remove_unneeded(self.live, state.own_in_target, needed)
+        needed = [state.last.source if state.last else None, state.copying]
+        await snapshots.remove_unneeded(source, state.own_in_source, needed)

@@ -7,7 +7,6 @@ from functools import partial
 from pathlib import Path
 from typing import TypeGuard
 
-from ...fs import acl
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import TideError
 from ...fs.messages.meta import GetXattr, ListXattrs, ReadLink
@@ -39,7 +38,7 @@ _FIELDS = {
 _REMEDIES = {
     errno.ENOSPC: "free space in the target, or lower --keep",
     errno.EDQUOT: "remove the quotas of the volume in the target",
-    errno.ENOTEMPTY: "remove the snapshots of this directory in the target, if it has any",
+    errno.EROFS: "another mirror command has taken the volume over, so repeat the command",
     errno.ESTALE: "a snapshot or a file was removed meanwhile, so repeat the command",
 }
 _CHECK = "check the link, and both clusters with `tidefs status` and `tidefs fsck`"
@@ -208,33 +207,6 @@ class Walk:
             return ""
         offset = await self.contents.first_difference(then, now)
         return "" if offset is None else f"differs at byte {offset}"
-
-    async def is_partial_copy(self) -> bool:
-        """Whether the included entries of the target have no name, data or extended attribute that
-        the source lacks."""
-        is_partial = True
-
-        async def visit(entry: Entry) -> None:
-            nonlocal is_partial
-            if is_partial and not await self._is_part(entry):
-                is_partial = False
-
-        await self.run(Stage.VISIT, visit)
-        return is_partial
-
-    async def _is_part(self, entry: Entry) -> bool:
-        _, is_new, then, now = entry
-        if now is None:
-            return True
-        if then is None or then.kind is not now.kind:
-            return is_directory(now) and not (is_new or now.has_xattrs)  # it was being emptied
-        wanted, found = await _xattrs(self.source.site, then), await _xattrs(self.target.site, now)
-        if any(name not in acl.NAMES for name, _ in found.items() - wanted.items()):
-            return False
-        await self.descend(entry, wholly=is_new)
-        if now.kind is Kind.FILE:
-            return await self.contents.first_difference(then, now) is None
-        return await self._has_same_link(then, now)
 
 
 async def _visit(visit: Callable[[Entry], Awaitable[None]], entry: Entry) -> None:

@@ -147,14 +147,20 @@ class SettingsRestore:
     async def apply(self, saved: list[SavedVolume]) -> bool:
         """Return whether all settings were applied. Each omission is printed."""
         for one in saved:
-            if one.place is not None and not self._volumes[one.name].parent:
-                with self._if_path_exists(f"volume {one.name} stays detached", one.place):
-                    async with self._vacated(one.place) as entry:
-                        await self._call(MountVolume(self._volumes[one.name].root, *entry))
+            if one.place is not None:
+                await self.attach(one.name, one.place)
         if referrals := {one.name: one for volume in saved for one in volume.referrals}:
             await self._link_all([*referrals.values()])
         for one in saved:
             await self._configure(self._volumes[one.name].root, one)
+        return not self._is_partial
+
+    async def attach(self, name: str, place: Place) -> bool:
+        """Give a detached volume its path. Return whether all settings so far were applied."""
+        if not self._volumes[name].parent:
+            with self._if_path_exists(f"volume {name} stays detached", place):
+                async with self._vacated(place) as entry:
+                    await self._call(MountVolume(self._volumes[name].root, *entry))
         return not self._is_partial
 
     async def _link_all(self, referrals: list[SavedReferral]) -> None:

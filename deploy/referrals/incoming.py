@@ -22,8 +22,9 @@ from ..admin.snapshots.lists import all_schedules
 from ..console import echo, shell_word
 from ..exits import Exit, Failure
 from ..mirror.sites import Site, View
+from ..mirror.snapshots import remove_snapshot
 from ..mirror.state import Origin, SnapshotId, State, States
-from ..mirror.volume import Options, VolumeMirror, remove_snapshot
+from ..mirror.volume import Options, VolumeMirror
 from ..recovery.file_backup import living_volumes
 from ..recovery.volume_settings import SettingsRestore, read_settings
 from .linking import check_active
@@ -96,6 +97,7 @@ class IncomingCopy:
         """Run rounds until little is left to copy, or the rest stops shrinking."""
         await _evict_predecessor(self.target.site, self.state)
         self.state.session = self.target.site.meta.session
+        await self._mirror(0).claim()
         if self.state.has_old_quotas:
             await self._remove_schedules()
         before_s = math.inf
@@ -119,20 +121,17 @@ class IncomingCopy:
         if not await SettingsRestore(self.target.site, {saved.name: self._volume}).apply([saved]):
             raise Failure(Exit.FAILURE, "the copy lacks a setting, as stated above")
 
+    def _mirror(self, bytes_per_s: int) -> VolumeMirror:
+        options = Options(keep=1, bytes_per_s=bytes_per_s, reports_lag=False)
+        return VolumeMirror(self._states, self._volume, self.state, options)
+
     async def _round(self, bytes_per_s: int) -> VolumeMirror:
         volume, call, root = await current(self.source), self.target.site.call, self.target.root
+        mirror = self._mirror(bytes_per_s)
         await call(SetVolume(root, Settings(copies=volume.copies)))
         if volume.trash_s is not None:
             await call(SetTrash(root, volume.trash_s))
         settings = await read_settings(self.source.site, {volume.root: volume})
-        options = Options(keep=1, bytes_per_s=bytes_per_s, reports_lag=False)
-        mirror = VolumeMirror(self._states, self._volume, self.state, options)
-        if await mirror.settle():
-            await mirror.save()
-        if self.state.last and not self.state.copying:
-            # An aborted switch, and the end of a killed command's session, change metadata of the
-            # copy. So the round compares the files before it retains them as another client's.
-            self.state.copying = self.state.last.source
         await mirror.run_round(self.source.site, volume, settings)
         return mirror
 

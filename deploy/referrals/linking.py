@@ -2,9 +2,6 @@
 
 from msgspec.structs import replace
 
-from ...fs.errors import Code, TideError
-from ...fs.messages.access import GetAuthority
-from ...fs.messages.meta import GetStatus
 from ...fs.messages.referrals import (
     COPY_ENDING,
     STATE_ENDING,
@@ -16,12 +13,11 @@ from ...fs.messages.referrals import (
 )
 from ...fs.messages.volumes import Volume, VolumeState
 from ..admin import volumes
-from ..admin.leader.member_clusters import contact_of, granting, reach_limit
+from ..admin.leader.member_clusters import granting, reach_limit
 from ..admin.leader.paths import attributes_of
-from ..admin.leader.target import authority_of
 from ..console import echo, shell_word
 from ..exits import Exit, Failure
-from ..mirror.sites import Site, open_site
+from ..mirror.sites import Site, contact_at, open_site
 from ..recovery.file_backup import living_volumes
 
 
@@ -110,23 +106,6 @@ async def _check_same_path(home: Site, name: str, path: str | None) -> None:
     if (await volumes.report(home, name)).path.strip("/") != (path or "").strip("/"):
         message = f"volume {name} is linked already: `tidefs volume mount` changes its path"
         raise Failure(Exit.FAILURE, message)
-
-
-async def contact_at(site: Site) -> Contact:
-    is_secured = bool(await authority_at(site))
-    return contact_of(site.target, await site.call(GetStatus()), is_secured=is_secured)
-
-
-async def authority_at(site: Site) -> bytes:
-    """The certificates of a cluster's authority; empty if it is not secured."""
-    if known := authority_of(site.target):
-        return known.encode()
-    try:  # a Unix socket needs no identity
-        return (await site.call(GetAuthority())).certificate
-    except TideError as error:
-        if error.code is not Code.UNKNOWN_METHOD:  # only a secured metaserver has the handler
-            raise
-        return b""
 
 
 async def volume_named(site: Site, name: str) -> Volume:

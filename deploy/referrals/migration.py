@@ -12,12 +12,12 @@ from ...fs.messages.volumes import VolumeState
 from ..admin.leader.member_clusters import member_target, reach_limit
 from ..console import echo, shell_word
 from ..exits import Exit, Failure, failure_of
-from ..mirror.operations import failures
-from ..mirror.sites import Site, View, open_site
+from ..mirror.failures import failures
+from ..mirror.sites import Site, View, contact_at, open_site
 from ..mirror.state import SnapshotId, State, States
 from ..recovery.file_backup import living_volumes
 from . import incoming, obstacles, switch
-from .linking import access_note, check_active, contact_at
+from .linking import access_note, check_active
 
 
 async def migrate(

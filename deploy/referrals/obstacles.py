@@ -16,10 +16,11 @@ from ..admin.snapshots.lists import all_snapshots
 from ..admin.snapshots.requests import some
 from ..console import count, echo, on_one_line, shell_word
 from ..exits import Exit, Failure
-from ..mirror.sites import Site, View
-from ..mirror.state import Phase, SnapshotId, States, has_states
+from ..mirror.life_cycle import Phase
+from ..mirror.sites import Site, View, authority_at
+from ..mirror.state import SnapshotId, States, has_states
 from ..recovery.file_backup import living_volumes
-from .linking import authority_at, check_active
+from .linking import check_active
 
 _USES = {
     Use.WRITING: "is open for writing",

@@ -12,11 +12,11 @@ from ...fs.messages.volumes import VolumeState
 from ..admin.tasks import interruptible
 from ..console import echo
 from ..exits import Exit, Failure, failure_of
-from ..mirror.operations import failures
-from ..mirror.sites import TIMEOUT_S, Site, View
+from ..mirror.failures import failures
+from ..mirror.sites import TIMEOUT_S, Site, View, authority_at, contact_at
 from . import obstacles
 from .incoming import IncomingCopy, current
-from .linking import authority_at, contact_at, volume_named
+from .linking import volume_named
 
 KEEP_EVERY_S = 2
 SILENCE_S = 12

@@ -6,16 +6,21 @@ import multiprocessing
 import os
 import warnings
 import zlib
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 import tidefs
 from click.testing import CliRunner
+from tidefs import admin
 from tidefs.client.servers.counters import Counters
+from tidefs.deploy.admin.leader.session import in_session
+from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.cli import tidefs as main
 from tidefs.deploy.mirror.sites import Site
 from tidefs.fs.messages.meta import Change
 from tidefs.fs.messages.own_snapshots import CreateOwnSnapshot
+from tidefs.fs.messages.roles import SetRole
+from tidefs.fs.messages.volumes import Role
 
 MIB = 1 << 20
 
@@ -25,6 +30,10 @@ def command(*words, code=0, says=""):
     assert code in (None, done.exit_code), done.output
     assert says in done.output
     return done
+
+
+def send(cluster, request):
+    return in_session(Target(str(cluster.directory)), lambda session: session.call(request))
 
 
 class Pair:
@@ -65,11 +74,19 @@ class Pair:
             child.start()
         return child
 
+    def make_writable(self):
+        """Leave the standby as release 0.5 does."""
+        with admin.connect(self.target.directory) as cluster:
+            send(self.target, SetRole(cluster.get_volume(self.volume).inode, Role.ACTIVE))
+
+    def demote(self, *options, **expected):
+        return command("mirror", "demote", *self.both, *options, **expected)
+
     def verify(self, **expected):
         return command("mirror", "verify", *self.both, **expected)
 
-    def promote(self, **expected):
-        return command("mirror", "promote", self.target.directory, **expected)
+    def promote(self, *options, **expected):
+        return command("mirror", "promote", self.target.directory, *options, **expected)
 
     def status(self):
         found = json.loads(command("mirror", "status", self.target.directory, "--json").stdout)
@@ -137,3 +154,20 @@ def after_changes(hook):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Site, "call", call)
         yield
+
+
+class KilledError(Exception):
+    """No handler of the product knows it."""
+
+
+def completes(work, changes):
+    """Whether a command ends although it is stopped after this number of changes."""
+    made = itertools.count(1)
+
+    async def stop(request):
+        if next(made) >= changes:
+            raise KilledError
+
+    with after_changes(stop), suppress(KilledError):
+        return bool(work())
+    return False

@@ -1,55 +1,40 @@
 """The mirror commands with bad input, failures, and other clients in the target."""
 
+import errno
 import itertools
 import os
 import shutil
 import signal
 import subprocess
-from contextlib import suppress
 
 import pytest
 import tidefs
 import trio
 from tidefs import admin
-from tidefs.deploy.admin.leader.session import in_session
-from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit, Failure
-from tidefs.deploy.mirror import contents, operations, sites, state, worklist
-from tidefs.deploy.mirror.contents import Contents
-from tidefs.deploy.mirror.volume import Options
+from tidefs.deploy.mirror import contents, rounds, sites, state, worklist
 from tidefs.fs.attributes import MODE_XATTR, RESTORE_XATTR
 from tidefs.fs.messages import meta
 from tidefs.tests.conftest import TIDEFS, LiveCluster
-from tidefs.tests.deploy.mirror.pairs import MIB, Pair, after_changes, command, look, overwrite
+from tidefs.tests.deploy.mirror.pairs import (
+    MIB,
+    KilledError,
+    Pair,
+    after_changes,
+    command,
+    completes,
+    look,
+    overwrite,
+    send,
+)
 from tidefs.tests.mount.test_full_disk import small_disk  # noqa: F401
 from tidefs.tests.waiting import wait_until
 
 smoke = pytest.mark.smoke
 
 
-def send(cluster, request):
-    return in_session(Target(str(cluster.directory)), lambda session: session.call(request))
-
-
 def snapshots(fs):
     return [one.name for one in fs.snapshots("/")]
-
-
-class KilledError(Exception):
-    """No handler of the product knows it."""
-
-
-def completes(work, changes):
-    """Whether a command ends although it is stopped after this number of changes."""
-    made = itertools.count(1)
-
-    async def stop(request):
-        if next(made) >= changes:
-            raise KilledError
-
-    with after_changes(stop), suppress(KilledError):
-        return bool(work())
-    return False
 
 
 @smoke
@@ -75,8 +60,9 @@ def test_wrong_arguments_change_nothing(pair):
 
 
 @smoke
-def test_verify_finds_one_byte_and_retention_spares_what_others_wrote(pair):
+def test_retention_spares_what_others_wrote_while_the_target_was_writable(pair):
     pair.verify(says="is equal")
+    pair.make_writable()
     with pair.theirs() as fs, pair.ours() as source:
         before, byte = fs.stat("/d/large"), fs.read_bytes("/d/large")[123_456]
         overwrite(fs, "/d/large", 123_456, bytes([byte ^ 1]))
@@ -84,7 +70,6 @@ def test_verify_finds_one_byte_and_retention_spares_what_others_wrote(pair):
         changed, lookalike = fs.read_bytes("/d/large"), pair.status()["snapshot"][:-1] + "x"
         for one in (fs, source):
             one.create_snapshot("/", lookalike)
-        pair.verify(code=1, says="/d/large differs at byte 123456")
         pair.run("--keep=1", says="stays until you remove it")
         pair.run("--keep=1")
         status = pair.status()
@@ -108,6 +93,7 @@ def test_verify_finds_a_wrong_byte_in_a_round_and_the_next_repairs_it(pair, monk
 def test_a_deleted_common_snapshot_is_not_mistaken_for_its_namesake(pair):
     for side in (pair.ours, pair.theirs):
         name = pair.status()["snapshot"]
+        pair.make_writable()
         with side() as fs:
             fs.remove_snapshot("/", name)
             fs.put("/new", name.encode())
@@ -186,45 +172,29 @@ def test_writes_that_are_committed_after_a_round_are_copied(pair):
     pair.assert_equal()
 
 
-@pytest.mark.parametrize("path", ["/d/small", "/d/large", "/d/new"])
-def test_a_write_during_a_round_fails_it_and_is_retained(pair, path):
+@smoke
+def test_no_other_client_changes_the_target_before_or_during_a_round(pair):
     def write():
-        with pair.theirs() as fs, fs.open(path, "wb") as file:
-            file.write(b"foreign")
+        with pair.theirs() as fs:
+            for path in ("/d/small", "/d/large", "/d/new"):
+                with pytest.raises(OSError, match="is a standby") as refusal:
+                    fs.put(path, b"foreign") if path == "/d/new" else overwrite(fs, path, 0, b"x")
+                refusals.append(refusal.value.errno)
 
     async def disturb(request):
-        if isinstance(request, meta.MakeDirectory):
+        if isinstance(request, meta.MakeDirectory | meta.SetAttributes):
             await trio.to_thread.run_sync(write)
 
+    refusals = []
+    write()
     with pair.ours() as fs:
         fs.mkdir("/first")
-        fs.remove("/d/small")
-    with pair.unchanged(), after_changes(disturb):
-        pair.run(code=1, says="another client is changing")
-    pair.run("--keep=1")
+        overwrite(fs, "/d/large", 0, b"new data")
+    with after_changes(disturb):
+        pair.run()
+    assert len(refusals) > 6
+    assert set(refusals) == {errno.EROFS}
     pair.assert_equal()
-    assert pair.retained(path) == [b"foreign"]
-
-
-@pytest.mark.full
-@pytest.mark.xfail(strict=True, reason="the target is not read-only", raises=AssertionError)
-def test_a_write_to_the_file_that_is_being_updated_is_retained(pair, monkeypatch):
-    def write():
-        with pair.theirs() as fs, fs.open("/d/large", "r+b") as file:
-            file.write(b"foreign")
-
-    async def disturbed(*arguments):
-        monkeypatch.setattr(Contents, "_patch", patch)
-        await trio.to_thread.run_sync(write)
-        await patch(*arguments)
-
-    with pair.ours() as fs, fs.open("/d/large", "r+b") as file:
-        file.write(b"new data")
-    patch = Contents._patch
-    monkeypatch.setattr(Contents, "_patch", disturbed)
-    pair.run(code=1, says="another client is changing")
-    pair.run()
-    assert [one[:7] for one in pair.retained("/d/large")] == [b"foreign"]
 
 
 @smoke
@@ -232,7 +202,7 @@ def test_a_second_run_is_refused_and_a_stopped_one_is_continued(pair, monkeypatc
     async def compete(request):
         if isinstance(request, meta.SetAttributes):
             with pytest.raises(Failure, match=f"process {os.getpid()} on") as refusal:
-                await operations.run(*map(str, pair.both), ["v"], Options())
+                await rounds.run(*map(str, pair.both), rounds.RunOptions(["v"]))
             assert refusal.value.exit_code == Exit.BUSY
             raise KilledError
 
@@ -284,6 +254,7 @@ def test_a_promotion_can_stop_after_any_change(pair):
         for changes in itertools.count(1):
             target.remove_volume("v", force=True)
             pair.run()
+            pair.make_writable()
             with pair.theirs() as fs:
                 fs.put("/d/small", b"foreign")
                 is_last = completes(pair.promote, changes)
@@ -406,8 +377,6 @@ def test_the_service_has_the_checked_arguments(tmp_path):
     both, unit = ("127.0.0.1:1", "127.0.0.1:2"), tmp_path / "mirror-tidefs.service"
     command(*install, "--", *both, code=2, says="needs --every")
     command(*install, "--", *both, "--every=15m", "--volume=home")
-    assert ":2 --every=900000ms --keep=24 --bandwidth=0 --volume=home" in unit.read_text().replace(
-        '"', ""
-    )
+    assert ":2 --every=900000ms --bandwidth=0 --volume=home" in unit.read_text().replace('"', "")
     command(*install, "--undo")
     assert not unit.exists()

@@ -89,6 +89,7 @@ def test_fifty_rounds(pair, seed):
             kills += bool(run.exitcode)
             change_some(ours, rng, 4)
         if number % 7 == 0:
+            pair.make_writable()
             change_some(theirs, rng, 4)
         pair.run("--keep=2")
         pair.assert_equal(live=False)

@@ -1,0 +1,346 @@
+"""`tidefs mirror promote`. Each volume is promoted on its own, and a repetition never changes one
+that is promoted."""
+
+import os
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from copy import copy
+from typing import NamedTuple
+
+import trio
+from msgspec.structs import replace
+
+from ...fs.attributes import MIRROR_ROUND_XATTR, MIRROR_XATTR
+from ...fs.errors import TideError
+from ...fs.messages.roles import SetRole
+from ...fs.messages.volumes import ROOT_VOLUME, Role, Settings, SetVolume, Volume, VolumeState
+from ...fs.process.quantities import format_clock
+from ..admin.snapshots.requests import some
+from ..admin.tasks import background
+from ..console import echo, shell_word
+from ..exits import Exit, Failure
+from ..recovery.file_backup import remove_xattr
+from ..recovery.manifest import SavedReferral
+from ..recovery.volume_settings import SettingsRestore
+from .contact import report_rivals
+from .failures import volume_step
+from .gates import gates_above
+from .intent import Intent
+from .life_cycle import PROMOTIONS, Finding, Phase, is_promotable
+from .prospects import Prospect, mirrors_in, not_a_target, prospects_of, publish
+from .sites import Site, open_site
+from .source_volumes import observe
+from .state import States
+from .volume import VolumeMirror
+
+SOURCE_TIMEOUT_S = 5
+"""After a disaster the source is gone, and people are waiting."""
+
+
+class PromoteOptions(NamedTuple):
+    names: frozenset[str] = frozenset()
+    force: bool = False
+    dry_run: bool = False
+
+
+async def promote(target: str, options: PromoteOptions, say: Callable[[str], None]) -> None:
+    """Make the target a cluster in its own right. ``say`` receives the result of a dry run."""
+    async with open_site(target) as site:
+        states = await States(site).refresh()
+        waiting = await prospects_of(states, await states.intents())
+        if unknown := sorted(options.names - {*states.volumes, *(one.name for one in waiting)}):
+            raise Failure(Exit.USAGE, f"{site.name} has no volume {some(unknown)}")
+        # In a fail-back, --force is meant for the standbys, and not for the volumes that it omits.
+        may_reactivate = options.names or not any(map(_is_expected, waiting))
+        is_reactivated = may_reactivate and await _reactivate(states, options, say)
+        if is_reactivated and not any(one.name in options.names for one in waiting):
+            return
+        if not (waiting or await mirrors_in(states)):
+            raise not_a_target(states)
+        async with AsyncExitStack() as stack:
+            if not options.dry_run:
+                await stack.enter_async_context(states.locked())
+            promotion = _Promotion(states, options, await states.intents())
+            sources = await stack.enter_async_context(promotion.reachable_sources())
+            await (promotion.rehearse(say) if options.dry_run else promotion.run(sources))
+
+
+def _is_expected(prospect: Prospect) -> bool:
+    return is_promotable([*prospect.findings], force=True, is_named=False)
+
+
+async def _reactivate(states: States, options: PromoteOptions, say: Callable[[str], None]) -> bool:
+    """With --force, undo a demotion, and forget the rivals. Returns whether there were any."""
+    site = states.site
+    named = [
+        one for name, one in states.volumes.items() if name in options.names or not options.names
+    ]
+    demoted = [one for one in named if one.role is Role.RETIRED and one.partner]
+    if demoted and not options.force:
+        raise Failure(
+            Exit.FAILURE,
+            f"these volumes of {site.name} were demoted: {some([one.name for one in demoted])}."
+            " Promote the cluster with their copies. If that is lost or was never promoted, add"
+            " --force here",
+        )
+    volumes = [*demoted, *(one for one in named if one.rival)] if options.force else []
+    for volume in volumes:
+        if not options.dry_run:
+            if volume.role is Role.RETIRED:
+                await site.call(SetRole(volume.root, Role.ACTIVE))
+            await states.note_copies(volume, volume.partner, None)
+        other = volume.rival or volume.partner
+        assert other is not None
+        (say if options.dry_run else echo)(
+            f"volume {volume.name} {'would be' if options.dry_run else 'is'} active as it is. Make"
+            f" sure that nobody works with its copy in {other.name}"
+        )
+    return bool(volumes)
+
+
+class _Promotion:
+    def __init__(self, states: States, options: PromoteOptions, intents: dict[str, Intent]) -> None:
+        self._states = states
+        self._site = states.site
+        self._options = options
+        self._intents = intents
+        self._failed: dict[str, str] = {}
+
+    @asynccontextmanager
+    async def reachable_sources(self) -> AsyncIterator[list[States]]:
+        """Learn from each source that answers which of its volumes have moved since the last round.
+        A removal does not count: it may be the very disaster."""
+        sources: list[States] = []
+        async with background() as nursery:
+            for intent in self._intents.values():
+                with trio.move_on_after(SOURCE_TIMEOUT_S), suppress(Failure, TideError, OSError):
+                    source = await nursery.start(_hold_open, intent.source)
+                    assert isinstance(source, Site)
+                    if source.cluster == intent.cluster:
+                        sources.append(await _learn_moves(await States(source).refresh(), intent))
+            yield sources
+
+    async def _choose(self) -> tuple[list[Prospect], list[Prospect]]:
+        """The volumes that this command promotes, and the others that it concerns."""
+        names, force = self._options.names, self._options.force
+        found = await prospects_of(self._states, self._intents, names)
+        found = [one for one in found if not names or one.name in names]
+        chosen = [
+            one
+            for one in found
+            if is_promotable([*one.findings], force=force, is_named=bool(names))
+        ]
+        return chosen, [one for one in found if one not in chosen]
+
+    async def rehearse(self, say: Callable[[str], None]) -> None:
+        chosen, others = await self._choose()
+        for prospect in chosen:
+            say(f"volume {prospect.name} would have {_outcome(prospect)}")
+        for prospect in (*chosen, *others):
+            for line in prospect.explained(self._site.name):
+                say(line)
+        if flawed := [one.name for one in (*chosen, *others) if one.problems]:
+            message = f"a promotion would not fully serve these volumes: {some(flawed)}"
+            raise Failure(Exit.PARTIAL, f"{message}. Nothing was changed")
+        say("Nothing was changed" if chosen else f"{self._site.name} has no volume to promote")
+
+    async def run(self, sources: list[States]) -> None:
+        states, site = self._states, self._site
+        chosen, others = await self._choose()
+        for line in (line for one in (*chosen, *others) for line in one.explained(site.name)):
+            echo(line)
+        await self._begin(chosen)
+        for prospect in chosen:
+            with volume_step(prospect.name, self._failed, site):
+                await self._activate(prospect)
+        promoted = [one for one in chosen if one.name not in self._failed]
+        is_whole = await self._configure(promoted)
+        for prospect in promoted:
+            await self._release(prospect)
+        is_whole &= await self._attach_earlier({one.name for one in promoted})
+        await publish(states)
+        await self._warn_of_sources(promoted, sources)
+        for prospect in (*chosen, *others):
+            is_whole &= not any(PROMOTIONS[one].fails_promotion for one in prospect.findings)
+        refused = [one for one in others if one.problems or self._options.names]
+        if not promoted and (self._failed or refused):
+            raise Failure(Exit.FAILURE, f"no volume of {site.name} was promoted, as stated above")
+        if self._failed or refused or not is_whole:
+            raise Failure(
+                Exit.PARTIAL,
+                f"{site.name} is promoted, except as stated above: check those volumes, and repeat"
+                " the command, or use `tidefs volume mount` or `tidefs snapshot keep`",
+            )
+        echo(f"{site.name} is promoted" + ("" if promoted else " already: no file was changed"))
+
+    async def _begin(self, chosen: list[Prospect]) -> None:
+        """Refuse further rounds of all volumes before the first is rolled back."""
+        for mirror in _mirrors(chosen):
+            if mirror.state.phase is Phase.MIRRORING:
+                mirror.state.phase = Phase.PROMOTING
+                mirror.state.promotions += 1
+                await mirror.save()
+
+    async def _activate(self, prospect: Prospect) -> None:
+        """Give a volume its files and its path, and only then its role: an active volume without
+        a path is open to every user."""
+        if (mirror := prospect.mirror) is None:
+            assert prospect.orphan is not None
+            await self._site.call(SetRole(prospect.orphan.root, Role.ACTIVE))
+            for name in (MIRROR_ROUND_XATTR, MIRROR_XATTR):
+                await remove_xattr(self._site, prospect.orphan.root, name)
+            return
+        if mirror.state.phase is Phase.PROMOTING:
+            await mirror.roll_back(prospect.snapshot)
+            if mirror.state.last is not None:
+                await self._site.call(
+                    SetVolume(mirror.volume.root, Settings(copies=prospect.replicas))
+                )
+            await self._attach(prospect, mirror)
+            mirror.state.phase = Phase.CONFIGURING
+            await mirror.save()
+        if self._site.has_roles:
+            await self._site.call(SetRole(mirror.volume.root, Role.ACTIVE))
+
+    async def _attach(self, prospect: Prospect, mirror: VolumeMirror) -> None:
+        last, place = mirror.state.last, prospect.place
+        if last is None or place is None:
+            return
+        restore = SettingsRestore(self._site, await self._active(mirror.volume))
+        mirror.state.lacks_path = not await restore.attach(prospect.name, place)
+        gates = {*(await gates_above(self._site, mirror.volume)).values()}
+        if not (gates.issuperset(last.gates) or self._options.force):
+            message = "it lies below a private directory, which the target lacks: add --force"
+            raise Failure(Exit.FAILURE, f"{message}, or first promote the volumes above it")
+
+    async def _active(self, *also: Volume) -> dict[str, Volume]:
+        """The volumes that users can work with. No other may receive a volume or a referral."""
+        copies = await (await self._states.refresh()).copies()
+        names = {name for name, one in copies.items() if one.is_in_service}
+        return {name: self._states.volumes[name] for name in names | {one.name for one in also}}
+
+    async def _configure(self, promoted: list[Prospect]) -> bool:
+        saved = [
+            replace(
+                one.mirror.state.last.settings,
+                # Release 0.5 may have been interrupted before it attached the volume.
+                place=None if one.mirror.state.lacks_path else one.place,
+                referrals=[],
+            )
+            for one in promoted
+            if one.mirror is not None and one.mirror.state.last is not None
+        ]
+        if saved:
+            saved[0].referrals = await self._referrals(promoted)
+        is_whole = await SettingsRestore(self._site, await self._active()).apply(saved)
+        return is_whole and not any(one.state.lacks_path for one in _mirrors(promoted))
+
+    async def _referrals(self, promoted: list[Prospect]) -> list[SavedReferral]:
+        """The latest known referrals in the promoted volumes, and those that have replaced a
+        mirrored volume."""
+        names, found = {one.name for one in promoted}, list[SavedReferral]()
+        clusters = {one.state.origin.cluster for one in _mirrors(promoted)}
+        for mirror in await mirrors_in(self._states):
+            state = mirror.state
+            if state.origin.cluster not in clusters or state.last is None:
+                continue
+            if (intent := self._intents.get(state.origin.cluster)) is None:
+                is_due = mirror.volume.name in names or state.is_source_removed
+                found += state.last.settings.referrals if is_due else []
+                continue
+            for one in intent.referrals:
+                above = one.place.volume if one.place else ROOT_VOLUME
+                if one.name == mirror.volume.name or mirror.volume.name == above in names:
+                    found.append(one)
+        return found
+
+    async def _release(self, prospect: Prospect) -> None:
+        echo(f"volume {prospect.name} has {_outcome(prospect)}")
+        if (mirror := prospect.mirror) is None:
+            return
+        await mirror.remove_working_snapshots()
+        await mirror.remove_marks()
+        if (intent := self._intents.get(mirror.state.origin.cluster)) is not None:
+            intent.is_promoted = True
+            await self._states.write_intent(intent)
+        mirror.state.phase, mirror.state.is_exclusive = Phase.PROMOTED, False
+        await mirror.save()
+
+    async def _attach_earlier(self, promoted: set[str]) -> bool:
+        """Attach the volumes that were promoted before the one above them."""
+        is_whole = True
+        for mirror in await mirrors_in(await self._states.refresh()):
+            state = mirror.state
+            place = state.last.settings.place if state.last and state.lacks_path else None
+            is_earlier = state.phase is Phase.PROMOTED and mirror.volume.name not in promoted
+            if is_earlier and place is not None and place.volume in promoted:
+                restore = SettingsRestore(self._site, await self._active(mirror.volume))
+                is_whole &= await restore.attach(mirror.volume.name, place)
+                state.lacks_path = False
+                await mirror.save()
+        return is_whole
+
+    async def _warn_of_sources(self, promoted: list[Prospect], sources: list[States]) -> None:
+        unreached = {
+            one.state.origin.cluster
+            for one in _mirrors(promoted)
+            if not (one.state.last and one.state.last.is_source_retired)
+        }
+        for source in sources:
+            with trio.move_on_after(SOURCE_TIMEOUT_S), suppress(Failure, TideError, OSError):
+                await report_rivals(await source.refresh(), self._states)
+                unreached.discard(source.site.cluster)
+        for cluster in sorted(unreached):
+            name = self._intents[cluster].source if cluster in self._intents else "SOURCE"
+            echo(
+                f"warning: the source {name} was not reached. If it returns, it accepts changes"
+                f" too: run `tidefs mirror demote {shell_word(name)} {shell_word(self._site.name)}`"
+                " before its clients reach it. A volume that it has moved to another cluster since"
+                " the last round is served here from its old copy"
+            )
+
+
+def _mirrors(prospects: list[Prospect]) -> list[VolumeMirror]:
+    return [one.mirror for one in prospects if one.mirror is not None]
+
+
+def _outcome(prospect: Prospect) -> str:
+    if prospect.snapshot is None or prospect.mirror is None:
+        return "no complete round, and may lack data"
+    name, last = os.fsdecode(prospect.snapshot.name), prospect.mirror.state.last
+    is_last = (
+        last is not None and last.target.name == name and Finding.NO_ROUND not in prospect.findings
+    )
+    made_ns = last.source.made_ns if last and is_last else prospect.snapshot.made_ns
+    age = format_clock(max(0, time.time_ns() - made_ns) / 1e9, with_hours=True)
+    if last and is_last and last.is_source_retired:
+        return f"the files of {name}, when the source was retired (age {age})"
+    return f"the files of {name} (age {age}), without the source's later changes"
+
+
+async def _hold_open(source: str, task_status: trio.TaskStatus[Site]) -> None:
+    """In a task of its own, the timeout can abandon the opening without ending the promotion."""
+    async with open_site(source) as site:
+        task_status.started(site)
+        await trio.sleep_forever()
+
+
+async def _learn_moves(source: States, intent: Intent) -> States:
+    now = copy(intent)
+    await observe(source, now)
+    linked = {one.name for one in now.referrals}
+    retained = {one.root for one in source.volumes.values() if one.state is VolumeState.MOVED}
+    moved = {
+        name
+        for name, root in intent.volumes.items()
+        if now.volumes.get(name) != root and (name in linked or root in retained)
+    }
+    # A volume that has come back has no copy, and so the promotion reports it.
+    back = {name: now.volumes[name] for name in moved & now.volumes.keys()}
+    intent.volumes = {
+        name: root for name, root in intent.volumes.items() if name not in moved
+    } | back
+    earlier = [one for one in intent.referrals if one.name not in linked | now.volumes.keys()]
+    intent.referrals = [*earlier, *now.referrals]
+    return source

@@ -1,0 +1,61 @@
+"""Finds, creates and removes the snapshots that a mirror has recorded."""
+
+import os
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.snapshots import RemoveSnapshot, Snapshot
+from ..admin.snapshots import requests
+from ..admin.snapshots.changes import stream_changes
+from .sites import Site, View
+from .state import SnapshotId
+
+
+async def existing(volume: View, wanted: list[SnapshotId]) -> list[Snapshot]:
+    """Those of the snapshots that exist, the oldest first."""
+    if not wanted:
+        return []
+    times = {os.fsencode(one.name): one.made_ns for one in wanted}
+    found = [one.snapshot for one in (await requests.listing(volume.site, volume.root)).snapshots]
+    return [one for one in found if times.get(one.name) in (0, one.made_ns)]
+
+
+async def find(volume: View, wanted: SnapshotId | None) -> View | None:
+    """The tree of a snapshot, if it exists."""
+    found = await existing(volume, [wanted] if wanted else [])
+    return volume.at(found[0]) if found else None
+
+
+async def create(volume: View, planned: SnapshotId) -> Snapshot:
+    created = await volume.site.call(requests.creation(volume.root, planned.name))
+    planned.made_ns = created.made_ns
+    return created
+
+
+async def remove_unneeded(
+    volume: View, own: list[SnapshotId], needed: list[SnapshotId | None]
+) -> None:
+    """Remove the snapshots that are not needed from the cluster, and from the list ``own``."""
+    names = {one.name for one in needed if one is not None}
+    for found in await existing(volume, [one for one in own if one.name not in names]):
+        await remove_snapshot(volume.site, volume.root, found.name)
+    own[:] = [one for one in own if one.name in names]
+
+
+async def remove_snapshot(site: Site, directory: int, name: bytes) -> None:
+    """Remove a snapshot, if it exists."""
+    try:
+        await site.call(RemoveSnapshot(directory, name))
+    except TideError as error:
+        if error.code is not Code.NO_ENTRY:
+            raise
+
+
+async def differ(since: View, until: View) -> bool:
+    differs = False
+
+    def note(path: bytes, is_deep: bool) -> None:
+        nonlocal differs
+        differs = True
+
+    await stream_changes(since.site, since.root, since.snapshot, until.snapshot, note)
+    return differs
