@@ -118,6 +118,7 @@ nav:
       - design/inotify.md
       - design/takeover.md
       - design/referrals.md
+      - design/mirrors.md
       - design/invariants.md
       - design/simulator.md
       - design/source-tree.md

@@ -169,8 +169,8 @@ class _Promotion:
         if self._failed or refused or not is_whole:
             raise Failure(
                 Exit.PARTIAL,
-                f"{site.name} is promoted, except as stated above: check those volumes, and repeat"
-                " the command, or use `tidefs volume mount` or `tidefs snapshot keep`",
+                f"{site.name} is promoted, except as stated above: check those volumes. A repeated"
+                " command continues with those that are still standbys",
             )
         echo(f"{site.name} is promoted" + ("" if promoted else " already: no file was changed"))
 

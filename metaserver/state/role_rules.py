@@ -11,11 +11,13 @@ A detached copy lacks the directories above its original, which may have denied 
 
 from typing import Any
 
+from ...fs.attributes import UNLISTED_XATTRS
 from ...fs.errors import Code, TideError
 from ...fs.ids import NO_SESSION, ROOT
-from ...fs.messages import locks, meta, snapshots, volumes
+from ...fs.messages import locks, meta, quotas, snapshots, volumes
 from ...fs.messages.base import Request
 from ...fs.messages.volumes import Role, VolumeState
+from ...fs.snapshot_inodes import is_in_trash
 from .tables.catalog import Tables
 
 
@@ -26,10 +28,8 @@ def may_change(tables: Tables, volume: int, session: int) -> bool:
 
 def check_role(tables: Tables, volume: int, request: Request[Any], session: int) -> None:
     """Raise READ_ONLY if a session may not make a change in a volume."""
-    if may_change(tables, volume, session):
+    if may_change(tables, volume, session) or _leaves_files_unchanged(request):
         return
-    if isinstance(request, locks.SetLock) and not request.exclusive:
-        return  # readers lock too, as SQLite does
     is_removal = isinstance(request, meta.Unlink | meta.RemoveDirectory)
     if not (is_removal and tables.volumes.get(volume).removed):
         raise _read_only(tables, volume)
@@ -62,6 +62,22 @@ def check_open_to_users(tables: Tables, volume: int) -> None:
             f"volume {name} is a {role.name.lower()} copy: a machine that is limited to a user"
             f" needs an access with --volume {name}",
         )
+
+
+def _leaves_files_unchanged(request: Request[Any]) -> bool:
+    """Readers lock too, as SQLite does; administrators manage the space of a copy, and back it
+    up."""
+    if isinstance(request, locks.SetLock):
+        return not request.exclusive
+    if isinstance(request, meta.SetXattr | meta.RemoveXattr):
+        return request.name in UNLISTED_XATTRS
+    if isinstance(request, meta.Unlink | meta.RemoveDirectory):
+        return is_in_trash(request.parent)
+    if isinstance(request, volumes.SetVolume):
+        return request.settings.mode is None  # the mode is an attribute of the root
+    if isinstance(request, snapshots.SetSchedule):
+        return not (request.hourly or request.daily)
+    return isinstance(request, snapshots.SetTrash | quotas.SetQuota)
 
 
 def _read_only(tables: Tables, volume: int) -> TideError:
