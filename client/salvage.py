@@ -22,11 +22,14 @@ class Outcome(IntEnum):
     """Another client has created the same directory."""
     RESTRICTED = 4
     """Its inode has other permissions, so that no data gets more readers."""
+    CONTESTED = 5
+    """Its name may be a lock file that another client had too. The inode is the directory."""
 
     @property
     def label(self) -> str:
         """The value of ``LostChange.what`` for a change that was applied in another way."""
-        return {self.COPIED: "conflict copy", self.MERGED: "merge"}.get(self, "permissions")
+        labels = {self.COPIED: "conflict copy", self.MERGED: "merge", self.CONTESTED: "new names"}
+        return labels.get(self, "permissions")
 
 
 class LostChange(NamedTuple):

@@ -22,6 +22,7 @@ NOUNS = {
     Outcome.COPIED: ("conflict copy", "conflict copies"),
     Outcome.MERGED: ("merged directory", "merged directories"),
     Outcome.RESTRICTED: ("restriction of permissions", "restrictions of permissions"),
+    Outcome.CONTESTED: ("contested directory", "contested directories"),
 }
 REMEDIES = {
     Outcome.LOST: "check the file, and repeat the change if you still need it",
@@ -29,6 +30,10 @@ REMEDIES = {
     Outcome.COPIED: "compare the versions, and delete what you do not need",
     Outcome.MERGED: "check that the entries of both machines belong together",
     Outcome.RESTRICTED: "check the permissions, and widen them with chmod if they are too strict",
+    Outcome.CONTESTED: (
+        "if one of the names is a lock, check that what it protects has the updates of both"
+        " machines. Otherwise do nothing"
+    ),
 }
 REMEDY_WITH_DATA = (
     "export the data, compare it with the current file, and copy back what you need. For a database"

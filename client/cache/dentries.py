@@ -13,6 +13,7 @@ from collections import OrderedDict, deque
 from collections.abc import Container, Iterable, Iterator
 from enum import Enum
 from itertools import chain, islice
+from typing import NamedTuple
 
 from ...fs.limits import NAMES_CACHED_MAX
 
@@ -39,6 +40,17 @@ def path_in(places: Places, inode: int, root: int) -> tuple[int, list[bytes]]:
     while top != root and top in places and top not in names:
         names[top], top = places[top][1], places[top][0]
     return top, [*reversed(names.values())]
+
+
+class CachedNames(NamedTuple):
+    """A copy of the cached entries of one directory."""
+
+    names: dict[bytes, int | Absence]
+    is_complete: bool
+
+    def get(self, name: bytes) -> int | Absence | None:
+        """See ``DentryCache.get``."""
+        return self.names.get(name, ABSENT if self.is_complete else None)
 
 
 class _Directory:
@@ -95,6 +107,13 @@ class DentryCache:
         if found is None and directory.complete:
             return ABSENT
         return found
+
+    def copy_of(self, inode: int) -> CachedNames:
+        """The entries of a directory as they are cached now."""
+        directory = self._directories.get(inode)
+        if directory is None:
+            return CachedNames({}, is_complete=False)
+        return CachedNames(dict(directory.names), directory.complete)
 
     def has_no_entries(self, inode: int) -> bool:
         """Whether no entry of a directory is cached, except for ``..``."""

@@ -189,6 +189,8 @@ class Record(msgspec.Struct, eq=False):
     """The inodes below a directory to which the change gives more readers: see `openings.py`."""
     detached: Pieces | None = None
     """The data of a write to ``file``, once it has left the cache of that file."""
+    may_open: bool = False
+    """For a Create: the call had no O_EXCL. The request is exclusive in any case."""
 
     @property
     def pieces(self) -> Pieces:
@@ -290,6 +292,11 @@ class Record(msgspec.Struct, eq=False):
         if isinstance(self.request, Rename):
             return bool(self.request.flags & RenameFlags.NOREPLACE)
         return self.target is not None
+
+    @property
+    def excludes(self) -> bool:
+        """Whether a program can have taken a lock with the call."""
+        return self.claims_name and not self.may_open
 
     @property
     def old_directory(self) -> int:

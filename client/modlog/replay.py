@@ -1,8 +1,8 @@
 """Gathers the facts for the rule for late changes (`rule.py`), and prepares what it decides.
 
 A *replay* begins when the log becomes late, or a change is lost or parked. It ends when the log is
-empty and its losses are saved. Its batches are transactions, so no change is applied after one that
-the servers refuse.
+empty, its claims are reviewed (`lock_files.py`) and its losses are saved. Its batches are
+transactions, so no change is applied after one that the servers refuse.
 
 A late log holds no lease, except on the one file whose data it is writing. No other recall waits
 for the replay, so it cannot deadlock with a reader or with another replay.
@@ -19,22 +19,25 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import REINTEGRATED_AT_ONCE_MAX
+from ...fs.limits import READDIR_ENTRIES_MAX, REINTEGRATED_AT_ONCE_MAX
 from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Claim, Claimed
-from ...fs.messages.meta import GetAttributes, GetContent, GetXattr
+from ...fs.messages.meta import DirectoryEntry, GetAttributes, GetContent, GetXattr, ReadDirectory
 from ...fs.messages.modlog import TRANSACTIONS_VERSION, Guard
 from ...fs.messages.names import GetNames
 from ...fs.replicated_limits import GUARDS_MAX
-from ..cache.dentries import Places
+from ..cache.dentries import CachedNames, Places
 from ..leases import LeaseTable
+from ..salvage import LostChange
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.retry import request_until
 from .decisions import Decision, DirectoriesOf, Facts, MakeCopy, Question, UnknownFactError, Write
 from .enclosures import Enclosures, LastSeen
+from .lock_files import Claims
 from .log import Detached, EntryKey, Record, Staged, WriteBackLog
 from .rule import Rule
+from .stale_locks import StaleLocks
 
 R = TypeVar("R", bound=Message)
 
@@ -55,9 +58,11 @@ class Replay:
         leases: LeaseTable,
         host: str,
         places: Callable[[frozenset[EntryKey]], Places],
+        cached_names: Callable[[int], CachedNames],
         last_seen: LastSeen,
     ) -> None:
         self.rule = Rule(log, host, Enclosures(log, last_seen))
+        self.claims = Claims(log, self.rule, cached_names, last_seen)
         self.requests: list[Request[Any]] = []
         """The requests in progress, which must not wait for the log."""
         self.mispredicted: set[int] = set()
@@ -219,6 +224,30 @@ class Replay:
             return await self._meta.call(request, session=session)
         finally:
             self.requests.remove(request)
+
+    # --- the end
+
+    async def review_next(self, stale: StaleLocks, session: int) -> list[LostChange]:
+        """Review the claims of one directory, and return what the user must be told. The log must
+        be empty: other clients can take a lock until its claim is applied."""
+        claims, inode = self.claims, self.claims.unreviewed()[0]
+        try:
+            now = (await self._call(GetAttributes(inode), session)).attributes
+            entries = await self._entries(inode, session) if claims.needs_entries(now) else []
+        except TideError as error:
+            if error.code not in _GONE:
+                raise
+            return claims.review(inode, None, [], stale)
+        return claims.review(inode, now, entries, stale)
+
+    async def _entries(self, directory: int, session: int) -> list[DirectoryEntry]:
+        entries: list[DirectoryEntry] = []
+        while True:
+            cookie = entries[-1].cookie if entries else 0
+            page = await self._call(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX), session)
+            entries += page.entries
+            if page.end:
+                return entries
 
     # --- the lease of a late log
 

@@ -26,7 +26,7 @@ from ...fs.messages.modlog import (
     Refused,
     Reintegrated,
 )
-from ..cache.dentries import Places
+from ..cache.dentries import CachedNames, Places
 from ..leases import LeaseTable
 from ..salvage import LostChange, Outcome, Salvage
 from ..servers.interface import LockOwner, MetaServers
@@ -37,6 +37,7 @@ from .log import Detached, EntryKey, LoggedCloses, Record, Stage, Staged, WriteB
 from .sender import BatchSender
 from .single_flight import end_if_stopped
 from .stage import Staging
+from .stale_locks import StaleLocks
 
 if TYPE_CHECKING:
     from . import replay as replaying
@@ -70,6 +71,9 @@ class WriteBackUsers(Protocol):
 
     def places(self, without: Container[EntryKey]) -> Places:
         """See ``DentryCache.places``."""
+
+    def cached_names(self, directory: int) -> CachedNames:
+        """See ``DentryCache.copy_of``."""
 
     def last_seen(self, inode: int) -> tuple[Attributes, int] | None:
         """See ``LastSeen``."""
@@ -160,6 +164,7 @@ class Transmission:
         """That of the last replay that has ended."""
         self.merged: set[int] = set()
         """The new directories that were never created, because they were merged."""
+        self.stale_locks = StaleLocks()
         self.writes_again = False
         """Whether the data of the next batch must be pushed once more."""
         # Mode coda does not translate the inode numbers within a Compound.
@@ -187,6 +192,14 @@ class Transmission:
         finally:
             if replay is not None:
                 replay.return_lease()
+        while replay is not None and self.must_review:
+            self._notify(await replay.review_next(self.stale_locks, self._meta.session))
+
+    @property
+    def must_review(self) -> bool:
+        """Whether a replay has emptied the log, and has claims left to review (`lock_files.py`)."""
+        replay = self.replay
+        return replay is not None and not self._log.count and bool(replay.claims.unreviewed())
 
     async def wait_saved(self, replay: Replay) -> None:
         """Wait until the losses of a replay are durable, and end it if the log is empty. No change
@@ -198,7 +211,7 @@ class Transmission:
         if is_given_up:
             detail = "an earlier change was neither applied nor saved on the local disk"
             self._log.give_up(TideError(Code.DEVICE_ERROR, detail))
-        if not self._log.count and self.replay is replay:
+        if not self._log.count and self.replay is replay and not self.must_review:
             rule, self.replay = replay.rule, None
             inodes = frozenset((*rule.damaged, *rule.copies))
             self.aftermath = Aftermath(frozenset(rule.disputed), inodes, is_given_up)
@@ -340,7 +353,13 @@ class Transmission:
         if self.replay is None:
             users = self._users
             self.replay = replaying.Replay(
-                self._meta, self._log, self._leases, users.host, users.places, users.last_seen
+                self._meta,
+                self._log,
+                self._leases,
+                users.host,
+                users.places,
+                users.cached_names,
+                users.last_seen,
             )
             self._unsaved_writes = users.salvage.unsaved_writes
         return self.replay
@@ -405,6 +424,7 @@ class Transmission:
         versions = {inode: (change, data) for inode, change, data in reply.versions}
         if self.replay is not None:
             self._notify(self.replay.rule.applied(records, versions, batch.decision))
+            self.replay.claims.applied(records, batch.decision)
             self.replay.note_batch(len(records), is_refused=False)
         notices = batch.decision.notices if isinstance(batch.decision, Send) else ()
         if any(one.outcome is Outcome.COPIED for one in notices) and records[0].claims_name:

@@ -183,7 +183,7 @@ class WriteBack:
         )
         self.staging, self.void = transmission.staging, transmission.void
         self.park, self.late_lease_among = transmission.park, transmission.late_lease_among
-        self._merged = transmission.merged
+        self._merged, self._stale_locks = transmission.merged, transmission.stale_locks
         self._batches = SingleFlight(nursery)
         self._only_whole_files = only_whole_files
         self._bypassing: list[int] = []
@@ -213,7 +213,8 @@ class WriteBack:
         instead."""
         predictor = PREDICTORS.get(type(request))
         is_excluded = self._only_whole_files and _is_partial(request)
-        if predictor is None or is_excluded or not self._accepts():
+        is_stale = self._stale_locks.unseen and self._stale_locks.concern(request)
+        if predictor is None or is_excluded or is_stale or not self._accepts():
             return None
         now_ns = self._clock.wall_ns()
         predicted = predictor(self._view, request, now_ns, self._sender.next_inode)
@@ -477,7 +478,8 @@ class WriteBack:
 
     def precedes(self, request: Request[Any]) -> bool:
         """Whether the log must be sent before this request."""
-        if self._merged and self._names_merged(request):
+        is_stale = self._stale_locks.unseen and self._stale_locks.concern(request)
+        if is_stale or (self._merged and self._names_merged(request)):
             return True
         if not self._log.count and self._transmission.replay is None:
             return bool(self.parked) and isinstance(request, Rename | Link)
@@ -507,7 +509,8 @@ class WriteBack:
 
     async def flush_before(self, request: Request[Any]) -> None:
         """Send the log. Raises TideError if the request depends on a change that was not applied as
-        predicted (`aftermath.py`), and if it would give parked data a name."""
+        predicted (`aftermath.py`) or on a stale lock (`lock_files.py`), and if it would give parked
+        data a name."""
         transmission = self._transmission
         earlier = transmission.aftermath
         await self.flush()
@@ -516,6 +519,8 @@ class WriteBack:
         if self._merged and self._names_merged(request):
             # After ESTALE, the kernel resolves the path again (``retry_estale`` in fs/namei.c).
             raise TideError(Code.MERGED)
+        if self._stale_locks.unseen:
+            self._stale_locks.check(request)
         if (aftermath := transmission.aftermath) is not earlier:
             entry = aftermath.entry_to_resolve(request)
             found = 0 if entry is None else (await self._meta.call(Lookup(*entry))).attributes.inode
@@ -604,9 +609,10 @@ class WriteBack:
             self._more.set()
 
     async def flush(self) -> None:
-        """Wait until all earlier changes are on stable storage on the servers."""
-        end = self._log.end
-        while self._log.taken < end:
+        """Wait until all earlier changes are on stable storage on the servers, and the review that
+        ends their replay is complete."""
+        end, transmission = self._log.end, self._transmission
+        while self._log.taken < end or (transmission.replay and transmission.must_review):
             await self._batches.start(self._send)
 
     def start_flush(self) -> Future[bool]:
@@ -750,11 +756,13 @@ class WriteBack:
 def _record_of(
     request: Change[Any], payload: Sequence[Buffer], now_ns: int, predicted: Prediction
 ) -> Record:
+    may_open = False
     if type(request) is Create:  # the open is reported when the lease ends
-        request = replace(request, open=False, exclusive=True)
+        may_open, request = not request.exclusive, replace(request, open=False, exclusive=True)
     elif isinstance(request, Commit | Publish):  # gives this ctime at every cluster version
         now_ns = predicted.after[0].ctime_ns
-    return Record(request, b"".join(payload), now_ns, predicted.before, predicted.after)
+    data = b"".join(payload)
+    return Record(request, data, now_ns, predicted.before, predicted.after, may_open=may_open)
 
 
 def _is_partial(request: Change[Any]) -> bool:

@@ -20,7 +20,7 @@ from ...fs.messages.meta import Link, Rename
 from ...fs.messages.modlog import XATTRS_VERSION
 from ...fs.ports.clock import Clock
 from ..cache.atimes import AtimeUpdates
-from ..cache.dentries import Places
+from ..cache.dentries import CachedNames, Places
 from ..feed.closes import CloseReports, FeedLink
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
@@ -318,6 +318,9 @@ class Core:
 
     def places(self, without: Container[tuple[int, bytes]]) -> Places:
         return self.metadata.names.places(without)
+
+    def cached_names(self, directory: int) -> CachedNames:
+        return self.metadata.names.copy_of(directory)
 
     def last_seen(self, inode: int) -> tuple[Attributes, int] | None:
         cached = self.metadata.attributes.peek(inode)

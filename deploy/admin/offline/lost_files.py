@@ -10,7 +10,7 @@ from ....client.salvage import Outcome
 from ....client.salvage_format import Piece, SavedChange
 from ....fs.codec import checksum
 
-_APPLIED = (Outcome.COPIED, Outcome.MERGED, Outcome.RESTRICTED)
+_APPLIED = (Outcome.COPIED, Outcome.MERGED, Outcome.RESTRICTED, Outcome.CONTESTED)
 
 
 class LostFile:

@@ -1,0 +1,53 @@
+"""Keeps a lock file that had two owners from replacing the other owner's update. Pure.
+
+A lock can outlast the replay that creates it (`lock_files.py`). Git, for example, creates
+``index.lock``, reads ``index``, and later renames the first over the second.
+"""
+
+from collections.abc import Iterable
+from typing import Any
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.base import Request
+from ...fs.messages.meta import Link, RemoveDirectory, Rename, RenameFlags, Unlink
+from ...fs.messages.modlog import CREATING_CHANGES
+from ..salvage import quoted
+from .log import EntryKey
+
+
+class StaleLocks:
+    """The claims that may have had two owners, and that have outlasted their replay."""
+
+    def __init__(self) -> None:
+        self.unseen: dict[EntryKey, frozenset[bytes]] = {}
+        """For each claim, the names beside it that it must not replace."""
+
+    def add(self, directory: int, held: Iterable[bytes], unseen: frozenset[bytes]) -> None:
+        """Record the claims of one directory."""
+        if unseen:
+            self.unseen.update(((directory, name), unseen) for name in held)
+
+    def concern(self, request: Request[Any]) -> bool:
+        """Whether a request must pass ``check``, and so must not be buffered."""
+        return any(entry in self.unseen for entry in _entries_of(request))
+
+    def check(self, request: Request[Any]) -> None:
+        """Forget the claims that a request ends. Raise TideError if it renames one over a version
+        that its program cannot have read. A repeated rename is deliberate, and passes."""
+        unseen = [self.unseen.pop(entry, frozenset()) for entry in _entries_of(request)]
+        if not isinstance(request, Rename) or request.flags & RenameFlags.NOREPLACE:
+            return
+        if request.new_parent == request.parent and request.new_name in unseen[0]:
+            raise TideError(
+                Code.DEVICE_ERROR,
+                f"{quoted(request.name)} was created during an outage, and would undo the update of"
+                f" {quoted(request.new_name)} by another client",
+            )
+
+
+def _entries_of(request: Request[Any]) -> list[EntryKey]:
+    if isinstance(request, Rename):
+        return [(request.parent, request.name), (request.new_parent, request.new_name)]
+    if isinstance(request, (*CREATING_CHANGES, Link, Unlink, RemoveDirectory)):
+        return [(request.parent, request.name)]
+    return []
