@@ -47,6 +47,7 @@ def judge(case, run):
     if case.full == FULL_CLUSTER and not facts.contested:
         _check_saves(facts)
     _check_reports(facts)
+    _check_lock_files(facts)
     assert run.seen == facts.final, f"the mounts disagree: {differences(run.seen, facts.final)}"
     assert not run.fsck, f"fsck: {run.fsck}"
     _check_readers(facts)
@@ -272,3 +273,22 @@ def _check_reports(facts):
     for key in {key for step in exposed for key in step.changed if type(key) is Name}:
         is_missing = facts.final.get(facts.on_servers(key)) != facts.wanted.get(key)
         assert reports or not is_missing or key in facts.theirs, f"the loss of {key} is not listed"
+
+
+def _check_lock_files(facts):
+    """A name that both sides have created exclusively is listed, even if one has removed it. A
+    directory is listed at most once, and only if the remote side has taken a name from it, or has
+    used one of the local names."""
+    case, run, freed, used = facts.case, facts.run, set(), set()
+    for before, after in pairwise(run.moments):
+        if not after.is_local:
+            names = {key for key in differences(before.tree, after.tree) if type(key) is Name}
+            used |= names
+            freed |= {key.directory for key in names if key in before.tree}
+    new = {key for step in facts.steps for key in step.changed if key not in step.before}
+    causes = freed | {key.directory for key in used & new}
+    assert len(set(run.contested)) == len(run.contested), "a directory is listed twice"
+    assert causes.issuperset(run.contested), f"no lock is in doubt in {run.contested}"
+    if not (case.interruption or run.reports):  # an interruption can let the owners take turns
+        for name in used & {step.name for step in facts.steps if step.verb == "mkdir"}:
+            assert name.directory in run.contested, f"{name} has two owners, and is not listed"

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from tidefs.client.modlog import enclosures
 from tidefs.client.modlog.decisions import Drop
+from tidefs.client.modlog.lock_files import Claims
 from tidefs.client.modlog.log import Record, WriteBackLog
 from tidefs.client.modlog.rule import Rule
 from tidefs.client.modlog.transmission import Transmission
@@ -131,6 +132,11 @@ DEFECTS = {
         [(Rule, "_opens_their_work", returns(False))],
         case_of("chmod d 755", "write d/c"),
         "access widens",
+    ),
+    "a released lock is not listed": (
+        [(Claims, "unreviewed", returns([]))],
+        case_of("mkdir n 755; rmdir n", "mkdir n 755; rmdir n"),
+        "two owners",
     ),
     "no guards": (
         [(reintegrate, "_holds", returns(True))],

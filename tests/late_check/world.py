@@ -14,6 +14,7 @@ from typing import NamedTuple
 import trio
 from msgspec.structs import replace
 from tidefs.client.modes import MODES
+from tidefs.client.salvage import Outcome
 from tidefs.client.salvage_store import SalvageStore, StoredSalvage
 from tidefs.client.vfs.interface import Caller, LockRange, NewAttributes
 from tidefs.client.wholefile.cache_dir import LOST_PREFIX
@@ -72,7 +73,8 @@ class Report(NamedTuple):
 
 class Run(NamedTuple):
     """``returned``: the first moment after the outage. ``seen``: the final tree of the local mount.
-    ``salvaged``: the tokens on its disk. ``requests``: how many requests the replay has taken."""
+    ``salvaged``: the tokens on its disk. ``requests``: how many requests the replay has taken.
+    ``contested``: the directories that are listed for their lock files, and not in ``reports``."""
 
     moments: list
     returned: int
@@ -81,6 +83,7 @@ class Run(NamedTuple):
     salvaged: set
     fsck: list
     requests: int
+    contested: list
 
 
 @cache
@@ -296,17 +299,22 @@ class World:
         for name in self._disk.names(directory) if self._disk.exists(directory) else ():
             file = self._disk.open(f"{directory}/{name}")
             saved += await file.read(0, file.size())
-        reports = []
+        reports, contested = [], []
         for change in self._salvage.changes:
             parent, name = change.entry or (0, b"")
             entry = Name(names.get(parent, parent), name.decode()) if name else None
             inode = names.get(change.inode, change.inode)
-            reports.append(Report(change.outcome, inode, entry, _tokens_of_change(change)))
+            if change.outcome is Outcome.CONTESTED:
+                contested.append(inode)
+            else:
+                reports.append(Report(change.outcome, inode, entry, _tokens_of_change(change)))
         salvaged = {one for report in reports for one in report.tokens if bytes_of([one]) in saved}
         self._moments.append(Moment(True, self._tree()[0], saved=self._salvage.saved()))
         requests, self._requests = self._requests, None
         seen, fsck = await _tree_of(self._local, names), check(self.cluster.state)
-        return Run(self._moments, self._returned, reports, seen, salvaged, fsck, requests)
+        return Run(
+            self._moments, self._returned, reports, seen, salvaged, fsck, requests, contested
+        )
 
 
 def _remote_mount(cluster, nursery):

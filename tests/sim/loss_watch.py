@@ -70,6 +70,9 @@ def losses_noted(expiries: Expiries) -> Iterator[None]:
         salvage, add = environment.salvage, environment.salvage.add
 
         def seen_add(change: LostChange) -> None:
+            if change.outcome is Outcome.CONTESTED:  # all was applied, so this excuses nothing
+                add(change)
+                return
             loss = watch.reported(environment.host, change)
             add(change)
             with suppress(RuntimeError):  # the mount has ended
