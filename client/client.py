@@ -399,6 +399,7 @@ def mount_parts(
         must_stay_offline=must_stay_offline,
         holds_ended=partial(persistent.holds_ended, core.files),
         held_changes=lambda: sender.pauses.holds.held,
+        lack_of_space=sender.pauses.causes.lack_of_space,
         written=lambda: {one.inode for one in core.files.all_open() if one.writers},
         forget_names=core.metadata.forget_names,
         shared_directories=core.metadata.shared_directories,

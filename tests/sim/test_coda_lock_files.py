@@ -1,6 +1,7 @@
 """Lock files exclude on a `coda` mount that logs its changes, while the servers are reachable."""
 
 import os
+from random import Random
 
 import pytest
 import trio
@@ -15,6 +16,7 @@ from tidefs.fs.limits import KIB
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
 
 from .lock_files import JOBS, LOCK, TAKING, create
+from .moving import with_volume
 from .slow_link import SlowLink
 from .stage import play
 from .user import CALLER, settled
@@ -29,23 +31,25 @@ each_phase = pytest.mark.parametrize(
 class Site:
     """An office that has changed JOBS, and a laptop that has cached it."""
 
-    async def start(self, stage, phase):
+    async def start(self, stage, phase, *, jobs_are_full=False):
         network = stage.cluster.network
         network.slow_links["laptop"] = SlowLink(network, "laptop", 125_000, 0.05)
         self.office, self.laptop = await stage.mount("office"), await stage.mount("laptop", "coda")
         self.parts = stage.cluster.mounts["laptop"].disconnection
         self._administer = self.office.vfs.core.meta.call
         quota = Settings(bytes_max=10 * KIB)
-        self._small = await self._administer(CreateVolume("s", ROOT, SMALL[0], 0o777, 0, 0, quota))
-        await self.laptop.mkdir(JOBS, 0o777)
+        small = JOBS if jobs_are_full else SMALL
+        self._small = await self._administer(CreateVolume("s", ROOT, small[0], 0o777, 0, 0, quota))
+        if not jobs_are_full:
+            await self.laptop.mkdir(JOBS, 0o777)
         await create(self.laptop, OURS)
         await create(self.office, THEIRS)
-        for path in (), JOBS, SMALL:
+        for path in (), JOBS, small:
             await self.laptop.entries(path)
         await trio.sleep(3)
         self.parts.order(Order.DISCONNECT)
         if phase is Phase.BACKGROUND:
-            file = await self.laptop.create((*SMALL, b"large"), 0o644)
+            file = await self.laptop.create((*small, b"large"), 0o644)
             await file.write(0, b"x" * 20 * KIB)
             await file.close()
         self.parts.order(Order.WEAK if phase is Phase.WEAK else Order.NONE)
@@ -211,12 +215,104 @@ def test_a_weak_mount_waits_in_its_own_directory_only_once_another_client_change
     run(Phase.WEAK, scene)
 
 
-def test_a_held_creation_returns():
+def test_a_held_creation_returns_in_a_directory_that_is_not_shared():
     async def scene(site):
         await site.laptop.mkdir((*SMALL, b"lock"), 0o755)
         assert await site.office.entries(SMALL) == []
 
     run(Phase.BACKGROUND, scene)
+
+
+@pytest.mark.parametrize("way", TAKING)
+def test_a_lock_in_a_full_volume_is_refused(way):
+    async def scene(stage):
+        await (site := Site()).start(stage, Phase.BACKGROUND, jobs_are_full=True)
+        with pytest.raises(TideError) as caught:
+            await TAKING[way](site.laptop, OURS)
+        assert caught.value.code is Code.OVER_QUOTA
+        assert await names(site.laptop) == {b"ours", b"theirs", b"large"}
+        await site.office.mkdir(LOCK, 0o755)
+        await site.connect()
+        assert site.parts.local.conflicts.is_empty
+        assert await names(site.office) == {b"ours", b"theirs", b"large", b"lock"}
+
+    play(scene)
+
+
+def test_a_lock_behind_a_removal_that_waits_for_another_volume_is_refused():
+    async def scene(site):
+        await site.laptop.unlink(THEIRS)
+        with pytest.raises(TideError) as caught:
+            await site.laptop.mkdir(THEIRS, 0o755)
+        assert caught.value.code is Code.OVER_QUOTA
+
+    run(Phase.BACKGROUND, scene)
+
+
+async def upload_in_repository(site):
+    """Make JOBS a Git directory, with a pack whose upload takes half a minute."""
+    for name in b"HEAD", b"objects", b"refs":
+        await site.laptop.mkdir((*JOBS, name), 0o755)
+    site.parts.order(Order.DISCONNECT)
+    file = await site.laptop.create((*JOBS, b"objects", b"pack"), 0o644)
+    await file.write(0, Random(0).randbytes(30 * 125_000))
+    await file.close()
+    site.parts.order(Order.NONE)
+    while site.parts.reintegration.pauses.causes.obstacles.uploads is None:  # noqa: ASYNC110
+        await trio.sleep(0.1)
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "taken", "offline"])
+def test_a_lock_behind_a_large_upload_waits_for_it(meanwhile):
+    async def scene(site):
+        async def interfere():
+            await trio.sleep(15)
+            if meanwhile == "taken":
+                await site.office.mkdir(LOCK, 0o755)
+            elif meanwhile == "offline":
+                site.parts.order(Order.DISCONNECT)
+
+        await site.connect()
+        await upload_in_repository(site)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(interfere)
+            assert await succeeds(site.laptop.mkdir(LOCK, 0o755)) == (meanwhile != "taken")
+            assert (b"lock" in await names(site.office)) == (meanwhile != "offline")
+
+    run(Phase.WEAK, scene)
+
+
+@pytest.mark.parametrize(
+    ("end", "code"), [("abort", None), ("take", Code.EXISTS), ("commit", Code.STALE_HANDLE)]
+)
+def test_a_lock_in_a_frozen_volume_waits_for_the_end_of_the_move(end, code):
+    async def scene(trip):
+        lock, codes = (b"v", b"lock"), []
+
+        async def take():
+            try:
+                await trip.laptop.mkdir(lock, 0o755)
+                codes.append(None)
+            except TideError as error:
+                codes.append(error.code)
+
+        await trip.hoard()
+        await trip.office.mkdir((b"v", b"shared"), 0o755)
+        await trip.laptop.entries((b"v",))
+        trip.parts.order(Order.WEAK)
+        await trip.freeze()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(take)
+            await trio.sleep(30)
+            assert not codes
+            await (trip.commit() if end == "commit" else trip.abort())
+            if end == "take":
+                await trip.office.mkdir(lock, 0o755)
+        assert codes == [code]
+        await trip.reconnect()
+        assert trip.parts.local.conflicts.is_empty
+
+    with_volume(scene)
 
 
 @each_phase

@@ -193,6 +193,14 @@ class Connection:
         """Whether a change is in the log, and is not held."""
         return self._log.has(number) and number not in self._owner.held_changes()
 
+    def is_held(self, number: int) -> bool:
+        """Whether a change is in the log, and is held."""
+        return self._log.has(number) and number in self._owner.held_changes()
+
+    async def wait_for_decision(self) -> None:
+        """Wait for the next ``decide``, which follows each probe and each attempt to send."""
+        await self._waiters.park()
+
     async def wait_for_change(self, number: int) -> None:
         """Wait until a change is sent or held, or the mount is disconnected. As in ``wait_sent``,
         the sender must make progress. A backlog can take hours, so there the wait has a limit."""

@@ -2,7 +2,8 @@
 
 A call that creates a name only if that is free (``excludes_in``) is logged like any change, so it
 keeps its place behind the earlier ones. It then waits for its transaction. If the planner finds the
-name taken, the change is withdrawn instead of becoming a conflict, and the call fails.
+name taken or the change refused, the change is withdrawn instead of becoming a conflict, and the
+call fails.
 
 | phase | the call waits |
 |---|---|
@@ -10,7 +11,9 @@ name taken, the change is withdrawn instead of becoming a conflict, and the call
 | stale: WEAK, SENDING, DRAINING | only in a shared directory, because a wait is expensive |
 | DISCONNECTED | never |
 
-A change that is held, or that the sender does not reach in time, remains an ordinary one.
+If the change is held in a shared directory, the call waits for the upload or the move. It fails if
+space is lacking, because only a user can end that wait. Any other change that is held, or that the
+sender does not reach in time, remains an ordinary one.
 """
 
 from __future__ import annotations
@@ -30,12 +33,13 @@ from ....fs.limits import SHARED_DIRECTORY_MS
 from ....fs.messages.base import Message, Request
 from ....fs.messages.meta import Change, Entry, Link, MakeDirectory, Open
 from ....fs.ports.clock import Clock
-from ...cache.shared_directories import SharedDirectories, excludes_in
+from ...cache.shared_directories import excludes_in
 from ...servers.session import opens
 from .connection import Connection
 from .connectivity import NS_PER_MS, Connectivity
 from .emulator import Emulator
 from .inode_numbers import InodeNumbers
+from .mount_parts import MountParts
 from .orphans import Orphans
 from .phases import Phase
 from .records import EntryKey, entries_of
@@ -65,11 +69,11 @@ class Servers(Protocol):
 
 @dataclass
 class _Creation:
-    """``end``: the end of the log after the call's changes."""
+    """``end``: the end of the log after the call's changes. ``error``: why it was withdrawn."""
 
     request: Change[Any]
     end: int
-    is_withdrawn: bool = False
+    error: TideError | None = None
 
 
 class ExclusiveCreations:
@@ -80,14 +84,14 @@ class ExclusiveCreations:
         servers: Servers,
         emulator: Emulator,
         orphans: Orphans,
-        shared: Callable[[], SharedDirectories],
+        mount: Callable[[], MountParts],
     ) -> None:
         self.awaited: dict[int, _Creation] = {}
         """By number, the logged changes whose calls wait."""
         self._servers = servers
         self._emulator, self._log = emulator, emulator.log
         self._orphans = orphans
-        self._shared = shared
+        self._mount = mount
         self._made_ns: OrderedDict[int, int] = OrderedDict()
         """When the new directories were made, the oldest first."""
         self._names: deque[EntryKey] = deque(maxlen=NAMES_MAX)
@@ -111,11 +115,13 @@ class ExclusiveCreations:
         return not phase.may_be_stale or phase.delays_writers or self._is_shared(directory)
 
     def _is_shared(self, directory: int) -> bool:
-        return self._shared().is_shared(directory, self._servers.clock.monotonic_ns())
+        shared = self._mount().shared_directories
+        return shared.is_shared(directory, self._servers.clock.monotonic_ns())
 
     def note_shared(self, directory: int) -> None:
         """Record that another client has changed the entries of a directory."""
-        self._shared().note(directory, self._servers.clock.monotonic_ns(), SHARED_DIRECTORY_MS)
+        shared = self._mount().shared_directories
+        shared.note(directory, self._servers.clock.monotonic_ns(), SHARED_DIRECTORY_MS)
 
     async def create(self, request: Any) -> Any:
         """Serve a program's request. The sender's own requests must not wait for the sender."""
@@ -128,10 +134,10 @@ class ExclusiveCreations:
         if self._must_wait(excludes_in(request)):
             creation = _Creation(request, self._log.end)
             await self._wait(numbers[-1], creation)
-            if creation.is_withdrawn:
+            if creation.error is not None:
                 if is_orphan and isinstance(request, Link):
                     self._orphans.inodes.add(request.inode)
-                raise TideError(Code.EXISTS, "another client has created the name")
+                raise creation.error
             reply = await self._updated(request, reply)
         if isinstance(request, MakeDirectory):
             self._forget_old_directories()
@@ -157,14 +163,30 @@ class ExclusiveCreations:
     async def _wait(self, number: int, creation: _Creation) -> None:
         self.awaited[number] = creation
         self._names.append(entries_of(creation.request)[-1])
+        connection, directory = self._servers.connection, excludes_in(creation.request)
         try:
-            await self._servers.connection.wait_for_change(number)
+            await connection.wait_for_change(number)
+            if connection.is_held(number) and self._is_shared(directory):
+                await self._outlast_hold(number)
         finally:
             self.awaited.pop(number, None)
-        if self._servers.connection.is_unsent(number) and not creation.is_withdrawn:
+        if connection.is_unsent(number) and creation.error is None:
             self._overdue = number
-            path = self._log.tree.path(excludes_in(creation.request))
+            path = self._log.tree.path(directory)
             log.warning("new names in %s exclude no other machine until the log is sent", path)
+
+    async def _outlast_hold(self, number: int) -> None:
+        """Wait until a held change is sent or withdrawn, or the mount is disconnected. The sender
+        plans no held change, so such a change is not in flight."""
+        connection, connectivity = self._servers.connection, self._servers.connectivity
+        while number in self.awaited and self._log.has(number):
+            if connectivity.phase is Phase.DISCONNECTED:
+                return
+            if connection.is_held(number) and (error := self._mount().lack_of_space(number)):
+                detail = "the name cannot reach the servers while changes wait for space"
+                self.withdraw(number, TideError(error.code, detail))
+            else:
+                await connection.wait_for_decision()
 
     async def _updated(self, request: Request[Any], reply: Message) -> Message:
         """The reply after a transaction, which has replaced the local versions of its inodes."""
@@ -181,9 +203,11 @@ class ExclusiveCreations:
             reply = replace(reply, leased=False)
         return replace(reply, **current)
 
-    def withdraw(self, number: int) -> None:
-        """Fail the call of a change whose name is taken. It must not be in flight. If other calls
-        have built on the change, it becomes an ordinary one."""
+    def withdraw(self, number: int, error: TideError) -> None:
+        """Fail the call of a change, which must not be in flight. If other calls have built on the
+        change, it becomes an ordinary one."""
         creation = self.awaited.pop(number)
-        self.note_shared(excludes_in(creation.request))
-        creation.is_withdrawn = self._emulator.withdraw(number, creation.request, creation.end)
+        if error.code is Code.EXISTS:
+            self.note_shared(excludes_in(creation.request))
+        if self._emulator.withdraw(number, creation.request, creation.end):
+            creation.error = error

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import NamedTuple, Protocol
 
+from ....fs.errors import TideError
 from ...cache.shared_directories import SharedDirectories
 from ...servers.interface import HeldLocks
 
@@ -45,6 +46,8 @@ class MountParts(NamedTuple):
     """Whether the cache may have files that the servers have lost (`lost_history.py`)."""
     held_changes: Callable[[], Collection[int]]
     """The logged changes that wait for space, or for a large upload."""
+    lack_of_space: Callable[[int], TideError | None]
+    """See ``Causes.lack_of_space``."""
     written: Callable[[], Collection[int]]
     """The files that are open for writing."""
     forget_names: Callable[[int], None]

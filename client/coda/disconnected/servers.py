@@ -142,9 +142,7 @@ class DisconnectableServers:
         """The open count of each inode."""
         self._orphans = Orphans(emulator.tree, self._opened)
         self.connection = Connection(connectivity, remote, emulator.log, clock, self)
-        self.exclusive = ExclusiveCreations(
-            self, emulator, self._orphans, lambda: mount().shared_directories
-        )
+        self.exclusive = ExclusiveCreations(self, emulator, self._orphans, mount)
         users = Users(lambda: mount().written(), self._refreshed, self.exclusive.note_shared)
         self.revalidation = Revalidation(remote, emulator.log, numbers, connectivity, users)
         self._reads = RemoteReads(

@@ -9,7 +9,7 @@ from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ....fs.errors import TideError
+from ....fs.errors import Code, ErrorData, TideError
 from ....fs.messages.meta import Link, Publish, Rename
 from ....fs.messages.modlog import Guard
 from ..disconnected.file_sets import FileSet
@@ -39,7 +39,7 @@ class Setting:
     has_watches: bool = False
     """Whether the servers can enforce ``Plan.watched``."""
     exclusive: Container[int] = ()
-    """The changes that fail if their name is taken (`disconnected/exclusive.py`)."""
+    """The changes that fail instead of becoming conflicts (`disconnected/exclusive.py`)."""
 
 
 class Plan(NamedTuple):
@@ -50,8 +50,8 @@ class Plan(NamedTuple):
     progress: Progress
     watched: dict[int, list[Guard]]
     """By change, the guards that leases must stand in for, because they are too many."""
-    taken: int = 0
-    """An ``exclusive`` change whose name is taken. The plan must then not be sent."""
+    failed: tuple[int, TideError] | None = None
+    """An ``exclusive`` change that fails, and its error. The plan must then not be sent."""
 
     @property
     def steps(self) -> list[Step]:
@@ -112,7 +112,7 @@ class _Planner:
         placement = Placement(draft, setting.host, setting.owners)
         self.contents = ContentRules(draft, placement, setting.contended)
         self._setting, self._placement = setting, placement
-        self._taken = 0
+        self._failed: tuple[int, TideError] | None = None
         self._names = NameRules(draft, placement)
         self._refusals = Refusals(draft, refusals)
 
@@ -124,13 +124,13 @@ class _Planner:
                 continue
             draft.change, draft.time_ns = item.number, item.change.time_ns
             draft.may_watch = setting.has_watches and item.number not in setting.contended
+            if item.number in setting.exclusive and (error := self._error_of(item, refused)):
+                self._failed = self._failed or (item.number, error)
             if is_stranded(draft, item):
                 self._refusals.strand(item)
             elif item.number in refused:
                 self._refusals.refuse(item, refused[item.number], refused)
             else:
-                if item.number in setting.exclusive and self._is_taken(item):
-                    self._taken = self._taken or item.number
                 self.contents.compare_sets(item)
                 if item.number not in draft.progress.done and not self._refusals.withholds(item):
                     self._apply(item)
@@ -139,9 +139,17 @@ class _Planner:
         if not refused and self.contents.complete_sets():
             draft.finish()
 
-    def _is_taken(self, item: Item) -> bool:
+    def _error_of(self, item: Item, refused: dict[int, TideError]) -> TideError | None:
+        """Why an exclusive change cannot have its name."""
+        if is_stranded(self.draft, item):
+            detail = "the volume has moved to another cluster"
+            return TideError(Code.STALE_HANDLE, detail, data=ErrorData(is_moved=True))
+        if item.number in refused:
+            return refused[item.number]
         entry = entries_of(item.request)[-1]
-        return self._placement.find_directory(entry[0]) and self.draft.lookup(entry) is not None
+        if self._placement.find_directory(entry[0]) and self.draft.lookup(entry) is not None:
+            return TideError(Code.EXISTS, "another client has created the name")
+        return None
 
     def _apply(self, item: Item) -> None:
         if item.sets_attributes:
@@ -173,4 +181,4 @@ class _Planner:
         ]
         sent = {step.change for one in outcomes for step in one.steps}
         watched = {change: one for change, one in draft.watched.items() if change in sent}
-        return Plan(draft.guards, outcomes, draft.progress, watched, self._taken)
+        return Plan(draft.guards, outcomes, draft.progress, watched, self._failed)

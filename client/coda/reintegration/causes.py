@@ -31,6 +31,7 @@ class Pause(NamedTuple):
     change: int
     near: int
     size_bytes: int
+    error: TideError
     description: str
     since_s: float
     tried_s: float
@@ -69,6 +70,17 @@ class Causes:
         """Whether a change is paused, no attempt is requested, and no volume is frozen."""
         return not (self._is_resumed or self._frozen) and bool(self.description)
 
+    def lack_of_space(self, change: int) -> TideError | None:
+        """The refusal for which a held change waits. None: it may wait only for an upload or a
+        move, which end without the user."""
+        closed = sorted(self._paused.keys() - self._retried)
+        state = LocalState(self._local)
+        if (volume := volume_of(state, state.item(change))) in closed:
+            return self._paused[volume].error
+        if self._uploads is not None or self._frozen or not closed:
+            return None
+        return self._paused[closed[0]].error
+
     @property
     def moving(self) -> str:
         """Which volumes are frozen; empty if none is."""
@@ -104,7 +116,14 @@ class Causes:
         since_s = before.since_s if before and before.change == change else now_s
         path = state.tree.path(item.subject)
         self._paused[volume] = Pause(
-            change, near, self._size(change), f"{path}: {error}", since_s, now_s, now_s - began_s
+            change,
+            near,
+            self._size(change),
+            error,
+            f"{path}: {error}",
+            since_s,
+            now_s,
+            now_s - began_s,
         )
         self._retried.discard(volume)
         self._changed()

@@ -97,9 +97,9 @@ class Sender:
         channel: Channel,
         git: GitReferences,
         pauses: Pauses,
-        withdraw: Callable[[int], None],
+        withdraw: Callable[[int, TideError], None],
     ) -> None:
-        """``withdraw``: called with ``Plan.taken``."""
+        """``withdraw``: called with ``Plan.failed``."""
         self._core = core
         self._local, self._containers = local, uploads.containers
         self._channel = channel
@@ -161,8 +161,8 @@ class Sender:
             if items[0].change.is_append and self._attempts[items[0].number]:
                 await self._stop_appends(items[0].subject, held)
             made, lost_race = await self._survey.plan(inodes, planner), self._survey.lost_race
-            if made.taken:
-                self._withdraw(made.taken)
+            if made.failed is not None:
+                self._withdraw(*made.failed)
             elif lost_race and made.steps and made.steps[0].change not in self._setting.contended:
                 await self._refused(made, lost_race, trio.current_time())
             else:
