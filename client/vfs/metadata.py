@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -107,6 +107,10 @@ class FileCache(Protocol):
     def outdate(self, inode: int) -> None:
         """Mark the newest copy as possibly outdated, so that only existing opens continue to use
         it."""
+        ...
+
+    def renumber(self, numbers: Mapping[int, int]) -> None:
+        """Move the copies of new files to their new inode numbers."""
         ...
 
     def invalidated(self, inode: int, before: int, version: int) -> None:
@@ -441,6 +445,11 @@ class Metadata:
                 self._file_cache.outdate(inode)
         if lost is not None:
             self.report_loss(inodes, lost)
+
+    def renumber(self, numbers: Mapping[int, int]) -> None:
+        """Renumber the local copies of inodes that no server knows yet."""
+        if self._file_cache is not None:
+            self._file_cache.renumber(numbers)
 
     def report_loss(self, inodes: Sequence[int], error: TideError, recorded_for: int = 0) -> None:
         """Report a lost change to the files and directories that are open on its inodes."""

@@ -319,6 +319,7 @@ class OpenFiles:
         up again."""
         for directory in self.directories.all():
             directory.inode = numbers.get(directory.inode, directory.inode)
+        self._metadata.renumber(numbers)
         for old, new in numbers.items():
             file = self._files.renumber(old, new)
             for _ in range(0 if file is None else file.openings):

@@ -217,7 +217,10 @@ class ConnectedPublisher:
             if container.changed and not is_unlinked:
                 await self._containers.keep(container)
         if self._write_back.is_any:  # such as the creation of the file, or its removal
+            inode = container.inode
             await self._write_back.flush()
+            if container.inode != inode:
+                await self._containers.sync_renumbered()
         if is_unlinked:
             self._containers.files.unprotect(container)
 

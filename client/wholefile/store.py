@@ -9,7 +9,7 @@ the last complete state of the hoard.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 from ...fs.attributes import Attributes
@@ -411,6 +411,21 @@ class Containers:
         newest = self.newest(inode)
         if newest is not None and not newest.changed and not is_local_only(newest):
             self.settle(newest, 0, None)
+
+    def renumber(self, numbers: Mapping[int, int]) -> None:
+        """Follow the inodes that the write-back log has given other numbers. A restart finds the
+        file of a synced container by the number in its name: see ``sync_renumbered``."""
+        for old in self._of.keys() & numbers.keys():
+            self._of[numbers[old]] = self._of.pop(old)
+            for container in self._of[numbers[old]]:
+                container.inode = numbers[old]
+                if container.kept:
+                    container.kept = False
+                    self.files.protect(container, synced=was_synced(container))
+
+    async def sync_renumbered(self) -> None:
+        """Make the names durable that ``renumber`` has changed."""
+        await self._disk.sync_directory(DIRECTORY)
 
     def invalidated(self, inode: int, before: int, version: int) -> None:
         """Let an open container remain the current one until its last close, although the servers

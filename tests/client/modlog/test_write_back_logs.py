@@ -22,6 +22,8 @@ from tidefs.tests.client.file_io.test_written_back import (
     make_large,
     on_alone,
 )
+from tidefs.tests.sim.crash_disk import CrashDisk
+from tidefs.tests.sim.ports import SimulatedRandomness
 
 __all__ = ["on_alone"]
 
@@ -125,6 +127,32 @@ async def test_whole_files_in_a_discarded_log_are_sent_too(
             opened = await mount.open(inode, RW)
             assert bytes(await mount.read(opened.handle, 0, 5)) == b"later"
             await mount.release(opened.handle)
+    caplog.clear()
+
+
+async def test_synced_data_of_a_renumbered_file_survives_a_crash(
+    autojump_clock, cluster, on, caplog
+):
+    disk = CrashDisk(SimulatedRandomness("disk"))
+    async with on("afs", disk=disk, write_back=True) as mount:
+        await has_alone(mount)
+        with suppress(TideError):
+            await mount.lookup(ROOT, b"large")
+        _, opened = await mount.create(ROOT, b"large", 0o644, RW | os.O_CREAT, ME)
+        await mount.write(opened.handle, 0, LARGE)
+        await mount.flush(opened.handle)
+        await mount.write(opened.handle, 0, b"synced")
+        forget_logs(cluster)
+        await mount.fsync(opened.handle, False)
+        disk.crash(SimulatedRandomness("crash"))
+        mount.containers.all_changed = list  # a crashed mount publishes nothing
+    async with on("afs", disk=disk) as mount, trio.open_nursery() as nursery:
+        nursery.start_soon(mount.vfs.run)
+        await trio.sleep(60)
+        nursery.cancel_scope.cancel()
+    inode = cluster.state.lookup(ROOT, b"large").attributes.inode
+    assert cluster.content(inode) == b"synced" + LARGE[6:]
+    assert not disk.exists("aside")
     caplog.clear()
 
 
