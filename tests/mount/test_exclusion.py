@@ -40,8 +40,8 @@ sys.stdin.read()
 class Pair:
     """Two mounts with a short session lease. Only the first has processes to signal."""
 
-    def __init__(self, make_cluster):
-        self.cluster = make_cluster(session_lease="4s", lock_protection="10m")
+    def __init__(self, make_cluster, protection="10m"):
+        self.cluster = make_cluster(session_lease="4s", lock_protection=protection)
         self.first = self.cluster.mount("first")
         self._pids = [*clients(self.first.parent)]
         self.second = self.cluster.mount("second")
@@ -83,15 +83,25 @@ def test_a_reader_takes_the_lock_only_of_a_killed_mount(make_cluster, wait_until
     assert (writer.returncode, (pair.second / "data").read_bytes()) == (0, b"later")
 
 
-def test_a_reader_finds_all_commits_in_the_write_ahead_log_of_a_stopped_mount(
-    make_cluster, wait_until
+@pytest.mark.parametrize("protection", ["10m", "1s"])
+def test_a_reader_never_misses_commits_in_the_write_ahead_log_of_a_stopped_mount(
+    make_cluster, wait_until, protection
 ):
-    pair = Pair(make_cluster)
+    """The servers have a stale index. To rebuild it, SQLite must take the writer's locks."""
+
+    def count():
+        with closing(sqlite3.connect(pair.second / "database")) as database:
+            try:
+                return database.execute("select count(*) from t").fetchone()[0]
+            except sqlite3.OperationalError as error:
+                return error.sqlite_errorname
+
+    pair = Pair(make_cluster, protection)
     with pair.running(WAL_WRITER, "database"):
         wait_until(lambda: all(one["mode"] == "shared" for one in pair.locks()))
         pair.signal(signal.SIGSTOP)
-        with closing(sqlite3.connect(pair.second / "database")) as database:
-            assert database.execute("select count(*) from t").fetchone() == (20,)
+        assert count() == ("SQLITE_PROTOCOL" if protection == "10m" else 20)
+    assert count() == 20
 
 
 @pytest.mark.parametrize(("name", "is_another_client"), [("first", False), ("second", True)])
