@@ -106,6 +106,8 @@ class _Promotion:
         self._options = options
         self._intents = intents
         self._failed: dict[str, str] = {}
+        self._standbys: set[int] = set()
+        """Below cluster version 6, no role tells them from the active volumes."""
 
     @asynccontextmanager
     async def reachable_sources(self) -> AsyncIterator[list[States]]:
@@ -125,6 +127,7 @@ class _Promotion:
         """The volumes that this command promotes, and the others that it concerns."""
         names, force = self._options.names, self._options.force
         found = await prospects_of(self._states, self._intents, names)
+        self._standbys = {one.volume.root for one in _mirrors(found)}
         found = [one for one in found if not names or one.name in names]
         chosen = [
             one
@@ -202,6 +205,7 @@ class _Promotion:
             await mirror.save()
         if self._site.has_roles:
             await self._site.call(SetRole(mirror.volume.root, Role.ACTIVE))
+        self._standbys.discard(mirror.volume.root)
 
     async def _attach(self, prospect: Prospect, mirror: VolumeMirror) -> None:
         last, place = mirror.state.last, prospect.place
@@ -216,9 +220,13 @@ class _Promotion:
 
     async def _active(self, *also: Volume) -> dict[str, Volume]:
         """The volumes that users can work with. No other may receive a volume or a referral."""
-        copies = await (await self._states.refresh()).copies()
-        names = {name for name, one in copies.items() if one.is_in_service}
-        return {name: self._states.volumes[name] for name in names | {one.name for one in also}}
+        volumes = (await self._states.refresh()).volumes.values()
+        roots = {one.root for one in also}
+        return {
+            one.name: one
+            for one in volumes
+            if one.root in roots or (one.role is Role.ACTIVE and one.root not in self._standbys)
+        }
 
     async def _configure(self, promoted: list[Prospect]) -> bool:
         saved = [
@@ -261,7 +269,8 @@ class _Promotion:
             return
         await mirror.remove_working_snapshots()
         await mirror.remove_marks()
-        if (intent := self._intents.get(mirror.state.origin.cluster)) is not None:
+        intent = self._intents.get(mirror.state.origin.cluster)
+        if intent is not None and not intent.is_promoted:
             intent.is_promoted = True
             await self._states.write_intent(intent)
         mirror.state.phase, mirror.state.is_exclusive = Phase.PROMOTED, False

@@ -92,10 +92,15 @@ class _Round:
         served, settings = await observe(source, intent)
         await self._check_security()
         copies, departed, admitted = await source.copies(), await source.departed(), []
-        for name, volume in served.items():
+        for name, original in copies.items():
+            volume = source.volumes[name]
             if not intent.wants(name) or (options.names and name not in options.names):
                 continue
-            is_copy = copies[name].standing not in (Standing.ACTIVE, Standing.RETIRED)
+            is_copy = original.standing not in (Standing.ACTIVE, Standing.RETIRED)
+            if name not in served and not (is_copy and options.names):
+                if original.standing in (Standing.STANDBY, Standing.PROMOTING):
+                    echo(f"volume {name} is skipped: it is a standby, which was not promoted")
+                continue
             if is_copy and volume.state is not VolumeState.PREPARED:
                 raise WrongDirection(
                     f"volume {name} of {source.site.name} is the target of a mirror: check the"
