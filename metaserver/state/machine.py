@@ -114,6 +114,8 @@ class State(Queries):
             request = logged_request(entry.method, entry.fields)
             if self.tables.totals.version < CHANGE_FEEDS and getattr(request, "closes", None):
                 raise TideError(Code.MALFORMED, "earlier releases cannot decode closes in a batch")
+            if getattr(request, "needs_leases", False):
+                raise TideError(Code.MALFORMED, "no leader logs a field that concerns only itself")
             perform = decide(self.tables, request, entry.payload, entry.session)
         except TideError as error:
             return error
