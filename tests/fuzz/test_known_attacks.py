@@ -12,7 +12,7 @@ from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.replicated_limits import GUARDS_MAX
 from tidefs.fs.snapshot_inodes import inode_in
-from tidefs.metaserver.state.versions import NEWEST
+from tidefs.metaserver.state.versions import BUFFERED_XATTRS, NEWEST
 from tidefs.tests.fuzz.cluster import running
 from tidefs.tests.fuzz.scene import DATA, USER, Scene, check_state
 from tidefs.tests.sim import determinism
@@ -204,7 +204,14 @@ async def test_invalid_transactions_are_not_logged(scene):
         assert await client.outcome(modlog.Reintegrate(log, 1, [], guards=guards)) is code, guards[
             0
         ]
-    label = made(meta.SetXattr(scene.home, b"user.a", b"1", 0))
+    assert not [entry for entry in scene.cluster.log[before:] if entry.session]
+
+
+@pytest.mark.parametrize("version", [BUFFERED_XATTRS - 1])
+@in_scene
+async def test_an_xattr_outside_a_transaction_is_not_logged_for_earlier_members(scene):
+    client, log = scene.client, (await scene.client.call(modlog.BeginLog(0))).log
+    label, before = made(meta.SetXattr(scene.home, b"user.a", b"1", 0)), len(scene.cluster.log)
     assert await client.outcome(modlog.Reintegrate(log, 1, [label])) is Code.MALFORMED
     assert not [entry for entry in scene.cluster.log[before:] if entry.session]
 

@@ -230,13 +230,13 @@ def _refusing(case, servers):
     )
     steps, refused = [], []
 
-    def refusing(tables, request, payload):
+    def refusing(tables, request, payload, sender):
         if code and tables is not servers.tables:  # else it was rehearsed
             steps.append((type(request), getattr(request, "name", bytes(payload))))
             if len(steps) >= case.at and steps[-1] == steps[case.at - 1] and len(refused) < 2:
                 refused.append(request)
                 raise TideError(code)
-        return decide(tables, request, payload)
+        return decide(tables, request, payload, sender=sender)
 
     return refusing
 

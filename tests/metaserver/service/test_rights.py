@@ -27,6 +27,8 @@ from tidefs.fs.messages import (
 from tidefs.fs.messages.base import Notice
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
 from tidefs.fs.messages.locations import ServerAddress
+from tidefs.fs.messages.roles import SetRole
+from tidefs.fs.messages.volumes import Role
 from tidefs.fs.ports.replace_file import replace_file
 from tidefs.fs.rpc.peer import Mutation
 from tidefs.fs.tls.certificates import new_authority, new_key, public_key_of
@@ -129,7 +131,7 @@ def request(kind, directory, file, session):
         "steps": [meta.Step(meta.GetAttributes.METHOD, [file])],
         "more": False,
         "public_key": public_key_of(new_key()),
-        "role": CHUNKSERVER,
+        "role": Role.RETIRED if kind is SetRole else CHUNKSERVER,
         "place": ServerAddress(SPEAKERS["chunkserver"].number, "there", []),
         "secret": SECRET,
         "overwritten": [],

@@ -378,7 +378,7 @@ def test_no_request_changes_a_volume_that_is_frozen_or_not_active(role, data):
     if role is None:
         cluster.do(msgspec.structs.replace(FREEZE, root=root))
     else:
-        cluster.apply(roles.SetRole(root, role), session=cluster.session(), sequence=1)
+        cluster.apply(roles.SetRole(root, role), session=cluster.session(b"k" * 16), sequence=1)
         others |= {roles.SetRole, volumes.RemoveVolume, volumes.MountVolume}  # not of its files
         others |= {kind for kind in BUILDERS if kind.METHOD in INTERNAL_METHODS}
     before = [picture(cluster.state, one) for one in range(2, 10)]
