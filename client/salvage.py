@@ -116,6 +116,12 @@ class NoSalvage:
         return errors[0].error if errors else None
 
 
+def is_volume_closed(error: TideError) -> bool:
+    """Whether a volume is gone or read-only. Its writers cannot repeat their writes, so these
+    are saved even if the error is reported."""
+    return error.is_volume_gone or error.code is Code.READ_ONLY
+
+
 def cause_of(error: TideError) -> str:
     """Why a change is lost. The general text of a code is omitted where it would mislead: most
     codes for EIO speak of chunks and devices, and a moved volume has all its files."""

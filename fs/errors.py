@@ -163,7 +163,8 @@ class ErrorData(NamedTuple):
     is_disk_full: bool = False
     """REPLICA_FAILED: a failed replica has no space."""
     lacks_access: bool = False
-    """WRONG_ROLE: the access of the machine does not allow the request."""
+    """WRONG_ROLE: the access of the machine does not allow the request. ACCESS_DENIED: it does not
+    extend to the volume."""
     crosses_volumes: bool = False
     """CROSS_DEVICE: the inodes are in different volumes."""
     is_soft_timeout: bool = False
@@ -216,6 +217,11 @@ class TideError(Exception):
     def is_deleted(self) -> bool:
         """Whether the inode no longer exists. One whose volume has moved does."""
         return self.code is Code.STALE_HANDLE and not self.data.is_moved
+
+    @property
+    def is_volume_gone(self) -> bool:
+        """Whether a volume has moved, or has become a copy that is closed to this machine."""
+        return self.data.is_moved or (self.code is Code.ACCESS_DENIED and self.data.lacks_access)
 
     @property
     def errno(self) -> int:

@@ -28,7 +28,7 @@ from ...fs.messages.names import GetNames
 from ...fs.replicated_limits import GUARDS_MAX
 from ..cache.dentries import CachedNames, Places
 from ..leases import LeaseTable
-from ..salvage import LostChange
+from ..salvage import LostChange, is_volume_closed
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.retry import request_until
@@ -144,11 +144,11 @@ class Replay:
 
     def _is_gone(self, inode: int, error: TideError) -> bool:
         """Whether an error shows that an inode is out of reach. If so, that is recorded."""
-        if error.data.is_moved:
+        if is_volume_closed(error):
             self.rule.versions.observe_move(inode, error)
         elif error.code in _GONE:
             self.rule.versions.observe(inode, None)
-        return error.data.is_moved or error.code in _GONE
+        return is_volume_closed(error) or error.code in _GONE
 
     # --- changes that need a decision
 

@@ -26,7 +26,7 @@ class Versions:
         self.rewritten: set[int] = set()
         """The files whose contents, and the directories whose entries, others have changed."""
         self.moved: dict[int, TideError] = {}
-        """The inodes whose volume has moved to another cluster."""
+        """The inodes whose volume has moved to another cluster, or has refused a write lease."""
         self._latest: dict[int, Attributes | None] = {}
         """None: the inode no longer exists."""
         self._observed: set[int] = set()

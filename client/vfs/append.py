@@ -42,6 +42,7 @@ from ..file_io.writer import Writer
 from ..locks.manager import LockManager, LockRequest, LostAttemptError
 from ..locks.table import Holder
 from ..modes import Mode
+from ..salvage import is_volume_closed
 from ..servers.retry import NS_PER_MS
 from ..servers.session import fenced
 
@@ -368,7 +369,7 @@ class Appender:
             if file.lost is None:
                 was_reported = file.writes.error_reported
                 start = min(lock.start, file.server_size)
-                if self._backend.buffers and (error.data.is_moved or not was_reported):
+                if self._backend.buffers and (is_volume_closed(error) or not was_reported):
                     self._writer.save(file, error, start)
                 await self._writer.discard(file, start)
                 if not was_reported:

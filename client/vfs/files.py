@@ -20,6 +20,7 @@ from ...fs.messages.meta import Content, Create, CreateUnnamed, Entry, Node, Ope
 from ...fs.snapshot_inodes import is_in_snapshot
 from ..file_io.file import File
 from ..locks.table import Holder
+from ..salvage import is_volume_closed
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .core import Core
@@ -119,7 +120,8 @@ class FileOperations:
     ) -> MaybeAwaitable[Opened]:
         """Open a file under a lease, or fetch its current version from the servers. Cached data of
         another version is dropped."""
-        if flags & (os.O_ACCMODE | os.O_TRUNC) and is_in_snapshot(inode):
+        writes = bool(flags & (os.O_ACCMODE | os.O_TRUNC))
+        if writes and is_in_snapshot(inode):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
         if flags & os.O_TRUNC:
             self._errors.emptied(inode)
@@ -142,7 +144,7 @@ class FileOperations:
 
             return use() if file.lost is None else self._when_settled(file, use)
 
-        pending = self._meta.start_exchange(Open(inode, held))
+        pending = self._meta.start_exchange(Open(inode, held, writes))
         return then(pending, learn, lambda error: self._metadata.failed(inode, error))
 
     async def _when_settled(self, file: File, use: Callable[[], MaybeAwaitable[Opened]]) -> Opened:
@@ -368,7 +370,9 @@ class FileOperations:
             is_dropped = file.openings == 1 and file.parked is None
             # A program that was refused space knows that its file is incomplete.
             is_missed = (
-                error.data.is_soft_timeout or error.data.is_moved or not file.writes.error_reported
+                error.data.is_soft_timeout
+                or is_volume_closed(error)
+                or not file.writes.error_reported
             )
             if is_dropped and is_missed and self._writer.is_acknowledged(file):
                 self._writer.save(file, error)

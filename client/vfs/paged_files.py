@@ -21,6 +21,7 @@ from ..file_io.clone import Cloner
 from ..file_io.file import File
 from ..file_io.holes import Holes
 from ..file_io.push import start_synced_push
+from ..salvage import is_volume_closed
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .coherent_reads import CoherentReads
@@ -319,7 +320,7 @@ class PagedFiles:
             raise
 
     async def _discard(self, file: File, error: TideError) -> None:
-        if error.data.is_moved and self._writer.is_acknowledged(file):
+        if is_volume_closed(error) and self._writer.is_acknowledged(file):
             self._writer.save(file, error)
         await self._writer.discard(file)
 

@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 
 _RETURNED = -1
 """A ``WriteState.held_in`` that is no session."""
-_FINAL = frozenset({Code.STALE_HANDLE, Code.STALE_VERSION, Code.FENCED})
+_FINAL = frozenset({Code.STALE_HANDLE, Code.STALE_VERSION, Code.FENCED, Code.READ_ONLY})
 
 
 class ParkedData:

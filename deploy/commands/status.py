@@ -13,7 +13,7 @@ from ..admin.offline.connection_format import describe_connection
 from ..admin.reports import metrics
 from ..admin.reports.cluster_report import observe_status
 from ..admin.results import Mount, Server, Status
-from ..console import count, on_one_line, table
+from ..console import count, on_one_line, shell_word, table
 from ..exits import Exit, failure_of
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
 
@@ -150,6 +150,12 @@ def _findings(report: Status) -> list[str]:
 def _mount_line(mount: Mount) -> str:
     driver = f", {mount.driver} driver" if mount.driver else ""
     connection = f": {describe_connection(mount.connection)}" if mount.connection else ""
+    if mount.connection and mount.connection.refused:
+        point = shell_word(mount.mount_point)
+        connection += (
+            f". See `tidefs conflicts list {point}`; `tidefs salvage {point} DESTINATION` exports"
+            " the refused files"
+        )
     return f"mount    {mount.mount_point} (pid {mount.pid}{driver}){connection}"
 
 

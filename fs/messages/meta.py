@@ -297,11 +297,13 @@ class Open(Request[Content]):
 
     The leader tracks which sessions have the file open, so that an unlinked file exists until
     ``Release`` or the end of the session. If ``known_data_version`` (0: none) is current, the
-    payload is empty, because the client has the data.
+    payload is empty, because the client has the data. With ``writes``, a standby or retired volume
+    refuses with READ_ONLY.
     """
 
     inode: int
     known_data_version: int
+    writes: Since2[bool] = False
 
 
 @method(0x0109)

@@ -48,9 +48,10 @@ from ..sessions.coherence import Answered, DelayedAnswer
 from ..state.entries import EndSession, StartSession
 from ..state.quota_reads import list_quotas, scope_of
 from ..state.read_requests import READS, Answer, content
+from ..state.role_rules import check_role
 from ..state.tables.sessions import nonce_of
 from ..state.versions import SILENT_SESSIONS
-from ..state.volume_rules import check_change
+from ..state.volume_rules import check_change, volume_of
 from .authorization import Authorization
 from .chunkservers import ChunkserverAdministration, DiskRequests
 from .clients import ClientAdministration, check_history
@@ -396,7 +397,9 @@ class Service:
     def _open_now(self, request: meta.Open, session: int) -> Answer:
         self._check_alive(session)  # the session may have ended during a recall
         open_files = self._sessions.open_files
-        inode = request.inode
+        inode, tables = request.inode, self._state.tables
+        if request.writes and tables.volume_roles.restrict:
+            check_role(tables, volume_of(tables, inode), request, session)
         if open_files.settled and not open_files.is_open(inode) and self._state.has_no_name(inode):
             raise TideError(Code.STALE_HANDLE, f"inode {inode} has no name any more")
         answer = content(self._state, inode, request.known_data_version)

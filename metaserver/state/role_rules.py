@@ -12,7 +12,7 @@ A detached copy lacks the directories above its original, which may have denied 
 from typing import Any
 
 from ...fs.attributes import UNLISTED_XATTRS
-from ...fs.errors import Code, TideError
+from ...fs.errors import Code, ErrorData, TideError
 from ...fs.ids import NO_SESSION, ROOT
 from ...fs.messages import locks, meta, quotas, snapshots, volumes
 from ...fs.messages.base import Request
@@ -61,6 +61,7 @@ def check_open_to_users(tables: Tables, volume: int) -> None:
             Code.ACCESS_DENIED,
             f"volume {name} is a {role.name.lower()} copy: a machine that is limited to a user"
             f" needs an access with --volume {name}",
+            data=ErrorData(lacks_access=True),
         )
 
 

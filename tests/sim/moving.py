@@ -10,6 +10,7 @@ from tidefs.fs.messages import referrals
 from tidefs.fs.messages.referrals import Contact, Coordinator, Location, Phase
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, VolumeState
 
+from .limited_access import limit
 from .stage import Stage, play
 from .test_hoard_states import LARGE, Trip, shell, write
 from .test_quotas import administer, tables, until
@@ -73,6 +74,10 @@ class Moving(Trip):
         await self._report(VolumeState.MOVED, Phase.DONE)
         await self.fill()
 
+    async def reopen(self) -> None:
+        await until(lambda: tables(self.stage).volume_states.get(self.root).coordinator is None)
+        await self.call(referrals.ReopenVolume(self.root, force=False))
+
     async def remove_copy(self) -> None:
         await self.call(RemoveVolume(self.root, force=True))
         await until(lambda: tables(self.stage).inodes.get(self.root) is None)
@@ -94,8 +99,9 @@ class Moving(Trip):
         await until(lambda: self.parts.servers.state is State.CONNECTED)
 
 
-def with_volume(scene, mode: str = "coda") -> None:
-    """Run a scene with the volumes v and w, and a laptop in this mode."""
+def with_volume(scene, mode: str = "coda", *, is_limited: bool = False) -> None:
+    """Run a scene with the volumes v and w, and a laptop in this mode, which may be limited to a
+    user."""
 
     async def mount(stage: Stage, host: str, mode: str) -> User:
         return User((await stage.mount(host, mode)).vfs, (), only_reads=True)
@@ -106,7 +112,9 @@ def with_volume(scene, mode: str = "coda") -> None:
         await moving.volume("w")
         await shell(moving.office, "write w/x x")
         await moving.fill()
+        if is_limited:
+            await limit(stage.cluster, moving, "laptop", (), "user")
         moving.laptop = await mount(stage, "laptop", mode)
         await scene(moving)
 
-    play(staged)
+    play(staged, limited_access=is_limited)

@@ -29,6 +29,7 @@ from ....fs.messages.locks import (
     Withdraw,
 )
 from ...locks.table import Holder, LockTable, Piece
+from ...salvage import is_volume_closed
 from ...servers.interface import HeldLocks, MetaServers
 from .connection import Connection
 from .emulator import Emulator
@@ -186,7 +187,7 @@ class LockTransfer:
         try:
             return await self._request(session, _Remote(request))
         except TideError as error:
-            if error.code not in (Code.WOULD_BLOCK, Code.STALE_HANDLE):
+            if not _is_refusal(error):
                 raise
             if self._orphans.adopt(own := self._numbers.from_servers(request), error):
                 return self._local.held(own.inode)
@@ -198,7 +199,7 @@ class LockTransfer:
         try:
             answer = await self._remote.call(lock.request, session=session)
         except TideError as error:
-            if error.code in (Code.WOULD_BLOCK, Code.STALE_HANDLE, Code.DEADLOCK):
+            if _is_refusal(error) or error.code is Code.DEADLOCK:
                 lock.session = session
             raise
         lock.session, lock.is_granted = session, bool(answer.token)
@@ -427,6 +428,11 @@ class LockTransfer:
             if not error.is_deleted:
                 raise
             return found
+
+
+def _is_refusal(error: TideError) -> bool:
+    """Whether a lock that a program holds locally is lost after an error."""
+    return error.code in (Code.WOULD_BLOCK, Code.STALE_HANDLE) or is_volume_closed(error)
 
 
 def _repeat() -> TideError:

@@ -1,4 +1,5 @@
-"""The rule for *stranded* changes, whose volume has moved to another cluster.
+"""The rule for *stranded* changes, whose volume has moved to another cluster, or has become a copy
+that is closed to this machine.
 
 Their bases mean nothing there, so none is applied. Each is listed as refused, under a path that
 outlasts the cached directories, and written data is retained.

@@ -84,7 +84,7 @@ class GitReferences:
             if error.code in UNREACHABLE:
                 raise
             detail = f"the references of both sides could not be compared ({error}): check them"
-            if not error.data.is_moved:  # or the planner lists all changes
+            if not error.is_volume_gone:  # or the planner lists all changes
                 self._local.conflicts.add(self._conflict(git, (PACKED,), detail))
         self._protected.add(git)
 

@@ -56,9 +56,9 @@ class Queries:
             try:
                 found[inode] = (await self.meta.call(GetAttributes(inode))).attributes
             except TideError as error:
-                if error.code is not Code.STALE_HANDLE:
+                if not (error.is_deleted or error.is_volume_gone):
                     raise
-                if error.data.is_moved and moved is not None:
+                if error.is_volume_gone and moved is not None:
                     moved.add(inode)
 
         await each(query, [inode for inode in wanted if inode not in found], AT_ONCE)
@@ -82,7 +82,7 @@ class Queries:
         try:
             return (await self.meta.call(Lookup(directory, name))).attributes
         except TideError as error:
-            if error.code not in (*GONE, Code.ACCESS_DENIED) or error.data.is_moved:
+            if error.code not in (*GONE, Code.ACCESS_DENIED) or error.is_volume_gone:
                 raise
             return None
 
@@ -91,7 +91,7 @@ class Queries:
         try:
             return {one.name: one.attributes for one in await entries(self.meta, directory)}
         except TideError as error:
-            if error.code not in (*GONE, Code.ACCESS_DENIED) or error.data.is_moved:
+            if error.code not in (*GONE, Code.ACCESS_DENIED) or error.is_volume_gone:
                 raise
             return None
 

@@ -50,7 +50,7 @@ class Survey:
             try:
                 plan = await self._plan(needed, planner)
             except TideError as error:
-                if not error.data.is_moved:
+                if not error.is_volume_gone:
                     raise
             else:
                 if len(self.facts.moved) == before:
@@ -143,7 +143,7 @@ class Survey:
         try:
             self.facts.answers[question] = await self._ask(kind, inode, more)
         except TideError as error:
-            if error.code in UNREACHABLE or error.data.is_moved:
+            if error.code in UNREACHABLE or error.is_volume_gone:
                 raise
             if error.code is Code.LAYOUT_CHANGED:
                 self.lost_race = error
