@@ -98,16 +98,7 @@ def list_all(mount_point: str, as_json: bool) -> None:
 
     MOUNT is the mount point of a mount in mode coda, or any path below it.
     """
-
-    async def work(mount: MountClient) -> list[HoardLine]:
-        found: list[HoardLine] = []
-        while True:
-            part = await mount.call(ListHoard(len(found)))
-            found += part.lines
-            if part.end:
-                return found
-
-    lines = with_mount(mount_point, work)
+    lines = with_mount(mount_point, _hoard_list)
     if as_json:
         print_json({"hoard": [asdict(one) for one in lines]})
     elif not lines:
@@ -128,7 +119,7 @@ def walk(mount_point: str, as_json: bool) -> None:
     MOUNT is the mount point of a mount in mode coda, or any path below it. The mount also fetches
     these files by itself every 10 minutes.
 
-    Exit code 1: some hoarded files are still missing.
+    Exit code 1: some hoarded files are still missing, or a path on the list is below a referral.
     """
     _finish(mount_point, fetch=True, as_json=as_json)
 
@@ -143,7 +134,7 @@ def status(mount_point: str, as_json: bool) -> None:
     revalidates its cache against the servers; a mount that is not connected reports the time of its
     last revalidation.
 
-    Exit code 1: some hoarded files are missing.
+    Exit code 1: some hoarded files are missing, or are below a referral to another cluster.
     """
     _finish(mount_point, fetch=False, as_json=as_json)
 
@@ -153,6 +144,9 @@ def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
     found, missing = with_mount(mount_point, lambda mount: _walk(mount, fetch=fetch))
     if found.trouble:
         raise Failure(Exit.FAILURE, f"{mount_point}: {found.trouble}")
+    lines = with_mount(mount_point, _hoard_list) if found.referrals else []
+    below = [one.path for one in lines if any(_is_within(one.path, top) for top in found.referrals)]
+    missing += [f"{on_one_line(path)}: it is below a referral" for path in below]
     if as_json:
         fields = {**asdict(found), "missing": missing}
         if not found.referrals:
@@ -165,9 +159,24 @@ def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
         left_out = [not_hoarded(on_one_line(one)) for one in found.referrals]
         print_lines([*_lines(found, missing), *left_out])
         click.echo(_freshness(found, mount_point))
-        if missing and not fetch:
+        if len(missing) > len(below) and not fetch:
             click.echo(f"fetch them with: tidefs hoard walk {shell_word(mount_point)}")
-    click.get_current_context().exit(Exit.FAILURE if missing else Exit.OK)
+    # No walk can fetch a referral within a hoarded tree, so that is no failure of a walk.
+    has_failed = missing or (found.referrals and not fetch)
+    click.get_current_context().exit(Exit.FAILURE if has_failed else Exit.OK)
+
+
+def _is_within(path: str, top: str) -> bool:
+    return f"{path}/".startswith(f"{top}/")
+
+
+async def _hoard_list(mount: MountClient) -> list[HoardLine]:
+    found: list[HoardLine] = []
+    while True:
+        part = await mount.call(ListHoard(len(found)))
+        found += part.lines
+        if part.end:
+            return found
 
 
 async def _walk(mount: MountClient, *, fetch: bool) -> tuple[Walk, list[str]]:
@@ -208,5 +217,6 @@ def _lines(found: Walk, missing: list[str]) -> list[str]:
     objects = f"{count(found.objects, 'file or directory', 'files and directories')}"
     known = f"{objects} in the hoard ({format_size(found.bytes)})"
     if not missing:
-        return [f"{known}: all are available offline"]
+        but = ", but nothing below a referral is" if found.referrals else ""
+        return [f"{known}: {'these' if but else 'all'} are available offline{but}"]
     return [f"{known}; missing on this machine:", *(f"  {line}" for line in missing)]
