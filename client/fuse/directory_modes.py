@@ -27,6 +27,7 @@ from ..takeover_record import client_name
 from ..vfs.interface import FileSystem, KernelCaches, Known
 from .dispatch import Dispatcher
 from .fencing import Fencing
+from .hopeless_waits import HopelessWaits
 from .member_roots import MemberClusters, MemberMode, Root, Unopened
 from .nodeids import OTHER_MODES, OTHER_MODES_MAX
 from .notifications import KernelNotifier
@@ -144,7 +145,14 @@ class DirectoryModes:
                 raise TideError(Code.NOT_SUPPORTED, f"mode {name} is unknown: mount with --mode")
             served = self.add_other(name, None, self.next_caches(), cluster)
             self._dispatcher.nursery.start_soon(served.caches.send_forever)
+            self.watch(self.members[served.number])
         return self.members[served.number]
+
+    def watch(self, member: MemberMode) -> None:
+        """Start the task that ends the hopeless waits of a mode of a member cluster."""
+        assert self.referrals is not None, "otherwise the mount has no member cluster"
+        waits = HopelessWaits(member, self.referrals, self.by_number[0], self._dispatcher)
+        self._dispatcher.nursery.start_soon(waits.end_forever)
 
     def next_caches(self, number: int = 0) -> KernelNotifier:
         """The kernel's caches for a new mode, by default with the lowest free number."""

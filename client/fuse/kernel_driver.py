@@ -24,6 +24,7 @@
     directory_modes.py      per-directory consistency modes
     referrals.py            lookups that lead to a member cluster
     member_roots.py         the requests that an unreachable member cluster must not block
+    hopeless_waits.py       ends the requests that wait for a member cluster in vain
     takeover.py             passes the connection to another process
     device.py               reads and writes on /dev/fuse, and their errors
     logged_device.py        the device of a mount with an access log
@@ -192,6 +193,8 @@ class KernelDriver:
             self.dispatcher.nursery = nursery
             for served in self.served_modes:
                 nursery.start_soon(served.caches.send_forever)
+            for member in self.modes.members.values():
+                self.modes.watch(member)
             try:
                 if resume is not None:
                     resume()

@@ -2,7 +2,8 @@
 
 `ls -l` of the parent needs the attributes of a root, and a lookup holds that parent. So these
 requests wait only briefly, and then get a *guess*: the last known attributes, which the kernel may
-not cache. Any other request *enters* the root, and waits as the options of the mount say.
+not cache. Any other request *enters* the root, and waits as the options of the mount say. While
+the mount is offline, only open files can be used.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import REFERRAL_WAIT_MS
 from ...fs.messages.referrals import Contact, InMember, Location
 from ...fs.permissions import SUPERUSER
+from ..cache.dentries import Places
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..servers.retry import time_limit
@@ -39,6 +41,15 @@ T = TypeVar("T")
 _UNGUARDED = (Opcode.GETATTR, Opcode.FORGET, Opcode.READ, Opcode.RELEASE, Opcode.RELEASEDIR)
 _ON_DESCRIPTORS = (Opcode.READDIR, Opcode.READDIRPLUS, Opcode.FSYNCDIR)
 """Linux does not restart these after ESTALE."""
+_OF_OPEN_FILES = (
+    Opcode.WRITE,
+    Opcode.FLUSH,
+    Opcode.FSYNC,
+    Opcode.LSEEK,
+    Opcode.SETLK,
+    Opcode.SETLKW,
+)
+"""These are attempted offline too, so that a program can finish its file and release its locks."""
 _OF_LISTINGS = (b"system.", b"security.")
 """The namespaces of ACLs and security labels (xattr(7)), which ls(1) reads."""
 _ANSWERS = (Code.NO_ATTRIBUTE, Code.NO_BUFFER_ROOM)
@@ -70,6 +81,18 @@ class MemberClusters(Protocol):
         """Whether this user's access to a cluster is limited to reading."""
         ...
 
+    def is_silent(self, cluster: str) -> bool:
+        """Whether a cluster does not answer."""
+        ...
+
+    def is_offline(self, cluster: str, mode: str) -> bool:
+        """Whether calls must not wait for a cluster, because mode coda works offline."""
+        ...
+
+    def places(self, cluster: str) -> Places:
+        """The cached entries of a cluster. This scans the caches."""
+        ...
+
     def report(self, location: Location, error: TideError | None) -> None:
         """Record why a location cannot be used, or that it can."""
         ...
@@ -94,6 +117,12 @@ class Root:
 
 def _permissions(attributes: Attributes) -> tuple[int, int, int]:
     return attributes.mode, attributes.uid, attributes.gid
+
+
+def _is_of_listing(opcode: int, arguments: Arguments) -> bool:
+    return opcode == Opcode.LISTXATTR or (
+        opcode == Opcode.GETXATTR and arguments[1].startswith(_OF_LISTINGS)
+    )
 
 
 class Unopened:
@@ -147,6 +176,10 @@ class MemberMode:
     @property
     def is_open(self) -> bool:
         return not isinstance(self.served.vfs, Unopened)
+
+    @property
+    def is_offline(self) -> bool:
+        return self._clusters.is_offline(self.cluster, self.served.mode)
 
     async def wait_open(self) -> None:
         """Open the client. An attempt outlasts the requests that wait for it."""
@@ -226,7 +259,7 @@ class MemberMode:
                 self._dispatcher.nursery.start_soon(self._wait_for_answer, root)
             return failed(TideError(Code.TIMED_OUT))
 
-        if root.is_silent:
+        if root.is_silent or (self.is_open and self.is_offline):
             return failed(None)
         try:
             answer: Any = call() if self.is_open else self._when_open(call)
@@ -272,13 +305,13 @@ class MemberMode:
 
     def _guarded(self, call: Call, header: Header, arguments: Arguments) -> Any:
         root, opcode = self._roots.get(header[NODEID]), header[OPCODE]
-        if root is None:
-            return call(header, arguments)
-        if opcode == Opcode.LISTXATTR or (
-            opcode == Opcode.GETXATTR and arguments[1].startswith(_OF_LISTINGS)
-        ):
+        if root is not None and _is_of_listing(opcode, arguments):
             guess = partial(self._without_xattrs, header, arguments)
             return self._briefly(root, partial(call, header, arguments), guess)
+        if self.is_offline and opcode not in _OF_OPEN_FILES:
+            raise TideError(Code.NOT_CACHED, "nothing below a referral is available offline")
+        if root is None:
+            return call(header, arguments)
         if opcode == Opcode.LOOKUP and arguments[0] == b"..":  # from open_by_handle_at(2)
             raise TideError(Code.STALE_HANDLE, "the parent is in another cluster")
         if root.guess is None and self.is_open:

@@ -95,6 +95,19 @@ class Referrals:
             self.clusters.report(root.location, error)
             raise
 
+    async def is_unlinked(self, home: ServedMode, root: Root) -> bool:
+        """Whether the mounted cluster confirms that no followed referral leads to a root."""
+        for referral in [inode for inode, one in self._followed.items() if one is root]:
+            try:
+                location = await self.clusters.locate(home.vfs, referral)
+            except TideError as error:
+                if error.code is not Code.STALE_HANDLE:
+                    return False
+            else:
+                if location.key == root.location.key:
+                    return False
+        return True
+
     def export(self) -> list[RootRecord]:
         """The roots, for a successor."""
         return [

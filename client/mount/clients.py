@@ -25,7 +25,9 @@ from ..cache.dentries import Places, path_in
 from ..client import Client, Identity, WriteBackState, open_client
 from ..coda.disconnected.backlog import Backlog
 from ..coda.disconnected.connectivity import Order
+from ..coda.disconnected.phases import State
 from ..fuse import mountinfo
+from ..fuse.directory_modes import CONNECTED_MODE
 from ..fuse.kernel_driver import MountTarget
 from ..fuse.logged_device import AccessSink
 from ..modes import Mode, mode_named
@@ -347,6 +349,7 @@ class _MemberClients:
 
     def attach(self, location: Location, parent: int, name: bytes) -> None:
         member = self._clients.member(location.contact)
+        member.volume = location.volume
         member.entries[location.root] = parent, name
         member.find_path(location.root)
 
@@ -365,6 +368,25 @@ class _MemberClients:
 
     def is_read_only(self, cluster: str) -> bool:
         return self._members[cluster].route.is_read_only
+
+    def is_silent(self, cluster: str) -> bool:
+        return self._members[cluster].is_silent
+
+    def is_offline(self, cluster: str, mode: str) -> bool:
+        client = self._clients.disconnectable
+        if client is None or client.disconnection is None:
+            return False
+        if client is not self._clients.own and mode != CONNECTED_MODE:
+            return False
+        servers = client.disconnection.servers
+        is_cut_off = servers.state is State.DISCONNECTED and self.is_silent(cluster)
+        return is_cut_off or servers.connectivity.order is Order.DISCONNECT
+
+    def places(self, cluster: str) -> Places:
+        found = Places()
+        for client in self._members[cluster].clients:
+            found |= client.vfs.core.metadata.names.places()
+        return found
 
     def report(self, location: Location, error: TideError | None) -> None:
         member = self._members[location.contact.cluster]

@@ -22,6 +22,7 @@ log = logging.getLogger(__name__)
 MOUNT_POINT = 0
 """Stands for the root of the mount among the inodes of a member cluster."""
 _REFUSALS = (Code.ACCESS_DENIED, Code.WRONG_ROLE)
+_NO_ANSWER = (Code.TIMED_OUT, Code.DISCONNECTED)
 
 
 class MemberCluster:
@@ -37,6 +38,8 @@ class MemberCluster:
     ) -> None:
         """``path_of`` gives the path of a directory of the mounted cluster, if that is cached."""
         self.contact = contact
+        self.volume = ""
+        """The name of the volume whose referral was followed last."""
         self.clients: list[Client] = []
         self.route = Route([])
         self.entries: dict[int, tuple[int, bytes]] = {}
@@ -82,7 +85,7 @@ class MemberCluster:
     async def resolve(self) -> None:
         """Find the current addresses. The credentials change only if no session can continue."""
         route = await trio.to_thread.run_sync(
-            self._resolver.route, self.contact, abandon_on_cancel=True
+            self._resolver.route, self.contact, self.volume, abandon_on_cancel=True
         )
         is_same = (route.identity, route.access) == (self.route.identity, self.route.access)
         if self._network is None or not (is_same or (self.clients and self._refusal is None)):
@@ -112,17 +115,25 @@ class MemberCluster:
     # --- reports
 
     @property
+    def is_silent(self) -> bool:
+        """Whether the cluster does not answer this mount."""
+        if self.clients:
+            return not all(one.meta.is_linked for one in self.clients)
+        return any(one.code in _NO_ANSWER for one in self.failures.values())
+
+    @property
     def trouble(self) -> str:
         """Why the cluster or one of its volumes cannot be used, with the remedy; or empty."""
         name = self.contact.name
         error = self._refusal or next(iter(self.failures.values()), None)
         if error is None and all(one.meta.is_linked for one in self.clients):
             return ""
-        if error is None or error.code in (Code.TIMED_OUT, Code.DISCONNECTED):
+        if error is None or error.code in _NO_ANSWER:
             return f"the member cluster {name} does not answer: see `tidefs status {name}`"
         if error.code in _REFUSALS:
-            is_resolved = self._network is not None
-            return self._resolver.lacks_access(self.contact) if is_resolved else error.detail
+            if self._network is None:
+                return error.detail
+            return self._resolver.lacks_access(self.contact, self.volume)
         if error.code is Code.STALE_HANDLE:
             return f"the member cluster {name} lacks a linked volume: run `tidefs volume unlink`"
         return f"the member cluster {name} cannot be used: {error.detail or error}"

@@ -46,13 +46,14 @@ class Route(NamedTuple):
 
 
 class Resolver(Protocol):
-    """Knows this user's cluster directories and identities."""
+    """Knows this user's cluster directories and identities. ``volume`` is for remedies: the name of
+    the linked volume, if it is known."""
 
-    def route(self, contact: Contact) -> Route:
+    def route(self, contact: Contact, volume: str) -> Route:
         """Blocks. Raises TideError; ACCESS_DENIED has the remedy."""
         ...
 
-    def lacks_access(self, contact: Contact) -> str:
+    def lacks_access(self, contact: Contact, volume: str) -> str:
         """The cause and the remedy if the servers refuse this user."""
         ...
 

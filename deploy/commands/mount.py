@@ -33,12 +33,19 @@ from ...fs.messages.referrals import Location
 from ...fs.process.process import set_up_diagnostics
 from .. import probes
 from ..admin.access.joining import join, split_token
+from ..admin.leader.member_clusters import applicant_with
 from ..admin.leader.sources import HELP, Source, check_exists, parse_source
 from ..admin.mounts.attributes import warn_of_omitted_volumes
 from ..admin.mounts.client import connection_of
 from ..admin.mounts.remount import REMOUNT, remount
 from ..admin.mounts.routes import Routes
-from ..admin.mounts.volume import VolumeRoot, choose_volume, mode_in_member
+from ..admin.mounts.volume import (
+    VolumeRoot,
+    choose_volume,
+    role_notice,
+    root_in_member,
+    volume_with_root,
+)
 from ..admin.offline.connection_format import describe_backlog, unresolved
 from ..admin.offline.unsent_work import caches, notices
 from ..console import shell_word
@@ -257,9 +264,12 @@ def mount(
             request = request._replace(root=chosen.root, location=chosen.location)
             listed_as = "" if chosen.location else listed_as  # commands take it for the cluster
             request = request._replace(words=words, source=listed_as, trace_path=trace_path)
+            if ready_descriptor is None:
+                _warn_of_role(route, chosen, options, may_ask=not options.mode.disconnects)
             _serve(request, options, ready_descriptor)
         else:
             _mount_in_background(source, name, point, options, chosen, given)
+            _warn_of_role(route, chosen, options, may_ask=not _is_offline(point, options))
             _report_mounted(name, point, options, is_limited=is_limited and not options.snapshot)
 
 
@@ -274,9 +284,10 @@ def _volume_at(
         chosen = known or choose_volume(addresses, options, point, limits.volume, identity)
         route = Route(addresses, name, identity, is_read_only=limits.read_only)
         if chosen.location is not None:
-            is_enrolled = Keyring(keyring_directory()).is_of_access(identity)
-            is_remote = known is not None and source.directory is None
-            route = Routes(is_enrolled=is_enrolled or is_remote).route(chosen.location.contact)
+            applicant = applicant_with(identity)
+            if known is not None and source.directory is None:
+                applicant = applicant._replace(is_enrolled=True)
+            route = Routes(applicant).route(chosen.location.contact, chosen.location.volume)
         if known or chosen.location is None:
             yield source, route, chosen
             return
@@ -284,8 +295,7 @@ def _volume_at(
     _check_not_hidden(member, Path(point))
     with servers_of(member, point) as (addresses, _, _):
         route = route._replace(addresses=addresses)
-        mode = mode_in_member(chosen.location, route, options, point)
-        yield member, route, chosen._replace(mode=mode)
+        yield member, route, root_in_member(chosen.location, route, options, point)
 
 
 def _remount(point: str, words: tuple[str, ...], takeover: bool, **given: str | None) -> None:
@@ -311,6 +321,23 @@ def _mount_in_background(
     serve_in_background(
         [name, point, *asked], log_of(source, point), new_session=not is_automounted(point)
     )
+
+
+def _is_offline(point: str, options: MountOptions) -> bool:
+    mounted = mount_at(point) if options.mode.disconnects else None
+    status = None if mounted is None else connection_of(mounted)
+    return status is not None and status.state == State.DISCONNECTED.value
+
+
+def _warn_of_role(
+    route: Route, chosen: VolumeRoot, options: MountOptions, *, may_ask: bool
+) -> None:
+    """The mount itself stays writable, because the volume can become active."""
+    if options.read_only or options.snapshot:
+        return
+    volume = chosen.volume or (volume_with_root(route, chosen.root) if may_ask else None)
+    if notice := role_notice(volume):
+        note(f"warning: {notice}")
 
 
 def _report_mounted(name: str, point: str, options: MountOptions, *, is_limited: bool) -> None:

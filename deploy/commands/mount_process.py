@@ -13,7 +13,7 @@ from ...client.mount.request import MountRequest
 from ...client.mount.status_file import log_name, runtime_directory
 from ...client.options import MountOptions
 from ...fs.access.keyring import Keyring, keyring_directory
-from ...fs.messages.access import OWNER
+from ..admin.leader.member_clusters import applicant_with
 from ..admin.leader.sources import Source
 from ..admin.leader.target import Target, readdressed
 from ..admin.mounts.routes import Routes
@@ -81,7 +81,7 @@ def request_for(
         identity=identity,
         memory=memory,
         access=access,
-        resolver=Routes(is_enrolled=access != OWNER),
+        resolver=Routes(applicant_with(identity)),
     )
 
 

@@ -49,6 +49,10 @@ class Limits(msgspec.Struct, frozen=True):
 
     volume: int = 0
     read_only: bool = False
+    uid: int | None = None
+    """None: this field and the following ones are unknown, as in an identity of release 0.5."""
+    groups: tuple[int, ...] = ()
+    until_s: int = 0
 
 
 class Keyring:
@@ -99,7 +103,9 @@ class Keyring:
     def store(self, enrolled: Enrolled, key: bytes, authority: bytes, at: Iterable[str]) -> None:
         """Store a new identity, replacing any earlier identity for the same cluster."""
         directory = self._directory / enrolled.cluster
-        limits = Limits(enrolled.volume, enrolled.read_only)
+        limits = Limits(
+            enrolled.volume, enrolled.read_only, enrolled.uid, enrolled.groups, enrolled.until_s
+        )
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         listed = directory / "addresses"
         known = listed.read_text().splitlines() if listed.exists() else []

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from .base import Done, Message, Request, StrictMessage, method
+from .base import Done, Message, Request, Since2, StrictMessage, method
 from .hello import METASERVER
 from .meta import Change
 
@@ -98,6 +98,10 @@ class Enrolled(Message):
     volume: int = 0
     read_only: bool = False
     servers: list[tuple[str, int]] = msgspec.field(default_factory=list)
+    uid: Since2[int | None] = None
+    """None: the server has sent neither this field nor the following ones."""
+    groups: Since2[tuple[int, ...]] = ()
+    until_s: Since2[int] = 0
 
 
 class Identified(Message):

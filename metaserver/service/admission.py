@@ -139,7 +139,16 @@ class Admission:
         log.info("%s has received an identity", access.name)
         certificate = issue(authority, principal, request.public_key)
         await self._record(certificate)
-        return Enrolled(self._cluster, certificate, access.root, access.read_only, access.servers)
+        return Enrolled(
+            self._cluster,
+            certificate,
+            access.root,
+            access.read_only,
+            access.servers,
+            access.uid,
+            tuple(access.groups),
+            access.until_s,
+        )
 
     async def _identify(self, incoming: Incoming) -> None:
         """Answer an ``Identify``."""

@@ -1,5 +1,6 @@
 """A volume moves to another cluster while real mounts work in it offline."""
 
+import errno
 import os
 import signal
 
@@ -65,6 +66,7 @@ def test_offline_work_is_listed_and_exported(stage):
     call("conflicts", "resolve", whole, 1, "theirs")
     assert "--volume" in call("hoard", "add", whole / "v" / "edited", check=False).stderr
     assert "/v is not covered" in call("hoard", "walk", whole).stdout
+    assert call("hoard", "status", whole, check=False).returncode == Exit.FAILURE
 
     check_listed(part)
     check_exported(part, stage / "rescued-part", "")
@@ -80,3 +82,47 @@ def test_offline_work_is_listed_and_exported(stage):
     assert again.returncode == Exit.FOREIGN
     assert "tidefs salvage" in again.stderr
     check_exported(killed, stage / "rescued-killed", "")
+
+
+def test_hoarded_files_of_a_moved_volume_are_named_and_fail_offline(stage):
+    home, member = start(stage)
+    call("volume", "create", home.directory, "v")
+    point = home.mount("laptop", *CODA)
+    (thesis := point / "v" / "thesis").mkdir()
+    (thesis / "file").write_text("text")
+    call("hoard", "add", thesis, "--recursive")
+    call("hoard", "walk", point)
+    migrate(home, "v", member, "--force", "--leave-history")
+    assert (thesis / "file").read_text() == "text"
+    for command in ("status", "walk"):
+        done = call("hoard", command, point, check=False)
+        assert done.returncode == Exit.FAILURE
+        assert "/v/thesis: it is below a referral" in done.stdout
+
+    def check_offline():
+        for use in (
+            (thesis / "file").read_text,
+            (thesis / "new").touch,
+            lambda: os.listdir(thesis),
+        ):
+            with pytest.raises(OSError, check=lambda error: error.errno == errno.ENONET):
+                use()
+        assert (point / "v").is_dir()
+
+    call("disconnect", point)
+    check_offline()
+    call("reconnect", point)
+    assert (thesis / "file").read_text() == "text"
+
+    leaders = home.leader(), member.leader()
+    try:
+        for leader in leaders:
+            os.kill(leader, signal.SIGSTOP)
+        with pytest.raises(OSError, check=lambda error: error.errno == errno.ENONET):
+            (thesis / "waits").mkdir()
+        check_offline()
+    finally:
+        for leader in leaders:
+            os.kill(leader, signal.SIGCONT)
+    call("reconnect", point)
+    assert (thesis / "file").read_text() == "text"

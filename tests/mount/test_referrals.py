@@ -187,6 +187,28 @@ def test_a_silent_member_cluster_blocks_only_its_subtree(home, member, name, mou
         wait_until(lambda point=point: not trouble_of(point))
 
 
+def test_unlinking_ends_the_calls_that_wait_for_a_lost_member(home, member, name, mount):
+    link(home, member, other := next(NAMES))
+    point, cold, there = mount(), mount(), mount(of=member)
+    for top in (name, other):
+        (there / top / "inner").mkdir()
+        assert (point / top / "inner").is_dir()
+    with ThreadPoolExecutor() as pool, stopped(member):
+        ending = [
+            pool.submit(errno_of, os.listdir, cold / name),
+            pool.submit(errno_of, os.mkdir, point / name / "inner" / "new"),
+        ]
+        staying = pool.submit(errno_of, os.mkdir, point / other / "inner" / "new")
+        for one in (point, cold):
+            wait_until(lambda one=one: "does not answer" in trouble_of(one))
+        assert not any(one.done() for one in ending)
+        home.call("volume", "unlink", home.directory, name)
+        wait_until(lambda: all(one.done() for one in ending))
+        assert {one.result() for one in ending} <= {errno.ENOENT, errno.ESTALE}
+        assert not staying.done()
+    assert staying.result() == 0
+
+
 @pytest.mark.requires("users")
 def test_a_guess_admits_nobody(member, name, mount):
     there, point = mount(of=member) / name, mount("-o", "allow_other")

@@ -2,11 +2,15 @@
 
 import os
 import shlex
+import time
 from contextlib import suppress
 from ipaddress import ip_address
+from pathlib import Path
+from typing import NamedTuple
 
-from ....fs.access.keyring import keyring_directory
+from ....fs.access.keyring import Keyring, Limits, keyring_directory, limits_in
 from ....fs.errors import Code, TideError
+from ....fs.messages.access import ANY_USER
 from ....fs.messages.hello import METASERVER
 from ....fs.messages.meta import Status
 from ....fs.messages.referrals import Contact
@@ -14,6 +18,26 @@ from ....fs.ports.network_real import is_loopback, parse_address
 from ...exits import Failure
 from .rpc_client import ConnectionSettings
 from .target import Target
+
+HOUR_S, DAY_H = 3_600, 24
+
+
+class Applicant(NamedTuple):
+    """How this user is known to the home cluster. ``is_enrolled``: by a token, so that the user
+    must not gain the rights of a directory's owner."""
+
+    is_enrolled: bool = False
+    limits: Limits = Limits()
+
+
+OWNER = Applicant()
+
+
+def applicant_with(identity: Path | None) -> Applicant:
+    """The user of an identity for the home cluster. Blocks."""
+    if not Keyring(keyring_directory()).is_of_access(identity):
+        return OWNER
+    return Applicant(is_enrolled=True, limits=limits_in(identity))
 
 
 def contact_of(target: Target, status: Status, *, is_secured: bool) -> Contact:
@@ -63,20 +87,19 @@ def _publishing(contact: Contact) -> str:
     )
 
 
-def member_target(contact: Contact, *, is_enrolled: bool = False) -> Target:
+def member_target(contact: Contact, applicant: Applicant = OWNER, volume: str = "") -> Target:
     """The cluster to which a referral leads, with this user's own rights there. Blocks.
 
-    ``is_enrolled``: the caller uses the home cluster with a token, and so must not gain the rights
-    of a directory's owner. Raises ACCESS_DENIED with the remedy.
+    Raises ACCESS_DENIED with the remedy, for which ``volume`` is the name of the linked volume.
     """
-    if not is_enrolled and os.path.isabs(contact.directory):
+    if not applicant.is_enrolled and os.path.isabs(contact.directory):
         with suppress(Failure, OSError):
             found = Target(contact.directory).cluster
             is_usable = found is not None and os.access(found.socket_directory(), os.X_OK)
             if found is not None and is_usable and found.file.cluster == contact.cluster:
                 return Target(contact.directory)
     remote = [one for one in contact.addresses if one.startswith("tcp:")]
-    if not remote and (is_enrolled or contact.directory):
+    if not remote and (applicant.is_enrolled or contact.directory):
         raise TideError(
             Code.ACCESS_DENIED,
             f"the member cluster {contact.name} is not on the network, and this user cannot use its"
@@ -84,7 +107,7 @@ def member_target(contact: Contact, *, is_enrolled: bool = False) -> Target:
         )
     identity = keyring_directory() / os.path.basename(contact.cluster)
     if contact.is_secured and not os.path.exists(identity / "key.pem"):
-        raise TideError(Code.ACCESS_DENIED, lacks_access(contact))
+        raise TideError(Code.ACCESS_DENIED, lacks_access(contact, applicant, volume))
     try:
         pinned = ConnectionSettings(contact.cluster, identity)
         return Target(",".join(remote or contact.addresses), pinned)
@@ -92,19 +115,36 @@ def member_target(contact: Contact, *, is_enrolled: bool = False) -> Target:
         raise TideError(Code.INVALID, f"a referral: {failure.message}") from None
 
 
-def granting(contact: Contact) -> str:
+def granting(contact: Contact, *options: str) -> str:
     """The command with which the owner of a cluster grants access. It needs the directory."""
-    return f"`tidefs access add {_directory_of(contact)} NAME`"
+    return f"`tidefs access add {_directory_of(contact)} {shlex.join(['NAME', *options])}`"
+
+
+def _options_for(limits: Limits, volume: str) -> list[str]:
+    """The options of `tidefs access add` that carry limits over to a member cluster. Its paths
+    differ, so a limit to a directory becomes one to the linked volume."""
+    options = ["--volume", volume or "VOLUME"] if limits.volume else []
+    if limits.read_only:
+        options.append("--read-only")
+    if limits.uid not in (None, ANY_USER):
+        groups = ",".join(map(str, limits.groups))
+        options += ["--user", f"{limits.uid}:{groups}".rstrip(":")]
+    if limits.until_s:
+        hours = max(1, (limits.until_s - int(time.time())) // HOUR_S)
+        options += ["--for", f"{hours}h" if hours < 2 * DAY_H else f"{hours // DAY_H}d"]
+    return options
 
 
 def _directory_of(contact: Contact) -> str:
     return shlex.quote(contact.directory or "DIR")
 
 
-def lacks_access(contact: Contact) -> str:
+def lacks_access(contact: Contact, applicant: Applicant, volume: str) -> str:
     """The cause and the remedy if a member cluster does not accept this user."""
+    command = granting(contact, *_options_for(applicant.limits, volume))
+    if applicant.is_enrolled and applicant.limits.uid is None:
+        command += " with any --user and --for that this machine has in the home cluster"
     return (
         f"this user has no access to the member cluster {contact.name}: ask its owner for"
-        f" {granting(contact)}, and run"
-        f" `tidefs ls tidefs://TOKEN@{contact.name}/` with the token"
+        f" {command}, and run `tidefs ls tidefs://TOKEN@{contact.name}/` with the token"
     )

@@ -7,18 +7,18 @@ from ....fs.access.keyring import Keyring, keyring_directory, limits_in
 from ....fs.errors import Code, TideError
 from ....fs.messages.referrals import Contact
 from ...exits import Failure
-from ..leader.member_clusters import lacks_access, member_target
+from ..leader.member_clusters import Applicant, lacks_access, member_target
 
 
 class Routes:
-    """Implements ``Resolver``. For ``is_enrolled``, see ``member_target``."""
+    """Implements ``Resolver``."""
 
-    def __init__(self, *, is_enrolled: bool) -> None:
-        self._is_enrolled = is_enrolled
+    def __init__(self, applicant: Applicant) -> None:
+        self._applicant = applicant
 
-    def route(self, contact: Contact) -> Route:
+    def route(self, contact: Contact, volume: str) -> Route:
         try:
-            target = member_target(contact, is_enrolled=self._is_enrolled)
+            target = member_target(contact, self._applicant, volume)
             identity = target.connection_settings.identity
             return Route(
                 *(target.metaserver_addresses(), target.source, identity, target.memory()),
@@ -30,5 +30,5 @@ class Routes:
         except (Failure, OSError, msgspec.DecodeError) as error:
             raise TideError(Code.BAD_CONFIG, str(error)) from None
 
-    def lacks_access(self, contact: Contact) -> str:
-        return lacks_access(contact)
+    def lacks_access(self, contact: Contact, volume: str) -> str:
+        return lacks_access(contact, self._applicant, volume)

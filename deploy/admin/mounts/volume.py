@@ -1,6 +1,7 @@
 """Determines the root directory and the mode of a new mount from the volumes of the cluster."""
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -10,8 +11,9 @@ from ....client.mount.request import Route
 from ....client.options import OFFLINE_AFTER_MS, MountOptions
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
+from ....fs.messages.meta import GetAttributes
 from ....fs.messages.referrals import GetReferral, Location
-from ....fs.messages.volumes import ROOT_VOLUME, ListVolumes, Volume, VolumeState
+from ....fs.messages.volumes import ROOT_VOLUME, ListVolumes, Role, Volume, VolumeState
 from ....fs.ports.measuring import measured_timeout
 from ....fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ...exits import Exit, Failure, failure_of
@@ -25,11 +27,12 @@ T = TypeVar("T")
 
 class VolumeRoot(NamedTuple):
     """The inode at the mount point, and the consistency mode. With a ``location``, the inode is
-    one of that member cluster."""
+    one of that member cluster. ``volume``: None if no server was asked."""
 
     root: int
     mode: Mode
     location: Location | None = None
+    volume: Volume | None = None
 
 
 def choose_volume(
@@ -54,14 +57,17 @@ def choose_volume(
     earlier = _earlier(options, point)
 
     async def query(leader: LeaderClient) -> tuple[list[Volume], Location | None]:
-        found = (await leader.call(ListVolumes())).volumes
+        found = await _list_volumes(leader)
         for one in found:
             if one.name == options.volume and one.state is VolumeState.REFERRAL and not one.removed:
                 return found, (await leader.call(GetReferral(one.root))).location
+            if one.name == options.volume and not (one.removed or options.snapshot):
+                await _check_reachable(leader, one)
         return found, None
 
+    settings = ConnectionSettings(identity=identity)
     try:
-        listed, location = _ask(addresses, ConnectionSettings(identity=identity), earlier, query)
+        listed, location = _ask(addresses, settings, query, is_brief=earlier is not None)
     except TideError as error:
         if failure_of(error).exit_code != Exit.UNREACHABLE:
             raise
@@ -73,20 +79,70 @@ def choose_volume(
     return _among(listed, options, own)
 
 
-def mode_in_member(location: Location, route: Route, options: MountOptions, point: str) -> Mode:
-    """The mode for a mount of a linked volume, by the rules of ``choose_volume``."""
+async def _check_reachable(leader: LeaderClient, volume: Volume) -> None:
+    """Raise ACCESS_DENIED with the cause if this machine may not enter a volume."""
+    try:
+        await leader.call(GetAttributes(volume.root))
+    except TideError as error:
+        if error.code is Code.ACCESS_DENIED:
+            raise  # the detail has the remedy: see ``check_open_to_users``
+        if not error.is_deleted:
+            return  # the mount reports it
+        # The servers report an inode to which a machine has no path as missing.
+        raise TideError(
+            Code.ACCESS_DENIED,
+            f"volume {volume.name} is below a directory that the user of this machine may not"
+            " search: ask the owner of that directory for permission, or the owner of the cluster"
+            f" for an access with --volume {volume.name}",
+        ) from None
+
+
+def role_notice(volume: Volume | None) -> str:
+    """The warning for a mount of a volume that refuses changes; otherwise empty."""
+    if volume is None or volume.role is Role.ACTIVE:
+        return ""
+    role = "a standby" if volume.role is Role.STANDBY else "retired"
+    return f"volume {volume.name} is {role}, so it is read-only: changes fail with EROFS"
+
+
+def volume_with_root(route: Route, root: int) -> Volume | None:
+    """The volume of a mount that has not needed to ask for it; None if no leader answers soon."""
+    settings = ConnectionSettings(identity=route.identity)
+    with suppress(TideError):
+        listed = _ask(route.addresses, settings, _list_volumes, is_brief=True)
+        return next((one for one in listed if one.root == root), None)
+    return None
+
+
+async def _list_volumes(leader: LeaderClient) -> list[Volume]:
+    return (await leader.call(ListVolumes())).volumes
+
+
+def root_in_member(
+    location: Location, route: Route, options: MountOptions, point: str
+) -> VolumeRoot:
+    """The result of ``choose_volume`` for a linked volume, completed by its member cluster."""
     earlier = _earlier(options, point)
     settings = ConnectionSettings(location.contact.cluster, route.identity)
+
+    async def query(leader: LeaderClient) -> Volume | None:
+        for one in await _list_volumes(leader):
+            if one.root == location.root and not one.removed:
+                if not options.snapshot:
+                    await _check_reachable(leader, one)
+                return one
+        return None
+
     try:
-        found = _ask(route.addresses, settings, earlier, lambda leader: leader.call(ListVolumes()))
+        volume = _ask(route.addresses, settings, query, is_brief=earlier is not None)
     except TideError as error:
         if earlier is None or failure_of(error).exit_code != Exit.UNREACHABLE:
             raise
-        return earlier.mode
-    for one in found.volumes:
-        if one.root == location.root and not one.removed:
-            is_fixed = options.is_mode_asked or options.snapshot
-            return _mode_of(one) if one.mode and not is_fixed else options.mode
+        return VolumeRoot(location.root, earlier.mode, location)
+    if volume is not None:
+        is_fixed = options.is_mode_asked or options.snapshot
+        mode = _mode_of(volume) if volume.mode and not is_fixed else options.mode
+        return VolumeRoot(location.root, mode, location, volume)
     raise Failure(
         Exit.FAILURE,
         f"the member cluster {location.contact.name} has no volume {location.volume} that this"
@@ -97,15 +153,17 @@ def mode_in_member(location: Location, route: Route, options: MountOptions, poin
 def _ask(
     addresses: Sequence[str],
     settings: ConnectionSettings,
-    earlier: VolumeRoot | None,
     work: Callable[[LeaderClient], Awaitable[T]],
+    *,
+    is_brief: bool,
 ) -> T:
-    """Query a leader; only briefly if an ``earlier`` mount can be repeated offline."""
+    """Query a leader. ``is_brief``: the caller can do without an answer, as if it can repeat an
+    earlier mount offline."""
 
     async def query(client: RpcClient) -> T:
         everywhere = [*addresses, *remembered_with(settings.identity)]
         leader = LeaderClient(GroupObserver(client, [], everywhere, leader_only=True))
-        if earlier is None:
+        if not is_brief:
             return await work(leader)
         # A follower and the leader may be queried first.
         with measured_timeout(OFFLINE_AFTER_MS, 2 * FIRST_CALL_ROUND_TRIPS + 1):
@@ -136,7 +194,7 @@ def _among(listed: list[Volume], options: MountOptions, own: int) -> VolumeRoot:
     if volume is None:
         return VolumeRoot(ROOT, options.mode)
     asks = bool(volume.mode) and not options.is_mode_asked
-    return VolumeRoot(volume.root, _mode_of(volume) if asks else options.mode)
+    return VolumeRoot(volume.root, _mode_of(volume) if asks else options.mode, volume=volume)
 
 
 def _earlier(options: MountOptions, point: str) -> VolumeRoot | None:

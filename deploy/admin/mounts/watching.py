@@ -19,7 +19,6 @@ from ....client.feed.reader import check_cursor, open_feed
 from ....client.fuse import mountinfo
 from ....client.fuse.st_ino import inode_of
 from ....client.mount.snapshot_xattr import snapshot_shown
-from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.attributes import Kind, referral_epoch
 from ....fs.coverage import NotCovered, has_files, not_covered, referrals_in
 from ....fs.errors import Code, TideError
@@ -31,7 +30,7 @@ from ....fs.messages.referrals import GetReferral, Location
 from ....fs.messages.volumes import ListVolumes, Volume
 from ....fs.permissions import SUPERUSER, User
 from ...exits import Exit, Failure
-from ..leader.member_clusters import member_target
+from ..leader.member_clusters import applicant_with, member_target
 from ..leader.opening import open_target
 from ..leader.paths import NO_SUCH_PATH, Directories, shown
 from ..leader.session import Session, in_session
@@ -81,9 +80,9 @@ def watch_source(source: str, wanted: Wanted, follow: Follow) -> None:
     """Run ``follow`` on a path from the root of the file system."""
     home = trio.run(open_target, source)
     if (crossing := _watch_directly(home, 0, wanted.path, wanted, follow)) is not None:
-        is_enrolled = Keyring(keyring_directory()).is_of_access(home.connection_settings.identity)
-        target = member_target(crossing.location.contact, is_enrolled=is_enrolled)
-        _watch_directly(target, crossing.location.root, crossing.rest, wanted, follow)
+        location, applicant = crossing.location, applicant_with(home.connection_settings.identity)
+        target = member_target(location.contact, applicant, location.volume)
+        _watch_directly(target, location.root, crossing.rest, wanted, follow)
 
 
 def watch_mounted(wanted: Wanted, follow: Follow) -> None:
@@ -109,7 +108,10 @@ def watch_mounted(wanted: Wanted, follow: Follow) -> None:
             _watch_directly(Target(point), root, inside, wanted, follow)
         else:
             member, rest = found
-            _watch_directly(member_target(member.contact), member.inode, rest, wanted, follow)
+            applicant = applicant_with(Target(point).connection_settings.identity)
+            _watch_directly(
+                member_target(member.contact, applicant), member.inode, rest, wanted, follow
+            )
     else:
         directory, name = (real, "") if is_directory else os.path.split(real)
         trio.run(_watch_relayed, directory, os.fsencode(name), wanted, follow)

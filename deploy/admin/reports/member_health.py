@@ -5,21 +5,20 @@ from dataclasses import replace
 
 import trio
 
-from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.codec import pack
 from ....fs.coverage import FoundReferral, has_files, location_of, referrals_in
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.health import NOTICE, WARNING, Alert, from_sentence
 from ....fs.messages.locks import ListLocks
-from ....fs.messages.referrals import Contact
+from ....fs.messages.referrals import Location
 from ....fs.messages.volumes import ListVolumes, VolumeState
 from ...console import on_one_line, shell_word
 from ...exits import Failure, failure_of
 from ..leader.batching import RequestSender
 from ..leader.group_view import ACCESS_REFUSALS, GroupObserver, GroupView, leader_status
 from ..leader.leader_client import LeaderClient
-from ..leader.member_clusters import lacks_access, member_target
+from ..leader.member_clusters import applicant_with, lacks_access, member_target
 from ..leader.paths import shown
 from ..leader.rpc_client import RpcClient
 from ..leader.target import Target
@@ -56,8 +55,7 @@ async def examine(
     answers: dict[bytes, tuple[MemberCluster, dict[int, str]]] = {}
 
     async def ask(key: bytes) -> None:
-        roots = [one.location.root for one in groups[key]]
-        answers[key] = await _ask(home, groups[key][0].location.contact, roots)
+        answers[key] = await _ask(home, [one.location for one in groups[key]])
 
     async with trio.open_nursery() as nursery:
         for key in groups:
@@ -70,23 +68,22 @@ async def examine(
             if state == "dangling" and await location_of(leader, one.root) != one.location:
                 state = "moving"
             described.append(ReferralStatus(one.name, shown(one.path), one.location.volume, state))
-        problems = cluster.problems
-        if "no-access" in states.values():
-            cluster = replace(cluster, state="no-access")
-            problems = (lacks_access(group[0].location.contact), *problems)
-        clusters.append(replace(cluster, referrals=tuple(described), problems=problems))
+        clusters.append(replace(cluster, referrals=tuple(described)))
     return clusters
 
 
-async def _ask(
-    home: Target, contact: Contact, roots: list[int]
-) -> tuple[MemberCluster, dict[int, str]]:
+async def _ask(home: Target, locations: list[Location]) -> tuple[MemberCluster, dict[int, str]]:
+    contact, roots = locations[0].contact, [one.root for one in locations]
+    identity = home.connection_settings.identity
+
     def result(state: str, *problems: str) -> MemberCluster:
         return MemberCluster(contact.name, contact.cluster, state, problems)
 
     def locate() -> Target:
-        is_enrolled = Keyring(keyring_directory()).is_of_access(home.connection_settings.identity)
-        return member_target(contact, is_enrolled=is_enrolled)
+        return member_target(contact, applicant_with(identity), locations[0].volume)
+
+    def remedy(location: Location) -> str:
+        return lacks_access(contact, applicant_with(identity), location.volume)
 
     target = None
     try:
@@ -98,12 +95,14 @@ async def _ask(
                 if isinstance(status, TideError):
                     raise status
                 states = await _states(LeaderClient(observer, known=view.leader), roots)
+            if denied := [one for one in locations if states[one.root] == "no-access"]:
+                return result("no-access", remedy(denied[0]), *status.problems), states
             return result("unhealthy" if status.problems else "healthy", *status.problems), states
         return result("unreachable", f"no answer within {TIMEOUT_S} s"), {}
     except (TideError, Failure) as error:
         reason = failure_of(error).message
         if error.code is Code.ACCESS_DENIED:
-            remedies = [] if target is None else [lacks_access(contact)]
+            remedies = [] if target is None else [remedy(locations[0])]
             return result("no-access", *remedies, reason), {}
         is_other = error.code is Code.WRONG_CLUSTER
         return result("wrong-cluster" if is_other else "unreachable", reason), {}

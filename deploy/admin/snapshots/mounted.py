@@ -53,12 +53,14 @@ class SnapshotDirectory(NamedTuple):
 
     def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Run ``work`` in a session with the leader of the directory's cluster."""
-        from ..leader.member_clusters import member_target  # noqa: PLC0415
+        from ..leader.member_clusters import applicant_with, member_target  # noqa: PLC0415
         from ..leader.session import in_session  # noqa: PLC0415 - slow to import: see ``create``
         from ..leader.target import Target  # noqa: PLC0415
 
         if self.member is not None:
-            return in_session(member_target(self.member.contact), work)
+            home = None if self.mount is None else Target(self.mount.point)
+            applicant = applicant_with(None if home is None else home.connection_settings.identity)
+            return in_session(member_target(self.member.contact, applicant), work)
         return in_session(Target(self.source), work)
 
     def within(self, name: str) -> Path:

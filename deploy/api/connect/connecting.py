@@ -34,7 +34,7 @@ from ....fs.ids import ROOT
 from ....fs.imports import on_demand
 from ....fs.limits import API_CONNECT_TIMEOUT_MS, DISK_CACHE_BYTES, SOFT_TIMEOUT_MS
 from ....fs.messages.hello import ANY_CLUSTER
-from ....fs.messages.referrals import Contact, ListMoves, Phase
+from ....fs.messages.referrals import ListMoves, Location, Phase
 from ....fs.messages.volumes import ListVolumes
 from ....fs.ports import reactor
 from ....fs.ports.cache_files_real import RealCacheFiles
@@ -399,14 +399,15 @@ class _Connector:
         )
 
     async def open_member(
-        self, nursery: trio.Nursery, contact: Contact, fence: Fence
+        self, nursery: trio.Nursery, location: Location, fence: Fence
     ) -> MemberCluster:
         """Connect to the cluster to which a referral of this one leads. No error of that may look
         like a missing file."""
-        refusal = _no_access(member_clusters.lacks_access(contact))
+        contact, applicant = location.contact, member_clusters.applicant_with(self._credentials)
+        refusal = _no_access(member_clusters.lacks_access(contact, applicant, location.volume))
         try:
             target = await trio.to_thread.run_sync(
-                self._member_target, contact, abandon_on_cancel=True
+                self._member_target, location, applicant, abandon_on_cancel=True
             )
             other = _Connector(
                 target, self._settings, self._caches, self._disk_cache, contact.cluster
@@ -422,10 +423,9 @@ class _Connector:
         cluster = Cluster(clients, read_only=other.read_only, is_home=False)
         return MemberCluster(cluster, refusal if other.limits.volume else None)
 
-    def _member_target(self, contact: Contact) -> Target:
-        is_enrolled = Keyring(keyring_directory()).is_of_access(self._credentials)
+    def _member_target(self, location: Location, applicant: member_clusters.Applicant) -> Target:
         try:
-            target = member_clusters.member_target(contact, is_enrolled=is_enrolled)
+            target = member_clusters.member_target(location.contact, applicant, location.volume)
         except TideError as error:
             if error.code is not Code.ACCESS_DENIED:
                 raise

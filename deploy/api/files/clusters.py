@@ -12,7 +12,7 @@ import trio
 from ....fs.attributes import Attributes, referral_epoch
 from ....fs.errors import Code, TideError
 from ....fs.limits import API_CLOSE_UNREACHABLE_MS
-from ....fs.messages.referrals import Contact, GetReferral, Location, Referral
+from ....fs.messages.referrals import GetReferral, Location, Referral
 from ....fs.round_trip import LINK_ROUND_TRIPS
 from .clients import Clients
 from .fence import Fence
@@ -68,7 +68,7 @@ class MemberCluster(NamedTuple):
         return TideError(Code.STALE_HANDLE, f"{detail} any more: run `tidefs volume unlink`")
 
 
-MemberOpener: TypeAlias = Callable[[trio.Nursery, Contact, Fence], Awaitable[MemberCluster]]
+MemberOpener: TypeAlias = Callable[[trio.Nursery, Location, Fence], Awaitable[MemberCluster]]
 
 
 class _Opening:
@@ -120,12 +120,14 @@ class Clusters:
         if referral is None or referral.epoch != referral_epoch(found):
             referral = await self.home.vfs.core.meta.call(GetReferral(found.inode))
             self._referrals[found.inode] = referral
-        contact, opener, fence = referral.location.contact, self._opener, self.home.clients.fence
+        location, opener, fence = referral.location, self._opener, self.home.clients.fence
         assert opener is not None
-        addresses = frozenset(contact.addresses)
+        contact, addresses = location.contact, frozenset(location.contact.addresses)
         opening = self._openings[contact.cluster, contact.is_secured, contact.directory, addresses]
-        opened = opening.opened or await opening.wait(lambda: opener(self._nursery, contact, fence))
-        return opened, referral.location
+        opened = opening.opened or await opening.wait(
+            lambda: opener(self._nursery, location, fence)
+        )
+        return opened, location
 
     async def wait_unreachable(self) -> str:
         """For closing: return the cause once the servers have been unavailable for
