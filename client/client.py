@@ -297,6 +297,7 @@ def assemble(
             servers.inherit(inherited)
         feed = FeedLink(meta, servers.numbers.to_remote, local.log.touches)
         meta.gate.translate(servers.numbers)
+        meta.gate.serve_offline(persistent.VolumeUses(local))
         overview = persistent.Overview(
             local,
             servers,

@@ -9,6 +9,7 @@ from .coda.disconnected.mount_parts import MountParts
 from .coda.disconnected.overview import Overview
 from .coda.disconnected.servers import DisconnectableServers
 from .coda.hoard.hoard import Hoard, open_hoard
+from .coda.hoard.volume_uses import VolumeUses
 from .coda.other_history import set_cache_aside
 from .coda.reintegration.lost_history import LostHistory
 from .coda.reintegration.reintegration import Reintegration
@@ -41,6 +42,7 @@ __all__ = [
     "SwitchingPublisher",
     "UnrecordedAttempts",
     "Uploader",
+    "VolumeUses",
     "WholeFiles",
     "check_cluster",
     "cluster_of",

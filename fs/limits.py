@@ -378,6 +378,8 @@ MOVE_SILENCE_MS = 15_000
 """The home cluster aborts an undecided move whose command is silent for this long."""
 MOVE_DRAIN_MS = 3_000
 """Before a volume is frozen, programs have this long to close files and release locks."""
+MOVE_QUIET_MS = 500
+"""Without `--force`, a volume is frozen only after no file in it was opened for this long."""
 MOVE_FREEZE_TIMEOUT_MS = 3 * SESSION_LEASE_MS
 """An attempt to freeze a volume ends after this time. It outlasts an unresponsive mount."""
 MOVE_LINGER_MS = 500
@@ -386,6 +388,9 @@ MOVE_POLL_MS = 2_000
 """A leader delays its answer about a move for at most this long."""
 MOVE_REPORT_TIMEOUT_MS = 8_000
 """A participant of a move waits this long for one answer of the home cluster."""
+MOVE_PAUSE_MS = 30_000
+"""The default of `tidefs volume migrate --max-pause`."""
+assert MOVE_QUIET_MS < MOVE_DRAIN_MS < MOVE_PAUSE_MS
 
 # --- Leader discovery and failure detection ---
 

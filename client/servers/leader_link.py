@@ -382,7 +382,7 @@ class LinkKeeper:
         if isinstance(request, Downgrade):
             incoming.reply(Downgraded(self._events.downgraded(request.generation)))
         elif isinstance(request, ListWriters):
-            incoming.reply(self._events.gate.writers())
+            incoming.reply(self._events.gate.writers(request.volume))
         elif isinstance(request, GetTransfers):
             incoming.reply(self._events.transfers())
         else:

@@ -9,6 +9,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Protocol, TypeVar
 
+from msgspec.structs import replace
+
 from ...fs.errors import Code, TideError
 from ...fs.messages.referrals import CheckOpen, OpenChecked, Writers
 from .future import finally_, settled
@@ -17,11 +19,23 @@ from .maybe_awaitable import MaybeAwaitable
 T = TypeVar("T")
 
 
-class WrittenFiles(Protocol):
+class UsedFiles(Protocol):
     """The files of a vfs."""
 
     def written(self) -> tuple[list[int], list[int]]:
         """The files that are open for writing, and those with buffered data."""
+
+    def reading(self) -> list[int]:
+        """The other open files, and the directories that programs hold open."""
+
+
+class OfflineUses(Protocol):
+    """What a client that can work offline has of a volume. Each method takes the volume's root,
+    and returns one inode in it, or 0."""
+
+    def hoarded_in(self, volume: int) -> int: ...
+
+    def logged_in(self, volume: int) -> int: ...
 
 
 class RemoteNumbers(Protocol):
@@ -36,18 +50,23 @@ class OpenGate:
     def __init__(self, call: Callable[[CheckOpen], Awaitable[OpenChecked]]) -> None:
         self.root = 0
         """The inode at the mount point, if this client serves one."""
-        self._files: WrittenFiles | None = None
+        self._files: UsedFiles | None = None
         """None in a client without a vfs."""
         self._numbers: RemoteNumbers | None = None
         """None in a client that has only the servers' inode numbers."""
+        self._offline: OfflineUses | None = None
         self._call = call
         self._opening: Counter[int] = Counter()
         self._notices = 0
         self._notices_ended = 0
 
-    def serve(self, files: WrittenFiles) -> None:
-        """Report the writers of a vfs."""
+    def serve(self, files: UsedFiles) -> None:
+        """Report the open files of a vfs."""
         self._files = files
+
+    def serve_offline(self, uses: OfflineUses) -> None:
+        """Report the hoard and the offline log."""
+        self._offline = uses
 
     def translate(self, numbers: RemoteNumbers) -> None:
         """Accept local inode numbers."""
@@ -68,12 +87,19 @@ class OpenGate:
     def begin_switch(self) -> None:
         self._notices += 1
 
-    def writers(self) -> Writers:
+    def writers(self, volume: int = 0) -> Writers:
         """Answer a ``ListWriters``."""
         self.begin_switch()
         opened, unsent = ([], []) if self._files is None else self._files.written()
         opened += self._opening
-        return Writers([*map(self._to_remote, opened)], [*map(self._to_remote, unsent)], self.root)
+        remote = self._to_remote
+        found = Writers([*map(remote, opened)], [*map(remote, unsent)], self.root)
+        if volume and self._files is not None:
+            found = replace(found, reading=tuple(map(remote, self._files.reading())))
+        if volume and self._offline is not None:
+            hoarded, logged = self._offline.hoarded_in(volume), self._offline.logged_in(volume)
+            found = replace(found, hoarded=remote(hoarded), logged=remote(logged))
+        return found
 
     def admit(
         self, inode: int, opener: Callable[[], MaybeAwaitable[T]], *, writes: bool

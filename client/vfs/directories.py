@@ -110,7 +110,7 @@ class Directories:
         )
 
     def _open_directory(self, directory: OpenDirectory, *, keep: bool) -> OpenedDirectory:
-        handle = self._open.add(directory)
+        handle, directory.is_held = self._open.add(directory), True
         kernel_keeps = (
             self._mode.entries.basis is ValidityBasis.UNTIL or self._kernel.leased is not None
         )

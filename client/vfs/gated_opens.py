@@ -3,9 +3,9 @@
 import os
 from functools import partial
 
-from ..file_io.file_table import FileTable
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..servers.open_gate import OpenGate
+from .core import Core
 from .files import FileOperations
 from .interface import Caller, Known, Opened
 
@@ -13,18 +13,25 @@ from .interface import Caller, Known, Opened
 class GatedOpens:
     """Has the methods of ``FileOperations`` that open a file."""
 
-    def __init__(self, operations: FileOperations, files: FileTable, gate: OpenGate) -> None:
+    def __init__(self, operations: FileOperations, core: Core, gate: OpenGate) -> None:
         self._operations = operations
         self._admit = gate.admit
-        self._files = files
+        self._files = core.files
+        self._directories = core.open_files.directories
         gate.serve(self)
 
     def written(self) -> tuple[list[int], list[int]]:
-        """Implements ``WrittenFiles``."""
+        """Implements ``UsedFiles``."""
         return (
             [one.inode for one in self._files.all_open() if one.writers],
             [one.inode for one in self._files.modified()],
         )
+
+    def reading(self) -> list[int]:
+        """Implements ``UsedFiles``. A mapping holds its file open: the kernel sends RELEASE only
+        when the last reference ends (libfuse, ``fuse_lowlevel_ops.release``)."""
+        files = [one.inode for one in self._files.all_open() if not one.writers]
+        return files + [one.inode for one in self._directories.all() if one.is_held]
 
     def open(
         self, inode: int, flags: int, *, kill_privileges: bool = False

@@ -137,7 +137,16 @@ class OpenDirectory:
        page.
     """
 
-    __slots__ = ("ahead", "attributes", "cached", "fetched_version", "inode", "read", "stream")
+    __slots__ = (
+        "ahead",
+        "attributes",
+        "cached",
+        "fetched_version",
+        "inode",
+        "is_held",
+        "read",
+        "stream",
+    )
 
     def __init__(self, attributes: Attributes) -> None:
         self.inode = attributes.inode
@@ -147,6 +156,8 @@ class OpenDirectory:
         self.fetched_version = 0
         self.cached = False
         self.read = False
+        self.is_held = False
+        """A program is known to have it open. A handle of ``open_listing`` outlasts its reader."""
 
 
 H = TypeVar("H")

@@ -83,7 +83,7 @@ class Vfs:
         self.getlk, self.setlk, self.unlock = locks.getlk, locks.setlk, locks.unlock
         self.wait_lock_queued = core.locks.manager.wait_queued
         files = self.file_operations = FileOperations(core, contents, locks)
-        opens = files if gate is None else GatedOpens(files, core.files, gate)
+        opens = files if gate is None else GatedOpens(files, core, gate)
         self.open, self.create, self.tmpfile = opens.open, opens.create, opens.tmpfile
         self.read, self.write, self.fsync = files.read, files.write, files.fsync
         self.begin_read = files.begin_read

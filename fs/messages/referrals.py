@@ -193,6 +193,19 @@ class Use(IntEnum):
     """It is the root of a mount."""
     OPEN = 3
     """The client cannot say whether it writes, because it is unreachable."""
+    READING = 4
+    """A file that is open for reading, mapped or executed, or an open directory."""
+    JUST_OPENED = 5
+    """The client has opened the file within MOVE_QUIET_MS, so a program is at work."""
+    HOARDED = 6
+    LOGGED = 7
+    """The offline log of the client has a change of it."""
+    LEASED = 8
+    """The root of a volume in which a silent session had write leases."""
+
+
+BRIEF_USES = frozenset({Use.WRITING, Use.READING, Use.JUST_OPENED, Use.LOGGED})
+"""The uses that often end by themselves within seconds."""
 
 
 class Blocker(Message):
@@ -213,7 +226,8 @@ class Blockers(Message):
 
 @method(0x0D08)
 class FreezeVolume(Request[Blockers]):
-    """Make the source vote. ``force`` ignores blockers. May be repeated.
+    """Make the source vote. ``force`` ignores blockers. May be repeated. ``counts_all_uses``: the
+    uses from READING on are blockers too; release 0.5 cannot decode them.
 
     IN_USE: this cluster cannot reach the home. INVALID: the move is not open, or another volume
     is mounted in this one.
@@ -222,6 +236,7 @@ class FreezeVolume(Request[Blockers]):
     root: int
     coordinator: Coordinator
     force: bool
+    counts_all_uses: bool = False
 
 
 @method(0x0D09)
@@ -254,16 +269,26 @@ class VolumeSwitching(Notice):
 
 class Writers(Message):
     """``open``: the inodes that are open for writing, and the directories of creations in progress.
-    ``unsent``: the files with buffered data. ``root``: that of the mount, or 0."""
+    ``unsent``: the files with buffered data. ``root``: that of the mount, or 0.
+
+    Only if the request names a volume: ``reading`` has the other open files and the open
+    directories. ``hoarded`` and ``logged`` are each one inode of that volume, or 0.
+    """
 
     open: list[int]
     unsent: list[int]
     root: int
+    reading: tuple[int, ...] = ()
+    hoarded: int = 0
+    logged: int = 0
 
 
 @method(0x0D0C)
 class ListWriters(Request[Writers]):
-    """Leader to client. Implies ``VolumeSwitching``."""
+    """Leader to client. Implies ``VolumeSwitching``. ``volume``: the root of a volume whose other
+    users are wanted too, or 0."""
+
+    volume: int = 0
 
 
 class OpenChecked(Message):

@@ -140,7 +140,9 @@ class Service:
             referrals.ReportMove: lambda request, caller: _awaited(home.report(request)),
             referrals.FreezeVolume: lambda request, caller: _awaited(moves.freeze(request)),
             referrals.PrepareVolume: lambda request, caller: _awaited(moves.prepare(request)),
-            referrals.CheckOpen: lambda request, caller: _awaited(moves.check_open(request)),
+            referrals.CheckOpen: lambda request, caller: _awaited(
+                moves.check_open(request, caller.peer)
+            ),
             roles.FindWriters: lambda request, caller: _awaited(moves.find_writers(request)),
             roles.ListAccessRoots: lambda request, caller: Answer(
                 self._state.access_roots(request.root)

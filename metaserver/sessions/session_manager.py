@@ -155,11 +155,13 @@ class SessionManager:
             for session in self.session_leases.expired():
                 try:
                     await before_expiry(session)
+                    volumes = await self.silence.volumes_of(self.leases.exclusive_to(session))
                     entry = self.silence.entry_for(
                         session,
                         self.leased_opens.of(session),
                         has_resumed=not self.grace_period.is_missing(session),
                         has_hung_up=self._connections.has_hung_up(session),
+                        leased_volumes=volumes,
                     )
                     await self._driver.perform(entry)
                 except TideError as error:

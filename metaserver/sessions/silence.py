@@ -18,7 +18,8 @@ from ..state.entries import EndProtection, EndSession, SilenceSession
 from ..state.machine import State
 from ..state.tables.inode import Inode
 from ..state.tables.quotas import QuotaError
-from ..state.versions import LOCK_PROTECTION, SILENT_SESSIONS
+from ..state.versions import LEASED_VOLUMES, LOCK_PROTECTION, SILENT_SESSIONS
+from ..state.volume_rules import volume_of
 from .held_files import HeldFile, HeldFiles, HeldSums
 from .open_files import OpenFiles
 from .orphan_reaper import OrphanReaper
@@ -28,6 +29,7 @@ FREED_WITHIN_MS = 5_000
 """How long the chunkservers may take to delete a file, and to report the space."""
 ASSUMED_OPEN_MAX = 250_000
 """The most files that are assumed open in all the sessions that miss one failover together."""
+INODES_PER_SLICE = 1_000
 _MS = 10**6
 
 log = logging.getLogger(__name__)
@@ -83,8 +85,25 @@ class Silence:
         """Whether a live session will become silent when its lease ends."""
         return self._state.totals.version >= SILENT_SESSIONS and session not in self._excluded
 
+    async def volumes_of(self, inodes: list[int]) -> tuple[int, ...]:
+        """The volumes of a session's write leases, if the cluster version can record them."""
+        if self._state.totals.version < LEASED_VOLUMES:
+            return ()
+        volumes: set[int] = set()
+        for number, inode in enumerate(inodes, 1):
+            volumes.add(volume_of(self._state.tables, inode))
+            if number % INODES_PER_SLICE == 0:
+                await trio.lowlevel.checkpoint()  # followers must receive heartbeats meanwhile
+        return tuple(sorted(volumes - {0}))
+
     def entry_for(
-        self, session: int, leased: Iterable[int], *, has_resumed: bool, has_hung_up: bool
+        self,
+        session: int,
+        leased: Iterable[int],
+        *,
+        has_resumed: bool,
+        has_hung_up: bool,
+        leased_volumes: tuple[int, ...] = (),
     ) -> SilenceSession | EndSession:
         """The entry for the end of a session lease. ``leased``: the files that it has open under a
         lease. ``has_resumed``: its open files are known. ``has_hung_up``: its machine has closed or
@@ -100,7 +119,7 @@ class Silence:
             inodes += [one for one in orphans if one < self._first_new_inode and one not in opened]
         can_protect = self._state.totals.version >= LOCK_PROTECTION and self._protection_ms > 0
         protects = can_protect and not has_hung_up
-        return SilenceSession(session, inodes[:SILENT_OPEN_FILES_MAX], protects)
+        return SilenceSession(session, inodes[:SILENT_OPEN_FILES_MAX], protects, leased_volumes)
 
     # --- effects
 

@@ -97,11 +97,12 @@ class EndSession(Request[Done]):
 @method(0x03A0)
 class SilenceSession(Request[Done]):
     """Make a live session silent. It may have these files open. ``protects``: readers cannot revoke
-    its locks until ``EndProtection``."""
+    its locks until ``EndProtection``. ``leased_volumes``: those in which it had write leases."""
 
     session: int
     open_inodes: list[int]
     protects: Since2[bool] = False
+    leased_volumes: Since2[tuple[int, ...]] = ()
 
 
 @method(0x03A1)

@@ -184,6 +184,7 @@ VOLUME_STATE = b"\xd8"
 MOVE = b"\xd9"
 PROTECTED = b"\xda"
 VOLUME_ROLE = b"\xdb"
+SILENT_VOLUMES = b"\xdc"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

@@ -99,5 +99,7 @@ QUOTA_ERRORS_REPEATED = 6
 has been deleted. In version 5, that holds only while a session is silent."""
 BUFFERED_XATTRS = 6
 """A batch that is no transaction can change extended attributes."""
+LEASED_VOLUMES = 6
+"""A silent session records the volumes in which it had write leases."""
 VOLUME_ROLES = 6
 """A volume can be a standby, or retired (``role_rules.py``)."""

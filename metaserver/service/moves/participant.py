@@ -2,6 +2,8 @@
 
 import logging
 import math
+from collections.abc import Awaitable, Callable
+from functools import partial
 
 import trio
 from msgspec.structs import replace
@@ -12,6 +14,7 @@ from ....fs.limits import (
     MOVE_FREEZE_TIMEOUT_MS,
     MOVE_LINGER_MS,
     MOVE_POLL_MS,
+    MOVE_QUIET_MS,
     MOVE_REPORT_TIMEOUT_MS,
 )
 from ....fs.log import WarningLimiter
@@ -21,6 +24,7 @@ from ....fs.messages.roles import FindWriters
 from ....fs.messages.volumes import VolumeState
 from ....fs.ports import Ports
 from ....fs.rpc.backoff import Backoff
+from ....fs.rpc.peer import Peer
 from ...replication.driver import Driver
 from ...sessions.coherence import Coherence, perform_own
 from ...sessions.leases import NO_SESSION
@@ -75,10 +79,12 @@ class MoveParticipant:
         moving = (self._states.of(root) is not VolumeState.ACTIVE for root in self.troubles)
         return bool(self._draining) or any(moving)
 
-    async def check_open(self, request: referrals.CheckOpen) -> OpenChecked:
+    async def check_open(self, request: referrals.CheckOpen, peer: Peer) -> OpenChecked:
         """Answer a ``CheckOpen``."""
         volume = volume_of(self._tables, request.inode)
         name = self._tables.volumes.get(volume).name if volume else ""
+        if not request.writes:
+            self._writers.note_open(volume, request.inode, peer)
         with trio.move_on_after(MOVE_POLL_MS / 1000):
             while True:
                 state = self._states.of(volume)
@@ -110,33 +116,49 @@ class MoveParticipant:
             raise TideError(Code.BUSY, "the volume is being frozen")
         self._draining.add(root)
         try:
-            with trio.move_on_after(MOVE_FREEZE_TIMEOUT_MS / 1000) as timeout:
-                found = await self._drain(entry, timeout)
+            with (
+                self._writers.watching(root),
+                trio.move_on_after(MOVE_FREEZE_TIMEOUT_MS / 1000) as timeout,
+            ):
+                found = await self._drain(entry, timeout, counts_all_uses=request.counts_all_uses)
                 return Blockers(found[:BLOCKERS_NAMED], len(found))
             raise TideError(Code.IN_USE, "a mount cannot send its changes: see `tidefs clients`")
         finally:
             self._draining.discard(root)
             self.wake()
 
-    async def _drain(self, entry: JoinMove, timeout: trio.CancelScope) -> list[Blocker]:
+    async def _drain(
+        self, entry: JoinMove, timeout: trio.CancelScope, *, counts_all_uses: bool
+    ) -> list[Blocker]:
         """Freeze the volume as soon as it has no blockers. Return those that remain."""
         end_s = trio.current_time() + MOVE_DRAIN_MS / 1000
+        search = partial(self._writers.blockers, entry.root, counts_all_uses=counts_all_uses)
+        if counts_all_uses:
+            await search(is_recalled=False)  # from now on, the clients announce their opens
+            await trio.sleep_until(min(end_s, trio.current_time() + MOVE_QUIET_MS / 1000))
         while True:
             is_last = trio.current_time() >= end_s
-            if is_last or not await self._writers.blockers(entry.root, is_recalled=False):
-                found = await self._try_freeze(entry, timeout, force=is_last and entry.force)
+            if is_last or not await search(is_recalled=False):
+                recalled = partial(search, is_recalled=True)
+                force = is_last and entry.force
+                found = await self._try_freeze(entry, timeout, recalled, force=force)
                 if found is None or (found and is_last):
                     return found or []
             await trio.sleep(RETRY_MS / 1000)
 
     async def _try_freeze(
-        self, entry: JoinMove, timeout: trio.CancelScope, *, force: bool
+        self,
+        entry: JoinMove,
+        timeout: trio.CancelScope,
+        blockers: Callable[[], Awaitable[list[Blocker]]],
+        *,
+        force: bool,
     ) -> list[Blocker] | None:
         """Recall the write leases, and log the vote unless there are blockers. None: logged."""
         async with self._coherence.block_write_leases():
             with self._coherence.changing(NO_SESSION, entry) as pending:
                 await self._coherence.wait_free(pending)
-                found = await self._writers.blockers(entry.root, is_recalled=True)
+                found = await blockers()
                 if found and not force:
                     return found
                 await self._coherence.wait_free(pending)

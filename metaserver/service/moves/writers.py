@@ -1,10 +1,14 @@
 """Finds the clients that use a volume in a way that cannot move."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 import trio
 
 from ....fs.errors import TideError
-from ....fs.limits import MOVE_POLL_MS
-from ....fs.messages.referrals import Blocker, ListWriters, Use
+from ....fs.limits import MOVE_POLL_MS, MOVE_QUIET_MS
+from ....fs.messages.referrals import BRIEF_USES, Blocker, ListWriters, Use, Writers
+from ....fs.rpc.peer import Peer
 from ...sessions.session_manager import SessionConnections, SessionManager
 from ...state.machine import State
 from ...state.operations.moves import locks_in
@@ -12,25 +16,50 @@ from ...state.volume_rules import volume_of
 
 
 class WriterSearch:
-    """Only a client knows whether it has opened a file for writing."""
+    """Only a client knows which files it has opened under a lease, and whether for writing."""
 
     def __init__(
         self, state: State, sessions: SessionManager, connections: SessionConnections
     ) -> None:
-        self._state = state
+        self._tables = state.tables
         self._sessions = sessions
         self._connections = connections
+        self._last_opens: dict[int, dict[int, tuple[int, float]]] = {}
+        """By watched volume and session: the file that was last opened for reading, and when."""
 
-    async def blockers(self, volume: int, *, is_recalled: bool) -> list[Blocker]:
+    @contextmanager
+    def watching(self, volume: int) -> Iterator[None]:
+        """Notice the programs that read one file after the other, as tar(1) does. Such a program
+        often has no file open, and the kernel may not report its directories."""
+        self._last_opens[volume] = {}
+        try:
+            yield
+        finally:
+            del self._last_opens[volume]
+
+    def note_open(self, volume: int, inode: int, peer: Peer) -> None:
+        if volume in self._last_opens:
+            session = self._connections.session_on(peer)
+            self._last_opens[volume][session] = inode, trio.current_time()
+
+    async def blockers(
+        self, volume: int, *, is_recalled: bool, counts_all_uses: bool = False
+    ) -> list[Blocker]:
         """``is_recalled``: no client has a write lease. Until then, buffered data and cached locks
-        do not count, because a recall ends them."""
-        tables = self._state.tables
+        do not count, because a recall ends them. ``counts_all_uses``: see ``FreezeVolume``."""
+        tables = self._tables
         records = [*tables.sessions.all(), *(one.record for one in tables.sessions.silent.all())]
         owners = {one.session: (one.host, one.pid) for one in records}
+        request = ListWriters(volume if counts_all_uses else 0)
         uses: set[tuple[int, Use, int]] = set()
 
         async def ask(session: int) -> None:
-            found = await self._uses(session, is_recalled=is_recalled)
+            if (reply := await self._reply_of(session, request)) is None:
+                found = [(Use.OPEN, one) for one in self._sessions.open_files.of(session)]
+            else:
+                found = self._uses_in(reply, request, is_recalled=is_recalled)
+            if counts_all_uses:
+                found += self._traces_of(session, volume)
             uses.update(
                 (one, use, session) for use, one in found if volume_of(tables, one) == volume
             )
@@ -40,20 +69,36 @@ class WriterSearch:
                 nursery.start_soon(ask, session)
         if is_recalled:
             uses.update((inode, Use.LOCKED, session) for session, inode in locks_in(tables, volume))
+        # Only the first are named, and the command tries again only if all of those may end soon.
+        ordered = sorted(uses, key=lambda one: (one[1] in BRIEF_USES, one))
         return [
-            Blocker(use, inode, *owners.get(session, ("", 0)))
-            for inode, use, session in sorted(uses)
+            Blocker(use, inode, *owners.get(session, ("", 0))) for inode, use, session in ordered
         ]
 
-    async def _uses(self, session: int, *, is_recalled: bool) -> list[tuple[Use, int]]:
+    async def _reply_of(self, session: int, request: ListWriters) -> Writers | None:
         peer = self._connections.peer_of(session)
         try:
-            reply = (
-                None if peer is None else await peer.call(ListWriters(), timeout_ms=MOVE_POLL_MS)
-            )
+            return None if peer is None else await peer.call(request, timeout_ms=MOVE_POLL_MS)
         except TideError:
-            reply = None
-        if reply is None:
-            return [(Use.OPEN, one) for one in self._sessions.open_files.of(session)]
+            return None
+
+    def _uses_in(
+        self, reply: Writers, request: ListWriters, *, is_recalled: bool
+    ) -> list[tuple[Use, int]]:
         written = [*reply.open, *reply.unsent] if is_recalled else reply.open
-        return [(Use.MOUNTED, reply.root), *((Use.WRITING, one) for one in written)]
+        found = [(Use.MOUNTED, reply.root), *((Use.WRITING, one) for one in written)]
+        if volume := request.volume:
+            found += ((Use.READING, one) for one in reply.reading)
+            for use, inode in ((Use.HOARDED, reply.hoarded), (Use.LOGGED, reply.logged)):
+                if inode:  # it may exist only in the client
+                    is_known = volume_of(self._tables, inode) == volume
+                    found.append((use, inode if is_known else volume))
+        return found
+
+    def _traces_of(self, session: int, volume: int) -> list[tuple[Use, int]]:
+        """The uses that the leader knows without an answer of the client."""
+        found = [(Use.LEASED, one) for one in self._tables.sessions.silent.leased_volumes(session)]
+        last = self._last_opens.get(volume, {}).get(session)
+        if last is not None and trio.current_time() < last[1] + MOVE_QUIET_MS / 1000:
+            found.append((Use.JUST_OPENED, last[0]))
+        return found

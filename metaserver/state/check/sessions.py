@@ -32,6 +32,9 @@ def check_sessions(tables: Tables) -> Iterator[Finding]:
         yield found("silent sessions", "the lists of open files do not match them")
     for session in sorted({*tables.sessions.silent.protected()} - silent):
         yield found(f"session {session}", "it is protected, but not silent")
+    for key, _ in tables.kv.scan(keys.SILENT_VOLUMES):
+        if (session := keys.last_number(key)) not in silent:
+            yield found(f"session {session}", "it has leased volumes, but is not silent")
     yield from _write_back_logs(tables)
 
 

@@ -27,7 +27,7 @@ from ..records import SessionRecord
 from ..tables.catalog import Tables
 from ..tables.sessions import MACHINE_BYTES, NONCE_BYTES, check_nonce
 from ..tables.silent_sessions import SilentSession
-from ..versions import LOCK_PROTECTION, SILENT_SESSIONS
+from ..versions import LEASED_VOLUMES, LOCK_PROTECTION, SILENT_SESSIONS
 from .registry import Perform, operation, unconditional
 
 HOST_MAX_BYTES = 255
@@ -86,6 +86,8 @@ def silence_session(tables: Tables, request: SilenceSession, context: Context) -
     if tables.totals.version >= SILENT_SESSIONS and (record := sessions.get(session)) is not None:
         silent = SilentSession(record, context.cluster_ns)
         sessions.silent.add(silent, request.open_inodes)
+        if request.leased_volumes and tables.totals.version >= LEASED_VOLUMES:
+            sessions.silent.set_leased_volumes(session, request.leased_volumes)
         protects = request.protects and tables.totals.version >= LOCK_PROTECTION
         granted = silence_locks(tables.locks, session, context.log_index, is_protected=protects)
         if protects and needs_protection(tables.locks, session):

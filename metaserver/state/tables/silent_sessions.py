@@ -57,6 +57,14 @@ class SilentSessions:
         self._kv.put(keys.numbered(keys.SILENT, record.session), packed)
         self._kv.put(keys.numbered(keys.SILENT_FILES, record.session), pack(open_inodes))
 
+    def leased_volumes(self, session: int) -> list[int]:
+        """The roots of the volumes in which a silent session may have unsent changes."""
+        packed = self._kv.get(keys.numbered(keys.SILENT_VOLUMES, session))
+        return [] if packed is None else list(unpack(packed))
+
+    def set_leased_volumes(self, session: int, volumes: tuple[int, ...]) -> None:
+        self._kv.put(keys.numbered(keys.SILENT_VOLUMES, session), pack(volumes))
+
     def is_protected(self, session: int) -> bool:
         """Whether readers cannot revoke the locks of a silent session."""
         is_valid = 0 < session <= keys.NUMBER_MAX
@@ -74,6 +82,8 @@ class SilentSessions:
 
     def drop(self, session: int) -> None:
         self.end_protection(session)
+        if self.leased_volumes(session):
+            self._kv.delete(keys.numbered(keys.SILENT_VOLUMES, session))
         self._kv.delete(keys.numbered(keys.SILENT, session))
         self._kv.delete(keys.numbered(keys.SILENT_FILES, session))
 
