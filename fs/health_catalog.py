@@ -378,6 +378,14 @@ GROUPS = (
                 " `NAME.migration`, and the migration's snapshots in the source",
             ),
             Check(
+                "MOVED_VOLUME_UNPROTECTED",
+                WARNING,
+                "A volume had file backups or a mirror before it moved to this cluster, and has"
+                " none here yet",
+                "Run `tidefs backup run` or `tidefs mirror run` for this cluster, or accept the"
+                " lack with `tidefs volume set --accept-unprotected`",
+            ),
+            Check(
                 "RETAINED_COPY",
                 NOTICE,
                 "A volume has moved to another cluster, and its old copy still uses space",

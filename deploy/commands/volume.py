@@ -9,6 +9,7 @@ import click
 from ...client.modes import DEFAULT_MODE
 from ...fs.errors import TideError
 from ...fs.imports import on_demand
+from ...fs.limits import MOVE_PAUSE_MS
 from ...fs.messages.volumes import MIRROR_STATE_VOLUME
 from ...fs.process.quantities import (
     UNIT_WORDS,
@@ -25,16 +26,24 @@ from ..admin.results import Volume
 from ..api.admin.commands import with_session
 from ..console import count, table
 from ..exits import Exit, Failure
-from .common import as_json_fields, json_option, print_json, print_lines, source_argument
+from .common import (
+    as_duration,
+    as_json_fields,
+    json_option,
+    print_json,
+    print_lines,
+    source_argument,
+)
 from .mode_choice import ModeChoice
 from .two_clusters import bandwidth_option, run_with_sites
 
 if TYPE_CHECKING:
-    from ..referrals import linking, migration, obstacles
+    from ..referrals import linking, migration, obstacles, protection
 else:
     linking = on_demand("..referrals.linking", __package__)
     migration = on_demand("..referrals.migration", __package__)
     obstacles = on_demand("..referrals.obstacles", __package__)
+    protection = on_demand("..referrals.protection", __package__)
 
 NONE = "none"
 """The value that removes a setting."""
@@ -223,13 +232,23 @@ def list_(source: str, as_json: bool) -> None:
     help="How long deleted files are retained in .trash, such as 7d (initially 1d), rounded up to"
     f" whole seconds; {NONE} or off disables the trash.",
 )
-def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
+@click.option(
+    "--accept-unprotected",
+    is_flag=True,
+    help="End the health warning that the volume lacks the backups or the mirror that it had before"
+    " `tidefs volume migrate`.",
+)
+def set_(
+    source: str, name: str, trash_ms: int | None, accept_unprotected: bool, **chosen: Any
+) -> None:
     """Change the settings of the volume NAME.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
     Omitted settings are unchanged. Replicas are added or deleted in the background.
     """
+    if accept_unprotected:
+        click.echo(run_with_sites(partial(protection.accept_lack, source, name)))
     if trash_ms is not None:
         target, seconds = Target(source), -(-trash_ms // 1000)  # rounded up: 0 disables the trash
         with_session(target, lambda admin: admin.set_trash_retention(name, seconds))
@@ -237,7 +256,7 @@ def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
         click.echo(f"volume {name} keeps deleted files {how}")
     if any(value is not None for value in chosen.values()):
         _change(source, name, _chosen(**chosen))
-    elif trash_ms is None:
+    elif trash_ms is None and not accept_unprotected:
         raise Failure(
             Exit.USAGE, "nothing to change: give --mode, --replicas, --quota, --files or --trash"
         )
@@ -358,6 +377,15 @@ def unlink(home: str, name: str) -> None:
 )
 @bandwidth_option
 @click.option(
+    "--max-pause",
+    "max_pause_ms",
+    metavar="TIME",
+    default=f"{MOVE_PAUSE_MS // 1000}s",
+    show_default=True,
+    callback=as_duration,
+    help="Give up the move if changes would pause, or have paused, for longer than this.",
+)
+@click.option(
     "--leave-history",
     is_flag=True,
     help="Move the volume although it has snapshots or trash. They stay in the retained copy.",
@@ -365,8 +393,9 @@ def unlink(home: str, name: str) -> None:
 @click.option(
     "--force",
     is_flag=True,
-    help="Move the volume despite locks, files that are open for writing, mounts of the volume"
-    " itself, and accesses that are limited to it. Their users get errors.",
+    help="Move the volume despite open files, locks, hoards, unsent changes, mounts of the volume"
+    " itself, and accesses that are limited to it; their users get errors. Also move it out of a"
+    " private directory, or into a cluster that is not secured.",
 )
 def migrate(
     home: str,
@@ -374,6 +403,7 @@ def migrate(
     to: str,
     origin: str | None,
     bytes_per_s: int,
+    max_pause_ms: int,
     leave_history: bool,
     force: bool,
 ) -> None:
@@ -382,11 +412,13 @@ def migrate(
     HOME and CLUSTER are cluster directories, or metaserver addresses (host:port, comma-separated).
     On first access to a secured cluster, write TOKEN@host:port. NAME may be a referral.
 
-    The volume is copied while it is in use. Changes then pause for a last round, which ignores
-    --bandwidth. The old copy is retained until you remove it. After any failure, repeat the
-    command. Exit code 4: programs or another command use the volume.
+    The volume is copied and compared while it is in use. Changes then pause for a last round, which
+    ignores --bandwidth. The old copy is retained until you remove it. After any failure, repeat the
+    command. Exit code 4: programs or another command use the volume, or the pause is too long.
     """
-    overrides = obstacles.Overrides(leave_history, force)
+    if not max_pause_ms:
+        raise Failure(Exit.USAGE, "--max-pause: give a time above 0, such as 30s")
+    overrides = obstacles.Overrides(leave_history, force, max_pause_ms / 1000)
     work = partial(migration.migrate, home, name, origin, to, bytes_per_s, overrides)
     click.echo(run_with_sites(work))
 

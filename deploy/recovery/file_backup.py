@@ -15,6 +15,7 @@ import trio
 from ...fs.attributes import (
     BACKUP_XATTR,
     FAILED_BACKUP_XATTR,
+    LACKS_BACKUP_XATTR,
     RESTORE_XATTR,
 )
 from ...fs.coverage import has_files, omissions
@@ -28,6 +29,7 @@ from ...fs.messages.meta import GetXattr, SetXattr
 from ...fs.messages.snapshots import ListSnapshots, RemoveSnapshot, Snapshot
 from ...fs.messages.volumes import (
     ListVolumes,
+    Role,
     Volume,
     VolumeState,
 )
@@ -149,6 +151,7 @@ class FileBackup:
     async def _back_up(self, run: str) -> None:
         lacks_part = warn_without_part(self._program.command)
         self._volumes = await self._list_volumes()
+        arrived = await self._arrived_unsaved()  # so their snapshots are taken after their moves
         echo(f"run {run}: creating snapshots of {count(len(self._volumes), 'volume')}")
         snapshots: dict[int, Snapshot] = {}
         for volume in [*self._volumes.values()]:
@@ -182,6 +185,8 @@ class FileBackup:
         await self._leader.call(SetXattr(ROOT, BACKUP_XATTR, b"%d" % snapshots[ROOT].made_ns, 0))
         await remove_xattr(self._leader, ROOT, FAILED_BACKUP_XATTR)
         for name, volume in (await self._list_volumes()).items():
+            if volume.root in arrived and _accepts_changes(volume):
+                await remove_xattr(self._leader, volume.root, LACKS_BACKUP_XATTR)
             if volume.root not in snapshots:
                 echo(f"volume {name} is newer than this backup: the next run includes it")
         doubt = (
@@ -192,6 +197,11 @@ class FileBackup:
             f"run {run} is complete{doubt}: {count(len(saved), 'volume')} and the manifest"
             + (f", without the files below {count(others, 'referral')}" if others else "")
         )
+
+    async def _arrived_unsaved(self) -> set[int]:
+        """The roots of the volumes that a move has brought here, and that no run has saved."""
+        roots = [one.root for one in self._volumes.values() if _accepts_changes(one)]
+        return {root for root in roots if await xattr_of(self._leader, root, LACKS_BACKUP_XATTR)}
 
     async def _list_volumes(self) -> dict[str, Volume]:
         """The volumes whose files can be saved. Each of the others is named once."""
@@ -251,6 +261,10 @@ class FileBackup:
             except TideError as error:
                 if error.code not in (Code.NO_ENTRY, Code.STALE_HANDLE):
                     raise
+
+
+def _accepts_changes(volume: Volume) -> bool:
+    return volume.state is VolumeState.ACTIVE and volume.role is Role.ACTIVE
 
 
 async def living_volumes(leader: RequestSender) -> dict[str, Volume]:

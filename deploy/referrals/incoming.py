@@ -26,7 +26,9 @@ from ..mirror.snapshots import remove_snapshot
 from ..mirror.state import Origin, SnapshotId, State, States
 from ..mirror.volume import Options, VolumeMirror
 from ..recovery.file_backup import living_volumes
-from ..recovery.volume_settings import SettingsRestore, read_settings
+from ..recovery.volume_settings import SettingsRestore
+from . import protection
+from .comparison import ROUNDS_KEPT, run_compared_round
 from .linking import check_active
 from .obstacles import other_snapshots
 
@@ -93,8 +95,9 @@ class IncomingCopy:
         self._states = states
         self._volume = volume
 
-    async def catch_up(self, bytes_per_s: int) -> None:
-        """Run rounds until little is left to copy, or the rest stops shrinking."""
+    async def catch_up(self, bytes_per_s: int, max_pause_s: float) -> float:
+        """Run rounds until little is left to copy, or the rest stops shrinking. Returns the seconds
+        that the last round took."""
         await _evict_predecessor(self.target.site, self.state)
         self.state.session = self.target.site.meta.session
         await self._mirror(0).claim()
@@ -106,13 +109,13 @@ class IncomingCopy:
             mirror = await self._round(bytes_per_s)
             took_s = trio.current_time() - began_s
             echo(f"volume {self._volume.name}: a round took {took_s:.1f} s: {mirror.meter}")
-            if not SHORT_ROUND_S < took_s <= SHRINKAGE * before_s:
-                return
+            if not min(SHORT_ROUND_S, max_pause_s) < took_s <= SHRINKAGE * before_s:
+                return took_s
             before_s = took_s
 
-    async def complete(self) -> None:
-        """Give the copy all files and settings of the frozen source. Programs are waiting, so the
-        bandwidth is not limited."""
+    async def complete(self) -> protection.Protection:
+        """Give the copy all files and settings of the frozen source, and the marks of the
+        protection that it loses. Programs are waiting, so the bandwidth is not limited."""
         mirror, state = await self._round(0), self.state
         assert state.last is not None
         state.has_old_quotas = True
@@ -120,9 +123,12 @@ class IncomingCopy:
         saved = replace(state.last.settings, place=None)
         if not await SettingsRestore(self.target.site, {saved.name: self._volume}).apply([saved]):
             raise Failure(Exit.FAILURE, "the copy lacks a setting, as stated above")
+        lost = await protection.of_source(self.source.site, await current(self.source))
+        await protection.mark(self.target, lost.marks)
+        return lost
 
     def _mirror(self, bytes_per_s: int) -> VolumeMirror:
-        options = Options(keep=1, bytes_per_s=bytes_per_s, reports_lag=False)
+        options = Options(keep=ROUNDS_KEPT, bytes_per_s=bytes_per_s, reports_lag=False)
         return VolumeMirror(self._states, self._volume, self.state, options)
 
     async def _round(self, bytes_per_s: int) -> VolumeMirror:
@@ -131,8 +137,7 @@ class IncomingCopy:
         await call(SetVolume(root, Settings(copies=volume.copies)))
         if volume.trash_s is not None:
             await call(SetTrash(root, volume.trash_s))
-        settings = await read_settings(self.source.site, {volume.root: volume})
-        await mirror.run_round(self.source.site, volume, settings)
+        await run_compared_round(mirror, self._states, self.source, volume, bytes_per_s)
         return mirror
 
     async def _remove_schedules(self) -> None:

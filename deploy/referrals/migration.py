@@ -16,8 +16,8 @@ from ..mirror.failures import failures
 from ..mirror.sites import Site, View, contact_at, open_site
 from ..mirror.state import SnapshotId, State, States
 from ..recovery.file_backup import living_volumes
-from . import incoming, obstacles, switch
-from .linking import access_note, check_active
+from . import incoming, obstacles, protection, switch
+from .linking import access_note, check_active, volume_named
 
 
 async def migrate(
@@ -72,16 +72,18 @@ class _Migration:
         await obstacles.check_replicas(source.site, await incoming.current(source), target)
         if target.cluster != home.cluster and (limit := reach_limit(contact)):
             echo(limit)
-        if old.contact.is_secured and not contact.is_secured:
-            echo(f"{target.name} is not secured: whoever reaches its ports can use the volume")
+        lost = await protection.of_source(source.site, await incoming.current(source))
+        for line in (*await self._check_exposure(source), *lost.notes):
+            echo(line)
         async with states.locked():
             state = await self._check(source, states)  # another command may have had the lock
             copy_name = incoming.copy_name(name)
             volume = states.volumes.get(copy_name) or await states.create_volume(copy_name)
             copy = incoming.IncomingCopy(source, states, volume, state)
             await switch.check_links(home, copy)
-            await copy.catch_up(bytes_per_s)
+            await self._catch_up(copy, bytes_per_s)
             await self._check(source, await states.refresh())  # a refusal now costs no pause
+            await self._check_exposure(source)
             coordinator = await switch.new_coordinator(home)
             contact = await contact_at(target)  # the copy may have taken days
             attempt = switch.Switch(home, coordinator, name, copy, self._overrides)
@@ -92,7 +94,39 @@ class _Migration:
             with _after_commit("the clean-up is incomplete: repeat the command"):
                 lines += await _release_retained(source, state.own_in_source)
                 await incoming.remove_state(states, volume.root, state)
+        lost = attempt.lost_protection
+        lines += [*lost.notes, *protection.remedy(target, name, lost.marks)]
         return lines if target.cluster == home.cluster else [*lines, access_note(contact)]
+
+    async def _catch_up(self, copy: incoming.IncomingCopy, bytes_per_s: int) -> None:
+        """Failure if the last round, which is like the latest one, would take too long."""
+        limit_s = self._overrides.max_pause_s
+        if (took_s := await copy.catch_up(bytes_per_s, limit_s)) > limit_s:
+            limited = " with --bandwidth" if bytes_per_s else ""
+            raise obstacles.too_slow(
+                f"volume {self._name} has not moved, because the last round{limited} took"
+                f" {took_s:.1f} s, and changes may pause only for {limit_s:g} s"
+            )
+
+    async def _check_exposure(self, source: View) -> list[str]:
+        """Failure if the target would grant more access than the source. Returns the warnings
+        about what --force accepts."""
+        home, target = self._home, self._target
+        warnings, refusals = list[str](), list[str]()
+        ancestors = await obstacles.private_ancestors(source.site, await incoming.current(source))
+        if home.cluster not in (source.site.cluster, target.cluster):
+            referral = await volume_named(home, self._name)
+            ancestors += await obstacles.private_ancestors(home, referral)
+        if ancestors:
+            warnings.append(exposure := obstacles.exposure_by_path(ancestors, target))
+            if target.cluster != home.cluster:  # there, the directories above the referral apply
+                refusals.append(f"{exposure}: restrict its top directory, and add --force")
+        if exposure := await obstacles.exposure_by_network(source.site, await contact_at(target)):
+            warnings.append(exposure)
+            refusals.append(f"{exposure}. Run `tidefs access enable` for it, or add --force")
+        if refusals and not self._overrides.force:
+            raise Failure(Exit.FAILURE, "\n".join(refusals))
+        return warnings
 
     async def _check(self, source: View, states: States) -> State:
         """Refuse what the switch would refuse. Returns the state from which the copy continues."""
@@ -107,7 +141,7 @@ class _Migration:
     async def finish_earlier(self, location: Location) -> list[str]:
         """For a volume that is in the target already."""
         volume = View(self._target, location.root)
-        check_active(self._target, await incoming.current(volume))
+        check_active(self._target, arrived := await incoming.current(volume))
         own_in_source = await self._clean_up_arrival(volume)
         lines = [f"volume {self._name} is in {self._target.name} already"]
         moves = await switch.moves_of(self._home, self._name)
@@ -115,7 +149,8 @@ class _Migration:
             with _after_commit(f"{old.contact.name} may retain the old copy"):
                 async with _open_cluster(self._home, old.contact) as source:
                     lines += await _release_retained(View(source, old.root), own_in_source)
-        return lines
+        marks = await protection.marks_of(self._target, arrived)
+        return lines + protection.remedy(self._target, arrived.name, marks)
 
     async def _clean_up_arrival(self, volume: View) -> list[SnapshotId]:
         """Remove what a killed command has left in the cluster to which it had moved the volume.

@@ -7,15 +7,16 @@ from ...fs.ids import ROOT
 from ...fs.messages.access import ListAccess
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus
-from ...fs.messages.referrals import Blockers, Use
+from ...fs.messages.referrals import Blockers, Contact, Use
 from ...fs.messages.volumes import Volume
 from ...fs.snapshot_inodes import TRASH, inode_in
-from ..admin.leader.paths import Directories, entries_of, shown
+from ..admin.leader.paths import Directories, directory_path, entries_of, shown
 from ..admin.results import Snapshot
 from ..admin.snapshots.lists import all_snapshots
 from ..admin.snapshots.requests import some
 from ..console import count, echo, on_one_line, shell_word
 from ..exits import Exit, Failure
+from ..mirror.gates import gates_above
 from ..mirror.life_cycle import Phase
 from ..mirror.sites import Site, View, authority_at
 from ..mirror.state import SnapshotId, States, has_states
@@ -27,14 +28,27 @@ _USES = {
     Use.LOCKED: "is locked",
     Use.MOUNTED: "is the root of a mount",
     Use.OPEN: "is open in an unreachable client",
+    Use.READING: "is open for reading, mapped or being executed",
+    Use.JUST_OPENED: "was just opened by a running program",
+    Use.HOARDED: "is hoarded",
+    Use.LOGGED: "has unsent offline changes",
+    Use.LEASED: "may have unsent changes below it in an unreachable client",
+}
+_EVICT = "`tidefs clients evict` ends the session of a client that will not return"
+_REMEDIES = {
+    Use.OPEN: _EVICT,
+    Use.LEASED: _EVICT,
+    Use.HOARDED: "a hoard does not cover a moved volume: run `tidefs hoard remove` on that host",
+    Use.LOGGED: "offline changes do not follow the volume: run `tidefs reconnect` on that host",
 }
 
 
 class Overrides(NamedTuple):
-    """The options of `tidefs volume migrate` that accept a loss."""
+    """The options of `tidefs volume migrate` that accept a loss or a delay."""
 
     leave_history: bool
     force: bool
+    max_pause_s: float
 
 
 async def check_source(site: Site, volume: Volume) -> None:
@@ -89,6 +103,39 @@ async def check_replicas(source: Site, volume: Volume, target: Site) -> None:
             f"the replica count will fall from {ours.replicas_wanted} to {theirs.replicas_wanted},"
             f" the default of {target.name}: {remedy} gives the volume a count of its own"
         )
+
+
+async def private_ancestors(site: Site, volume: Volume) -> list[str]:
+    """The directories above a volume or a referral that not everybody may search."""
+    gates = await gates_above(site, volume)
+    paths = [await directory_path(site, inode) or f"inode {inode}" for inode in gates]
+    return [f"{on_one_line(path)} in {site.name}" for path in paths]
+
+
+def exposure_by_path(ancestors: list[str], target: Site) -> str:
+    return (
+        f"the volume lies below the private directory {some(ancestors)}, but will not in"
+        f" {target.name}. There, only its own permissions keep out a machine with --user"
+    )
+
+
+async def exposure_by_network(source: Site, target: Contact) -> str:
+    """Empty unless a secured volume would be open to the network."""
+    is_open = not target.is_secured and any(one.startswith("tcp:") for one in target.addresses)
+    if not (is_open and await authority_at(source)):
+        return ""
+    return (
+        f"{source.name} is secured, but {target.name} is not: whoever reaches its ports can use"
+        " the volume"
+    )
+
+
+def too_slow(cause: str) -> Failure:
+    """The error for a pause beyond --max-pause."""
+    return Failure(
+        Exit.BUSY,
+        f"{cause}: repeat the command when the volume is quieter, or with a higher --max-pause",
+    )
 
 
 async def check_left_behind(volume: View, own: list[SnapshotId], overrides: Overrides) -> None:
@@ -160,6 +207,5 @@ async def in_use(volume: View, found: Blockers) -> Failure:
         )
     if more := found.count - len(found.blockers):
         lines.append(f"and {more:,} more")
-    if any(one.use is Use.OPEN for one in found.blockers):
-        lines.append("`tidefs clients evict` ends the session of a client that will not return")
+    lines += dict.fromkeys(_REMEDIES[one.use] for one in found.blockers if one.use in _REMEDIES)
     return Failure(Exit.BUSY, "\n  ".join(lines))

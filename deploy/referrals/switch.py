@@ -1,5 +1,6 @@
 """The command's part in the two-phase commit of a move. Only the home cluster knows the outcome."""
 
+import math
 from contextlib import suppress
 
 import trio
@@ -7,7 +8,7 @@ import trio
 from ...fs.errors import CHECK_CLUSTER, Code, TideError
 from ...fs.limits import MOVE_REPORT_TIMEOUT_MS
 from ...fs.messages import referrals
-from ...fs.messages.referrals import Coordinator, Location, Move, Phase, Use
+from ...fs.messages.referrals import BRIEF_USES, Coordinator, Location, Move, Phase
 from ...fs.messages.volumes import VolumeState
 from ..admin.tasks import interruptible
 from ..console import echo
@@ -17,6 +18,7 @@ from ..mirror.sites import TIMEOUT_S, Site, View, authority_at, contact_at
 from . import obstacles
 from .incoming import IncomingCopy, current
 from .linking import volume_named
+from .protection import Protection
 
 KEEP_EVERY_S = 2
 SILENCE_S = 12
@@ -118,6 +120,8 @@ class Switch:
         copy: IncomingCopy,
         overrides: obstacles.Overrides,
     ) -> None:
+        self.lost_protection = Protection([], [])
+        """As of the freeze."""
         self._home = home
         self._name = name
         self._copy = copy
@@ -125,6 +129,7 @@ class Switch:
         self._coordinator = coordinator
         self._id = coordinator.id
         self._paused_at_s = 0.0
+        self._pause = trio.CancelScope()
 
     async def run(self, old: Location, new: Location) -> float:
         """Return for how many seconds changes have paused. A Failure states where the volume is."""
@@ -136,8 +141,11 @@ class Switch:
         try:
             # A signal ends only this block, so that the connections remain for the abort.
             async with interruptible() as nursery:
-                with failures():
+                with failures(), self._pause:
                     await self._decide(nursery, old, new)
+                if self._pause.cancelled_caught:
+                    limit = f"{self._overrides.max_pause_s:g} s"
+                    cause = obstacles.too_slow(f"the pause has reached its limit of {limit}")
         except (Failure, TideError) as error:
             cause = failure_of(error)
         if not await self._has_moved(new, cause):
@@ -158,7 +166,7 @@ class Switch:
         nursery.start_soon(self._keep_open, keeping, nursery.cancel_scope)
         nursery.start_soon(self._watch_participants)
         await self._freeze()
-        await copy.complete()
+        self.lost_protection = await copy.complete()
         await obstacles.check_left_behind(copy.source, copy.state.own_in_source, self._overrides)
         if new.contact.cluster != home.cluster:
             await obstacles.check_name_is_free(copy.target.site, self._name)
@@ -192,16 +200,20 @@ class Switch:
                     raise Failure(Exit.UNREACHABLE, f"{message}, and repeat the command")
 
     async def _freeze(self) -> None:
-        source = self._copy.source
-        request = referrals.FreezeVolume(source.root, self._coordinator, self._overrides.force)
+        source, force = self._copy.source, self._overrides.force
+        request = referrals.FreezeVolume(
+            source.root, self._coordinator, force, counts_all_uses=not force
+        )
         for left in reversed(range(FREEZE_ATTEMPTS)):
             self._paused_at_s = trio.current_time()
+            self._pause.deadline = self._paused_at_s + self._overrides.max_pause_s
             found = await source.site.call(request)
             if not found.count:
                 return
-            if not left or any(one.use is not Use.WRITING for one in found.blockers):
+            self._pause.deadline = math.inf
+            if not left or any(one.use not in BRIEF_USES for one in found.blockers):
                 raise await obstacles.in_use(source, found)
-            echo(f"volume {self._name}: files are open for writing; trying again")
+            echo(f"volume {self._name}: files are in use; trying again")
             await trio.sleep(FREEZE_INTERVAL_S)
 
     async def _has_moved(self, new: Location, cause: Failure) -> bool:

@@ -32,6 +32,7 @@ CHECKS: tuple[Check, ...] = (
     data.former_members,
     moves.check_moves,
     moves.check_incoming,
+    moves.check_unprotected,
     moves.check_retained,
     check_authority,
 )
@@ -69,6 +70,7 @@ FOR_LIMITED: dict[Check, Check] = {
     data.former_members: _names_only(data.former_members),
     moves.check_moves: _names_only(moves.check_moves),
     moves.check_incoming: _names_only(moves.check_incoming),
+    moves.check_unprotected: _names_only(moves.check_unprotected),
     moves.check_retained: _names_only(moves.check_retained),
 }
 """The form of each check for a machine with limited access. Checks that are not listed are hidden:

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from ....fs.attributes import MIRROR_STATE_XATTR
+from ....fs.attributes import LACKS_BACKUP_XATTR, LACKS_MIRROR_XATTR, MIRROR_STATE_XATTR
 from ....fs.messages.health import NOTICE, WARNING, Alert
 from ....fs.messages.referrals import STATE_ENDING, Move, Phase
-from ....fs.messages.volumes import VolumeState
+from ....fs.messages.volumes import Role, VolumeState
 from ....fs.process.quantities import format_size
 from ...state.move_protocol import may_forget
 from ...state.volume_rules import SWITCHING
@@ -62,6 +62,32 @@ def check_incoming(leader: Leader) -> Iterator[Alert]:
             cause = f"volume {one.name} has the state of an unfinished migration"
             remedy = "unless `tidefs volume migrate` is running, repeat that command"
             yield Alert("MIGRATION_INCOMING", NOTICE, cause, remedy)
+
+
+def check_unprotected(leader: Leader) -> Iterator[Alert]:
+    """Report the arrived volumes that lack the backups or the mirror of their former cluster."""
+    tables, unsaved, unmirrored = leader.state.tables, list[str](), list[str]()
+    for one in tables.volumes.all():
+        copies, state = tables.volume_roles.get(one.root), tables.volume_states.of(one.root)
+        if one.removed or copies.role is not Role.ACTIVE or state is not VolumeState.ACTIVE:
+            continue
+        if tables.xattrs.get(one.root, LACKS_BACKUP_XATTR):
+            unsaved.append(one.name)
+        if copies.partner is None and tables.xattrs.get(one.root, LACKS_MIRROR_XATTR):
+            unmirrored.append(one.name)
+    for names, protection, command in (
+        (unsaved, "file backups", "backup run SOURCE -- COMMAND..."),
+        (unmirrored, "a mirror", "mirror run SOURCE TARGET"),
+    ):
+        if names:
+            cause = f"volume {names[0]} had {protection} before its move, and has none here"
+            if len(names) > 1:
+                cause += f" ({len(names)} volumes are affected)"
+            remedy = (
+                f"run `tidefs {command}`, or accept the lack with `tidefs volume set SOURCE"
+                f" {names[0]} --accept-unprotected`"
+            )
+            yield Alert("MOVED_VOLUME_UNPROTECTED", WARNING, cause, remedy)
 
 
 def check_retained(leader: Leader) -> Iterator[Alert]:

@@ -1,0 +1,81 @@
+"""Runs a round of a migration, and compares its two snapshots, including all data.
+
+The first comparison covers the whole volume. A later one covers the paths that have changed in
+either cluster since the round that was compared last, whose name the state volume records.
+"""
+
+from ...fs.attributes import COMPARED_ROUND_XATTR
+from ...fs.messages.meta import SetXattr
+from ...fs.messages.volumes import Volume
+from ..console import count, echo
+from ..exits import Exit, Failure
+from ..mirror.contents import Meter
+from ..mirror.sites import View
+from ..mirror.state import States
+from ..mirror.update import Common
+from ..mirror.volume import VolumeMirror
+from ..mirror.walk import Walk
+from ..mirror.worklist import open_worklist
+from ..recovery.file_backup import xattr_of
+from ..recovery.volume_settings import read_settings
+
+ROUNDS_KEPT = 2
+"""The target's snapshot of the previous round must outlast a round, for its list of changes."""
+DIFFERENCES_NAMED = 10
+
+
+async def run_compared_round(
+    mirror: VolumeMirror, states: States, source: View, volume: Volume, bytes_per_s: int
+) -> None:
+    """Failure if the copy differs. The next round then compares and repairs all files."""
+    name = await mirror.prepare(source)
+    earlier = await _compared_round(mirror, states, source)
+    settings = await read_settings(source.site, {volume.root: volume})
+    planned = await mirror.take_snapshot(source.site, volume, settings, name)
+    meter = Meter(f"{mirror.volume.name}, comparison", bytes_per_s)
+    with open_worklist() as worklist:
+        if earlier is not None:  # the end of the round removes the source's earlier snapshot
+            wanted = source.at(planned.snapshot)
+            await Walk(wanted, mirror.live, worklist, meter).add_changes(earlier.source, wanted)
+        await mirror.copy(planned)
+        if (common := await mirror.common(source)) is None:
+            raise Failure(Exit.FAILURE, "the round's snapshot was removed: repeat the command")
+        walk = Walk(*common, worklist, meter)
+        if earlier is None:
+            echo(f"volume {mirror.volume.name}: comparing all data with the source")
+            walk.add(b"", True)
+        else:
+            await walk.add_changes(earlier.target, common.target)
+        await _compare(walk, mirror)
+    await states.site.call(SetXattr(states.root, COMPARED_ROUND_XATTR, name.name.encode(), 0))
+
+
+async def _compared_round(mirror: VolumeMirror, states: States, source: View) -> Common | None:
+    """The snapshots of the last round, if they are known to be equal."""
+    last, site = mirror.state.last, states.site
+    if last is None or not mirror.state.is_last_trusted or last.target_history != site.history:
+        return None
+    is_compared = await xattr_of(site, states.root, COMPARED_ROUND_XATTR) == last.source.name
+    return await mirror.common(source) if is_compared else None
+
+
+async def _compare(walk: Walk, mirror: VolumeMirror) -> None:
+    named: list[str] = []
+    differences = 0
+
+    def report(difference: str) -> None:
+        nonlocal differences
+        differences += 1
+        if differences <= DIFFERENCES_NAMED:
+            named.append(difference)
+
+    await walk.compare(report, data=True)
+    if differences:
+        mirror.state.is_last_trusted = False
+        await mirror.save()
+        headline = (
+            f"{count(differences, 'entry differs', 'entries differ')} between the volume and its"
+            " copy: repeat the command, which then compares and repairs all files. If the"
+            " difference returns, run `tidefs fsck --read` for both clusters"
+        )
+        raise Failure(Exit.FAILURE, "\n  ".join([headline, *named]))
