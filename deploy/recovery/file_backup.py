@@ -29,7 +29,6 @@ from ...fs.messages.meta import GetXattr, SetXattr
 from ...fs.messages.snapshots import ListSnapshots, RemoveSnapshot, Snapshot
 from ...fs.messages.volumes import (
     ListVolumes,
-    Role,
     Volume,
     VolumeState,
 )
@@ -151,11 +150,14 @@ class FileBackup:
     async def _back_up(self, run: str) -> None:
         lacks_part = warn_without_part(self._program.command)
         self._volumes = await self._list_volumes()
-        arrived = await self._arrived_unsaved()  # so their snapshots are taken after their moves
         echo(f"run {run}: creating snapshots of {count(len(self._volumes), 'volume')}")
         snapshots: dict[int, Snapshot] = {}
+        arrived: list[int] = []
         for volume in [*self._volumes.values()]:
             async with self._step(volume):
+                # A move sets the mark when its copy is complete, so the snapshot must follow.
+                if await xattr_of(self._leader, volume.root, LACKS_BACKUP_XATTR):
+                    arrived.append(volume.root)
                 request = snapshot_requests.creation(volume.root, PREFIX + run)
                 snapshots[volume.root] = await self._leader.call(request)
         saved = await self._describe_all(snapshots)
@@ -185,8 +187,8 @@ class FileBackup:
         await self._leader.call(SetXattr(ROOT, BACKUP_XATTR, b"%d" % snapshots[ROOT].made_ns, 0))
         await remove_xattr(self._leader, ROOT, FAILED_BACKUP_XATTR)
         for name, volume in (await self._list_volumes()).items():
-            if volume.root in arrived and _accepts_changes(volume):
-                await remove_xattr(self._leader, volume.root, LACKS_BACKUP_XATTR)
+            if volume.root in arrived and volume.state is VolumeState.ACTIVE:
+                await self._end_warning(volume)
             if volume.root not in snapshots:
                 echo(f"volume {name} is newer than this backup: the next run includes it")
         doubt = (
@@ -198,10 +200,13 @@ class FileBackup:
             + (f", without the files below {count(others, 'referral')}" if others else "")
         )
 
-    async def _arrived_unsaved(self) -> set[int]:
-        """The roots of the volumes that a move has brought here, and that no run has saved."""
-        roots = [one.root for one in self._volumes.values() if _accepts_changes(one)]
-        return {root for root in roots if await xattr_of(self._leader, root, LACKS_BACKUP_XATTR)}
+    async def _end_warning(self, volume: Volume) -> None:
+        """Record that a volume has been saved since a move brought it here."""
+        try:
+            await remove_xattr(self._leader, volume.root, LACKS_BACKUP_XATTR)
+        except TideError as error:
+            if error.code is not Code.STALE_HANDLE:  # it was just removed, or has moved on
+                raise
 
     async def _list_volumes(self) -> dict[str, Volume]:
         """The volumes whose files can be saved. Each of the others is named once."""
@@ -261,10 +266,6 @@ class FileBackup:
             except TideError as error:
                 if error.code not in (Code.NO_ENTRY, Code.STALE_HANDLE):
                     raise
-
-
-def _accepts_changes(volume: Volume) -> bool:
-    return volume.state is VolumeState.ACTIVE and volume.role is Role.ACTIVE
 
 
 async def living_volumes(leader: RequestSender) -> dict[str, Volume]:

@@ -118,13 +118,13 @@ class IncomingCopy:
         protection that it loses. Programs are waiting, so the bandwidth is not limited."""
         mirror, state = await self._round(0), self.state
         assert state.last is not None
+        lost = await protection.of_source(self.source.site, await current(self.source))
+        await protection.mark(self.target, lost.marks)
         state.has_old_quotas = True
         await mirror.save()
         saved = replace(state.last.settings, place=None)
         if not await SettingsRestore(self.target.site, {saved.name: self._volume}).apply([saved]):
             raise Failure(Exit.FAILURE, "the copy lacks a setting, as stated above")
-        lost = await protection.of_source(self.source.site, await current(self.source))
-        await protection.mark(self.target, lost.marks)
         return lost
 
     def _mirror(self, bytes_per_s: int) -> VolumeMirror:

@@ -8,7 +8,7 @@ import trio
 from ...fs.errors import CHECK_CLUSTER, Code, TideError
 from ...fs.limits import MOVE_REPORT_TIMEOUT_MS
 from ...fs.messages import referrals
-from ...fs.messages.referrals import BRIEF_USES, Coordinator, Location, Move, Phase
+from ...fs.messages.referrals import Coordinator, Location, Move, Phase, Use
 from ...fs.messages.volumes import VolumeState
 from ..admin.tasks import interruptible
 from ..console import echo
@@ -27,6 +27,8 @@ POLL_S = 0.1
 FREEZE_ATTEMPTS = 3
 FREEZE_INTERVAL_S = 1
 """Between two attempts, the programs whose opens have waited can work."""
+_BRIEF_USES = (Use.WRITING, Use.READING, Use.JUST_OPENED, Use.LOGGED)
+"""These often end by themselves, so they are worth another attempt."""
 _ENDED = (Phase.DONE, Phase.ABORTED)
 
 
@@ -211,7 +213,7 @@ class Switch:
             if not found.count:
                 return
             self._pause.deadline = math.inf
-            if not left or any(one.use not in BRIEF_USES for one in found.blockers):
+            if not left or any(one.use not in _BRIEF_USES for one in found.blockers):
                 raise await obstacles.in_use(source, found)
             echo(f"volume {self._name}: files are in use; trying again")
             await trio.sleep(FREEZE_INTERVAL_S)

@@ -204,10 +204,6 @@ class Use(IntEnum):
     """The root of a volume in which a silent session had write leases."""
 
 
-BRIEF_USES = frozenset({Use.WRITING, Use.READING, Use.JUST_OPENED, Use.LOGGED})
-"""The uses that often end by themselves within seconds."""
-
-
 class Blocker(Message):
     """One reason why a volume was not frozen."""
 

@@ -341,7 +341,7 @@ def test_what_is_open_during_a_move_is_stale_not_empty(live, other, root, fs, mo
         fs.open("far/file", "rb") as file,
     ):
         fs.rename("far/d", "far/renamed")
-        move(other)
+        move(other, "--force")  # the open file would refuse the move
         assert failed(below.exists, "file") == failed(fs.fstat, file) == "ESTALE"
     assert failed(next, begun) == failed(watch.read) == "ESTALE"
     assert sorted(one.name for one in unread) == ["file", "renamed"]

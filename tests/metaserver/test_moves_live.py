@@ -2,6 +2,7 @@
 
 import itertools
 import os
+from contextlib import suppress
 
 import pytest
 import trio
@@ -9,13 +10,15 @@ from tidefs.fs.attributes import referral_epoch
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta, own_snapshots, referrals, snapshots, volumes
 from tidefs.fs.messages.base import to_wire
+from tidefs.fs.messages.clients import EvictClient, ListClients
 from tidefs.fs.messages.leases import Claim, ClaimFree, Confirm, GetContents, Recall
 from tidefs.fs.messages.locks import LockKind, SetLock
 from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from tidefs.fs.messages.referrals import CheckOpen, Contact, Location, Phase, Use
+from tidefs.fs.messages.roles import FindWriters
 from tidefs.fs.messages.volumes import VolumeState
 from tidefs.fs.replicated_limits import LOCK_END, MOVES_MAX
-from tidefs.metaserver.service.moves import coordinator, participant
+from tidefs.metaserver.service.moves import coordinator, participant, writers
 from tidefs.metaserver.state.machine import State
 
 from .lease_holder import LeaseHolder
@@ -76,8 +79,8 @@ class Moving:
         await self.home.change(referrals.BeginMove(self.id, root, self.old, self.new))
         return self
 
-    async def freeze(self, force=False):
-        request = referrals.FreezeVolume(self.old.root, self.coordinator, force)
+    async def freeze(self, force=False, counts_all_uses=True):
+        request = referrals.FreezeVolume(self.old.root, self.coordinator, force, counts_all_uses)
         return [(one.use, one.inode) for one in (await self.source.call(request)).blockers]
 
     async def prepare(self):
@@ -168,6 +171,7 @@ async def test_a_volume_moves_away_on_and_back(sites):
     assert await home.states() == {"v.moved-1": VolumeState.MOVED, "v": VolumeState.ACTIVE}
     await home.change(referrals.ReopenVolume(first.root, force=False))
     assert await home.call(meta.Lookup(first.root, b"file"))
+    await refused(Code.READ_ONLY, home.change(mkdir(first.root)))
 
 
 async def test_a_repeated_change_learns_of_the_move_too(move, monkeypatch):
@@ -238,6 +242,55 @@ async def test_writers_locks_and_mounts_refuse_the_freeze(move):
     await source.change(mkdir(root))
     assert not await move.freeze(force=True)
     assert await source.states() == {"v": VolumeState.FROZEN}
+
+
+async def test_readers_hoards_and_offline_changes_refuse_only_a_move_that_asks(move):
+    source, root = move.source, move.old.root
+    mount, elsewhere = await Mount.begin(source.server), await source.client.create("elsewhere")
+    mount.writers = referrals.Writers([], [], 0, (move.file, elsewhere), move.file, 1 << 40)
+    uses = [(Use.LOGGED, root), (Use.READING, move.file), (Use.HOARDED, move.file)]
+    assert await move.freeze() == uses
+    assert not (await source.call(FindWriters(root))).count
+    assert not await move.freeze(counts_all_uses=False)
+
+
+async def test_the_freeze_waits_until_no_file_is_opened(move, monkeypatch):
+    monkeypatch.setattr(participant, "MOVE_DRAIN_MS", 60_000)
+    monkeypatch.setattr(participant, "MOVE_QUIET_MS", 0)
+    monkeypatch.setattr(writers, "MOVE_QUIET_MS", 60_000)
+    mount = await Mount.begin(move.source.server)
+    mount.writers = referrals.Writers([], [], 0, (move.file,))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(move.finish)
+        await until(lambda: mount.asked)
+        assert (await mount.call(CheckOpen(move.file, writes=False, waits=False))).may_open
+        del mount.writers
+        asked = mount.asked
+        await until(lambda: mount.asked > asked + 3)
+        assert await move.source.states() == {"v": VolumeState.ACTIVE}
+        monkeypatch.setattr(writers, "MOVE_QUIET_MS", 0)
+
+
+async def test_a_silent_session_refuses_where_it_had_write_leases(move):
+    source = move.source
+    here, elsewhere = await Mount.begin(source.server), await Mount.begin(source.server)
+    assert await here.claim(move.file)
+    assert await elsewhere.claim(await source.client.create("elsewhere"))
+    for mount in (here, elsewhere):
+        peer = await source.server.connect()
+        with suppress(TideError):  # BUSY until the session is silent
+            await peer.call(meta.GetReply(mount.session, 0, 1))  # ends its session lease
+
+    async def are_silent():
+        return sum(one.silent for one in (await source.call(ListClients(0, 10))).sessions) == 2
+
+    await eventually(are_silent)
+    assert await move.freeze() == [(Use.LEASED, move.old.root)]
+    await source.server.stop(crash=True)
+    await source.restart()
+    assert await move.freeze() == [(Use.LEASED, move.old.root)]
+    await source.call(EvictClient(here.session))
+    assert not await move.freeze()
 
 
 async def test_the_freeze_waits_for_a_writer_and_admits_no_new_one(move, monkeypatch):

@@ -390,7 +390,7 @@ def test_after_a_move_only_descriptors_are_stale(home, member, mount, mode):
     (point / name / "file").write_text("text")
     directory = os.open(point / name, os.O_DIRECTORY)
     with ThreadPoolExecutor() as pool:
-        to = "--to", member.directory
+        to = "--to", member.directory, "--force"  # an open directory can refuse the move
         moving = pool.submit(home.call, "volume", "migrate", home.directory, name, *to)
         wait_until(lambda: (point / name / "file").stat() and moving.done())
     moving.result()

@@ -200,6 +200,27 @@ def test_a_soft_mount_times_out(monkeypatch, mode):
     with_volume(scene, mode)
 
 
+def test_a_hoard_and_offline_changes_are_reported_for_their_volume():
+    async def scene(trip: Moving) -> None:
+        other = (await trip.office.look(at("w"))).inode
+
+        def uses(volume: int) -> tuple[bool, bool]:
+            found = trip.parts.servers.gate.writers(volume)
+            return bool(found.hoarded), bool(found.logged)
+
+        await shell(trip.laptop, "write v/a old; write w/x old")
+        assert uses(trip.root) == uses(other) == (False, False)
+        trip.parts.hoard.add("/v/a", 1, recursive=False)
+        trip.parts.order(Order.DISCONNECT)
+        await shell(trip.laptop, "mkdir w/d; write w/d/new new")
+        assert (uses(trip.root), uses(other)) == ((True, False), (False, True))
+        await trip.reconnect()
+        trip.parts.hoard.add("/", 1, recursive=True)
+        assert uses(other) == (True, False)
+
+    with_volume(scene)
+
+
 def test_a_writer_of_a_file_that_was_created_offline_is_reported_by_its_remote_number():
     async def scene(trip: Moving) -> None:
         await trip.hoard()

@@ -7,7 +7,7 @@ import trio
 
 from ....fs.errors import TideError
 from ....fs.limits import MOVE_POLL_MS, MOVE_QUIET_MS
-from ....fs.messages.referrals import BRIEF_USES, Blocker, ListWriters, Use, Writers
+from ....fs.messages.referrals import Blocker, ListWriters, Use, Writers
 from ....fs.rpc.peer import Peer
 from ...sessions.session_manager import SessionConnections, SessionManager
 from ...state.machine import State
@@ -69,10 +69,9 @@ class WriterSearch:
                 nursery.start_soon(ask, session)
         if is_recalled:
             uses.update((inode, Use.LOCKED, session) for session, inode in locks_in(tables, volume))
-        # Only the first are named, and the command tries again only if all of those may end soon.
-        ordered = sorted(uses, key=lambda one: (one[1] in BRIEF_USES, one))
         return [
-            Blocker(use, inode, *owners.get(session, ("", 0))) for inode, use, session in ordered
+            Blocker(use, inode, *owners.get(session, ("", 0)))
+            for inode, use, session in sorted(uses)
         ]
 
     async def _reply_of(self, session: int, request: ListWriters) -> Writers | None:

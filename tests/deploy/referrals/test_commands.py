@@ -6,7 +6,9 @@ import os
 import re
 import shlex
 import signal
-from dataclasses import replace
+import subprocess
+from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 import tidefs
@@ -15,80 +17,21 @@ from tidefs.deploy import probes
 from tidefs.deploy.referrals import switch
 from tidefs.fs.attributes import MIRROR_XATTR
 from tidefs.fs.messages.referrals import Contact
-from tidefs.tests.conftest import Stage, call
+from tidefs.tests.conftest import call
 from tidefs.tests.deploy import several_clusters
 from tidefs.tests.deploy.mirror.pairs import after_changes, command, look
 from tidefs.tests.deploy.referrals.paused import PausedMigration
+from tidefs.tests.deploy.referrals.volume_v import (
+    configure,
+    create,
+    everything,
+    files,
+    migrate,
+    snapshots,
+    states,
+    volume,
+)
 from tidefs.tests.waiting import wait_until
-
-
-@pytest.fixture(scope="module")
-def clusters(tmp_path_factory, _clean_machine):
-    stage = Stage(tmp_path_factory.mktemp("referrals"))
-    try:
-        yield several_clusters.start(stage.directory, 3)
-    finally:
-        stage.close()
-
-
-@pytest.fixture
-def sites(clusters):
-    """Three cluster directories. The only volume is ``v``, in the first."""
-    found = [one.directory for one in clusters]
-    for one in found:
-        for name, state in states(one).items():
-            if state == "referral":
-                volume("unlink", one, name)
-            else:
-                volume("remove", one, name, "--force")
-    create(found[0])
-    return found
-
-
-def create(cluster):
-    volume("create", cluster, "v")
-    with files(cluster) as fs:
-        fs.mkdir("/d")
-        fs.put("/d/file", os.urandom(200_000))
-
-
-def volume(*words, **expected):
-    return command("volume", *words, **expected)
-
-
-def migrate(home, target, *options, **expected):
-    return volume("migrate", home, "v", "--to", target, *options, **expected)
-
-
-def files(cluster, name="v"):
-    return tidefs.connect(cluster, volume=name)
-
-
-def states(cluster):
-    with admin.connect(cluster) as one:
-        return {each.name: each.state for each in one.list_volumes()[1:] if not each.removed}
-
-
-def snapshots(cluster):
-    with admin.connect(cluster) as one:
-        return [each.name for each in one.list_snapshots()]
-
-
-def everything(cluster):
-    """The files and the settings of ``v``."""
-    with admin.connect(cluster) as one, files(cluster) as fs:
-        schedules = [(each.hourly, each.daily) for each in one.list_schedules("/d", volume="v")]
-        return look(fs, ""), replace(one.get_volume("v"), path=""), one.list_quotas("v"), schedules
-
-
-def configure(cluster):
-    volume("set", cluster, "v", "--mode=nfs", "--replicas=1", "--quota=1MiB", "--trash=off")
-    with admin.connect(cluster) as one, files(cluster) as fs:
-        one.set_quota("v", user=os.getuid(), inodes_max=4)
-        one.set_schedule("/d", daily=2, volume="v")
-        fs.chmod("/", 0o2750)
-        fs.setxattr("/", "user.note", b"top")
-
 
 # --- link ----------------------------------------------------------------------------------------
 
@@ -136,6 +79,10 @@ def test_bad_input_changes_nothing(sites):
         (f"migrate {one} v --to {three}-typo", f"{three}-typo"),
         (f"migrate {one} v --to {three} --from {two}", "correct --from"),
         (f"migrate {one} v --to {three} --bandwidth fast", "--bandwidth"),
+        (f"migrate {one} v --to {three} --max-pause 5", "--max-pause"),
+        (f"migrate {one} v --to {three} --max-pause 0s", "above 0"),
+        (f"set {one} w --accept-unprotected", "there is no volume w"),
+        (f"set {two} v --accept-unprotected", "is itself a referral"),
     ]:
         assert volume(*shlex.split(line), code=None, says=says).exit_code, line
     assert [*map(states, sites)] == before
@@ -225,29 +172,18 @@ def test_writers_locks_and_mounts_refuse_by_name(clusters, sites):
 @pytest.mark.mount
 def test_old_snapshots_are_read_while_the_retained_copy_stays_closed(clusters, sites, stage):
     home, one, _ = sites
-    point = clusters[0].mount("whole")
-    (point / "v/d/old").write_text("old")
-    call("snapshot", "create", point / "v", "top")
-    call("snapshot", "create", point / "v/d", "below")
-    (point / "v/d/old").unlink()
-    working_directory = os.open(point / "v/d", os.O_PATH)
-    try:
-        migrate(home, one, "--leave-history", "--force")
-        said = volume("reopen", home, "v.moved-1", code=1, says="--writable").output
-        with pytest.raises(OSError, match="Stale file handle"):
-            os.mkdir("work", dir_fd=working_directory)
-    finally:
-        os.close(working_directory)
-    clusters[0].umount(point)
-
-    listing, mounting = (shlex.split(each) for each in re.findall("`tidefs (.*?)`", said))
-    listed = json.loads(call(*listing, "--json").stdout)["snapshots"]
+    with admin.connect(home) as cluster, files(home) as fs:
+        fs.put("/d/old", b"old")
+        cluster.create_snapshot("/v", "top")
+        cluster.create_snapshot("/v/d", "below")
+        fs.remove("/d/old")
+    migrate(home, one, "--leave-history")
+    listed = json.loads(call("snapshot", "list", home, "--json").stdout)["snapshots"]
     paths = {each["name"]: each["path"] for each in listed}
     (old := stage / "old").mkdir()
 
     def mount(snapshot, **expected):
-        filled = {"MOUNTPOINT": old, "PATH@NAME": snapshot}
-        return call(*(filled.get(word, word) for word in mounting), **expected)
+        return call("mount", home, old, "--volume=v.moved-1", "--snapshot", snapshot, **expected)
 
     for name, file in (("top", "d/old"), ("below", "old")):
         mount(f"{paths[name]}@{name}")
@@ -257,6 +193,39 @@ def test_old_snapshots_are_read_while_the_retained_copy_stays_closed(clusters, s
         call("umount", old)
     assert "tidefs snapshot list" in mount("/d@below", check=False).stderr
     assert states(home)["v.moved-1"] == "retained"
+
+
+@pytest.mark.mount
+@pytest.mark.requires("mounts")
+def test_old_references_cannot_write_to_a_reopened_copy(clusters, sites, stage):
+    home, one, _ = sites
+    point, bound = clusters[0].mount("whole"), stage / "bound"
+    bound.mkdir()
+    with ExitStack() as stack:
+        stack.callback(clusters[0].umount, point)
+        subprocess.run(["mount", "--bind", point / "v/d", bound], check=True)
+        stack.callback(subprocess.run, ["umount", "--lazy", bound], check=True)
+        working_directory = os.open(point / "v/d", os.O_PATH)
+        stack.callback(os.close, working_directory)
+
+        def check_refused():
+            for directory in (f"/proc/self/fd/{working_directory}", bound):
+                for change in (Path(directory, "new").mkdir, Path(directory, "file").touch):
+                    with pytest.raises(OSError, match=r"Stale file handle|Read-only"):
+                        change()
+
+        migrate(home, one)
+        check_refused()
+        volume("reopen", home, "v.moved-1", says="retired, so it is read-only")
+        check_refused()
+        volume("mount", home, "v.moved-1", "/old")
+        assert os.listdir(point / "old/d") == ["file"]
+        check_refused()
+    rows = json.loads(volume("list", home, "--json").stdout)["volumes"]
+    assert [row["role"] for row in rows if row["name"] == "v.moved-1"] == ["retired"]
+    volume("reopen", home, "v.moved-1", "--writable", says="can write to it again")
+    with files(home, "v.moved-1") as fs:
+        fs.mkdir("/d/new")
 
 
 def test_the_freeze_is_tried_again_for_a_writer(sites, monkeypatch):
