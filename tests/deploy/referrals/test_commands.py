@@ -8,7 +8,6 @@ import shlex
 import signal
 import subprocess
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 import tidefs
@@ -208,11 +207,15 @@ def test_old_references_cannot_write_to_a_reopened_copy(clusters, sites, stage):
         working_directory = os.open(point / "v/d", os.O_PATH)
         stack.callback(os.close, working_directory)
 
+        def append(path):
+            with open(path, "ab", buffering=0) as file:
+                file.write(b"work")
+
         def check_refused():
             for directory in (f"/proc/self/fd/{working_directory}", bound):
-                for change in (Path(directory, "new").mkdir, Path(directory, "file").touch):
+                for change, name in ((os.mkdir, "new"), (append, "new"), (append, "file")):
                     with pytest.raises(OSError, match=r"Stale file handle|Read-only"):
-                        change()
+                        change(f"{directory}/{name}")
 
         migrate(home, one)
         check_refused()
