@@ -106,6 +106,11 @@ class Mount(LeaseHolder):
     writers = referrals.Writers([], [], 0)
     asked = 0
 
+    async def open_session(self):
+        self.peer = await self.server.connect(self.handle)
+        request = meta.OpenSession(self.nonce, "here", 1, leases=True, reclaims=True)
+        self.session = (await self.peer.call(request)).session
+
     def handle(self, incoming):
         if isinstance(incoming.request, Recall):
             super().handle(incoming)
