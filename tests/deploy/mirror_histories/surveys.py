@@ -17,7 +17,13 @@ OPEN, PRIVATE = "/open", "/private"
 PATHS = {"v": f"{OPEN}/v", "w": f"{PRIVATE}/w", "x": "/x"}
 STATE_VOLUME = "tidefs-mirror"
 PARTIAL = "part of "
-_DENIED = (Code.ACCESS_DENIED, Code.NOT_PERMITTED, Code.STALE_HANDLE, Code.NO_ENTRY)
+_DENIED = (
+    Code.ACCESS_DENIED,
+    Code.NOT_PERMITTED,
+    Code.STALE_HANDLE,
+    Code.NO_ENTRY,
+    Code.NOT_SUPPORTED,  # a referral
+)
 
 
 def data_of(content):
