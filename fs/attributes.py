@@ -26,6 +26,8 @@ MIRROR_STATE_XATTR = b"trusted.tidefs.mirror_state"
 """Marks the root of the volume in which mirrors store their state."""
 MIRROR_OBSTACLES_XATTR = b"trusted.tidefs.mirror_obstacles"
 """Of the same root: a line of text for each volume that a promotion would not serve."""
+MIRROR_NEEDED_XATTR = b"trusted.tidefs.mirror_needed"
+"""Of the same root: the roots of the standbys that a promotion needs, in decimal, with spaces."""
 COMPARED_ROUND_XATTR = b"trusted.tidefs.compared_round"
 """Of the root of a migration's state volume: the last round whose two snapshots were equal."""
 LACKS_BACKUP_XATTR = b"trusted.tidefs.lacks_backup"
@@ -35,7 +37,7 @@ LACKS_MIRROR_XATTR = b"trusted.tidefs.lacks_mirror"
 UNLISTED_XATTRS = frozenset(
     {BACKUP_XATTR, FAILED_BACKUP_XATTR, RESTORE_XATTR, LACKS_BACKUP_XATTR, LACKS_MIRROR_XATTR}
     | {MIRROR_XATTR, MIRROR_ROUND_XATTR, MIRROR_STATE_XATTR, MIRROR_OBSTACLES_XATTR}
-    | {COMPARED_ROUND_XATTR}
+    | {MIRROR_NEEDED_XATTR, COMPARED_ROUND_XATTR}
 )
 """Stored but not listed, so that copies and snapshot restores ignore them."""
 _REFERRAL = "referral@"

@@ -5,7 +5,7 @@ import os
 from dataclasses import dataclass, field
 from urllib.parse import unquote_to_bytes
 
-from ...fs.attributes import MIRROR_OBSTACLES_XATTR, MIRROR_XATTR, Kind
+from ...fs.attributes import MIRROR_NEEDED_XATTR, MIRROR_OBSTACLES_XATTR, MIRROR_XATTR, Kind
 from ...fs.coverage import has_files
 from ...fs.errors import TideError
 from ...fs.ids import ROOT
@@ -149,6 +149,9 @@ async def publish(target: States) -> list[Prospect]:
     lines = "\n".join(line for one in found for line in one.problems)
     value = lines.encode(errors="replace")[:_PUBLISHED_MAX_BYTES]
     await target.site.call(SetXattr(target.root, MIRROR_OBSTACLES_XATTR, value, 0))
+    copies = [one.mirror for one in found if one.mirror and not one.findings.keys() & _ENDS]
+    needed = b" ".join(b"%d" % one.volume.root for one in copies)
+    await target.site.call(SetXattr(target.root, MIRROR_NEEDED_XATTR, needed, 0))
     return found
 
 

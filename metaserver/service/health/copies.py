@@ -5,6 +5,7 @@ import re
 from collections.abc import Iterator
 
 from ....fs.attributes import (
+    MIRROR_NEEDED_XATTR,
     MIRROR_OBSTACLES_XATTR,
     MIRROR_ROUND_XATTR,
     MIRROR_STATE_XATTR,
@@ -60,6 +61,9 @@ def _obstacles(tables: Tables) -> Iterator[str]:
     for root in states:
         noted = tables.xattrs.get(root, MIRROR_OBSTACLES_XATTR) or b""
         yield from map(_printable, noted.decode(errors="replace").splitlines())
+        needed = (tables.xattrs.get(root, MIRROR_NEEDED_XATTR) or b"").split()
+        if {*needed} - {b"%d" % one.root for one in volumes}:
+            yield "a standby volume that a promotion needs was removed"
     for volume in volumes:
         is_standby = tables.volume_roles.of(volume.root) is Role.STANDBY
         if not (is_standby and tables.xattrs.get(volume.root, MIRROR_XATTR)):
