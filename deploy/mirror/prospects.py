@@ -130,7 +130,7 @@ async def prospects_of(
         if is_marked and await xattr_of(target.site, volume.root, MIRROR_XATTR):
             findings = {Finding.STATE_LOST: "is a standby whose state was removed"}
             found.append(Prospect(name, orphan=volume, findings=findings))
-    copied = {one.state.origin.identity for one in mirrors}
+    copied = {one.state.origin.identity for one in mirrors if one.state.phase is not Phase.PROMOTED}
     for intent in intents.values():
         for name, root in sorted(intent.volumes.items()):
             if (

@@ -50,5 +50,6 @@ async def intent_for(source: States, target: States) -> Intent:
             if state is not None and state.origin.cluster == source.site.cluster:
                 intent.choose([name], ())
                 intent.keep = max(intent.keep, len(state.rounds))
+                intent.is_promoted |= state.phase is Phase.PROMOTED
     intent.source = source.site.target.source
     return intent
