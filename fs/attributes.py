@@ -34,10 +34,12 @@ LACKS_BACKUP_XATTR = b"trusted.tidefs.lacks_backup"
 """Of the root of a volume that has moved out of a cluster with file backups, until it is saved."""
 LACKS_MIRROR_XATTR = b"trusted.tidefs.lacks_mirror"
 """Of the root of a volume that was mirrored before a move. It counts while there is no partner."""
+LINEAGE_XATTR = b"trusted.tidefs.lineage"
+"""Of the root of a volume that has moved here: the volumes from which it descends."""
 UNLISTED_XATTRS = frozenset(
     {BACKUP_XATTR, FAILED_BACKUP_XATTR, RESTORE_XATTR, LACKS_BACKUP_XATTR, LACKS_MIRROR_XATTR}
     | {MIRROR_XATTR, MIRROR_ROUND_XATTR, MIRROR_STATE_XATTR, MIRROR_OBSTACLES_XATTR}
-    | {MIRROR_NEEDED_XATTR, COMPARED_ROUND_XATTR}
+    | {MIRROR_NEEDED_XATTR, COMPARED_ROUND_XATTR, LINEAGE_XATTR}
 )
 """Stored but not listed, so that copies and snapshot restores ignore them."""
 _REFERRAL = "referral@"

@@ -40,7 +40,7 @@ async def admit(
 ) -> State:
     """The state with which a round of a source volume begins; otherwise Failure. Only reads."""
     name, reverse = volume.name, await source.read(volume)
-    original = source.copy_of(volume, reverse)
+    original = await source.copy_of(volume, reverse)
     origin = Origin(source.site.cluster, volume.root, source.site.history, Position())
     fresh = State(origin, time.time_ns(), original.promotions, ancestors=sorted(original.lineage))
     if (copy := target.volumes.get(name)) is None:
@@ -53,7 +53,7 @@ async def admit(
             f" add --exclude {name}",
         )
     state = await target.read(copy)
-    known = target.copy_of(copy, state)
+    known = await target.copy_of(copy, state)
     is_empty = not (await attributes_of(target.site, copy.root)).size
     kinship = kinship_of(original, known, departed, is_empty=is_empty)
     verdict = round_verdict(original, known, kinship, overwrite=overwrite)

@@ -34,8 +34,8 @@ class Copy(NamedTuple):
     """What a cluster knows about one of its volumes.
 
     ``origin``: the volume of which it is, or last was, the standby. ``lineage``: itself, and all
-    volumes whose files it has inherited by rounds. ``promotions``: of two promoted relatives, the
-    later has the higher number.
+    volumes whose files it has inherited by rounds and moves. ``promotions``: of two promoted
+    relatives, the later has the higher number.
     """
 
     identity: Identity
@@ -140,10 +140,11 @@ def kinship_of(source: Copy, target: Copy, departed: list[Copy], *, is_empty: bo
     is_standby = target.standing is Standing.STANDBY
     if is_standby and target.origin == source.identity:
         return Kinship.OWN
+    if is_standby and target.origin is not None and target.origin[0] == source.identity[0]:
+        return Kinship.NAMESAKE
     if source.is_related(target):
         return Kinship.EARLIER if target.promotions < source.promotions else Kinship.RELATIVE
-    is_from_there = target.origin is not None and target.origin[0] == source.identity[0]
-    if (is_standby and is_from_there) or is_superseded(target, departed):
+    if is_superseded(target, departed):
         return Kinship.NAMESAKE
     return Kinship.EMPTY if is_empty else Kinship.STRANGER
 

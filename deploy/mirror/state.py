@@ -36,6 +36,7 @@ from ..recovery.file_backup import WAIT_S, living_volumes, xattr_of
 from ..recovery.manifest import SavedVolume
 from .intent import Intent
 from .life_cycle import Copy, Identity, Phase
+from .lineage import Lineage, lineage_of
 from .sites import Site
 
 T = TypeVar("T")
@@ -135,6 +136,7 @@ class States:
         """Of the state volume; 0: there is none."""
         self.kept: set[int] = set()
         """The standbys of which this session has become the keeper, under the lock."""
+        self._lineages: dict[int, Lineage] = {}
 
     async def refresh(self) -> "States":
         self.volumes = await living_volumes(self.site)
@@ -168,13 +170,20 @@ class States:
             _INTENT_PREFIX + quote(intent.cluster, safe="").encode() + b".json", intent
         )
 
-    def copy_of(self, volume: Volume, state: State | None) -> Copy:
-        return self._copy(volume.root, volume.role, state)
+    async def copy_of(self, volume: Volume, state: State | None) -> Copy:
+        """A state supersedes the lineage that a move has recorded."""
+        if state is not None:
+            return self._copy(volume.root, volume.role, state)
+        if volume.root not in self._lineages:
+            self._lineages[volume.root] = await lineage_of(self.site, volume.root)
+        identity, moved = (self.site.cluster, volume.root), self._lineages[volume.root]
+        lineage = frozenset({identity, *moved.ancestors})
+        return Copy(identity, volume.role, None, None, lineage, moved.promotions)
 
     async def copies(self) -> dict[str, Copy]:
         """The facts about each volume that has files."""
         volumes = [one for one in self.volumes.values() if has_files(one)]
-        return {one.name: self.copy_of(one, await self.read(one)) for one in volumes}
+        return {one.name: await self.copy_of(one, await self.read(one)) for one in volumes}
 
     async def departed(self) -> list[Copy]:
         """The promoted volumes that were removed or moved since. Their state files stay."""
@@ -226,11 +235,8 @@ class States:
             await self.refresh()
             yield
 
-    def _copy(self, root: int, role: Role, state: State | None) -> Copy:
-        identity = self.site.cluster, root
-        if state is None:
-            return Copy(identity, role, None, None, frozenset({identity}), 0)
-        origin = state.origin.identity
+    def _copy(self, root: int, role: Role, state: State) -> Copy:
+        identity, origin = (self.site.cluster, root), state.origin.identity
         lineage = frozenset({identity, origin, *state.ancestors})
         return Copy(identity, role, state.phase, origin, lineage, state.promotions)
 

@@ -21,6 +21,7 @@ from ..admin.reports.client_sessions import evict_sessions
 from ..admin.snapshots.lists import all_schedules
 from ..console import echo, shell_word
 from ..exits import Exit, Failure
+from ..mirror.lineage import record_lineage
 from ..mirror.sites import Site, View
 from ..mirror.snapshots import remove_snapshot
 from ..mirror.state import Origin, SnapshotId, State, States
@@ -101,6 +102,7 @@ class IncomingCopy:
         await _evict_predecessor(self.target.site, self.state)
         self.state.session = self.target.site.meta.session
         await self._mirror(0).claim()
+        await self._record_lineage()
         if self.state.has_old_quotas:
             await self._remove_schedules()
         before_s = math.inf
@@ -126,6 +128,11 @@ class IncomingCopy:
         if not await SettingsRestore(self.target.site, {saved.name: self._volume}).apply([saved]):
             raise Failure(Exit.FAILURE, "the copy lacks a setting, as stated above")
         return lost
+
+    async def _record_lineage(self) -> None:
+        states, volume = await States(self.source.site).refresh(), await current(self.source)
+        original = await states.copy_of(volume, await states.read(volume))
+        await record_lineage(self.source, original, self.target)
 
     def _mirror(self, bytes_per_s: int) -> VolumeMirror:
         options = Options(keep=ROUNDS_KEPT, bytes_per_s=bytes_per_s, reports_lag=False)
