@@ -146,13 +146,28 @@ async def prospects_of(
 async def publish(target: States) -> list[Prospect]:
     """Record the problems for the health check of the target, whose lock the caller holds."""
     found = await prospects_of(await target.refresh(), await target.intents())
-    lines = "\n".join(line for one in found for line in one.problems)
+    await _note_for_health(target, found)
+    return found
+
+
+async def record_intent(target: States, intent: Intent) -> None:
+    """A command can be killed at any moment, so the health first gets the problems of both the old
+    and the new intent. The next ``publish`` removes the former."""
+    intents = await target.intents()
+    if intents.get(intent.cluster) != intent:
+        found = await prospects_of(await target.refresh(), intents)
+        found += await prospects_of(target, intents | {intent.cluster: intent})
+        await _note_for_health(target, found)
+        await target.write_intent(intent)
+
+
+async def _note_for_health(target: States, found: list[Prospect]) -> None:
+    lines = "\n".join(dict.fromkeys(line for one in found for line in one.problems))
     value = lines.encode(errors="replace")[:_PUBLISHED_MAX_BYTES]
     await target.site.call(SetXattr(target.root, MIRROR_OBSTACLES_XATTR, value, 0))
     copies = [one.mirror for one in found if one.mirror and not one.findings.keys() & _ENDS]
-    needed = b" ".join(b"%d" % one.volume.root for one in copies)
+    needed = b" ".join(b"%d" % root for root in sorted({one.volume.root for one in copies}))
     await target.site.call(SetXattr(target.root, MIRROR_NEEDED_XATTR, needed, 0))
-    return found
 
 
 async def _of_copy(mirror: VolumeMirror, intent: Intent | None, servers: int) -> Prospect:

@@ -18,7 +18,7 @@ from .contact import meet, report_rivals
 from .failures import WrongDirection, failures, volume_step
 from .intent import Intent
 from .life_cycle import Finding, Phase, Standing, is_superseded
-from .prospects import end_of, mirrors_in, publish
+from .prospects import end_of, mirrors_in, publish, record_intent
 from .sites import View, authority_at, contact_at, open_site
 from .source_volumes import intent_for, observe
 from .state import SnapshotId, State, States
@@ -120,7 +120,7 @@ class _Round:
         admitted, settings = await self.admit()
         count = len(admitted) + len(self.failed)
         intent.is_promoted &= not admitted
-        await target.write_intent(intent)
+        await record_intent(target, intent)
         await self._name_omissions(settings, [volume for volume, _ in admitted])
         # The command can be killed at any moment. So the health is published before each step
         # that makes a promotion impossible, and only after one that makes it possible.
@@ -164,7 +164,7 @@ class _Round:
         target, before = self._target, self._intent.volumes
         await observe(self._source, self._intent)
         if self._intent.volumes != before:
-            await target.write_intent(self._intent)
+            await record_intent(target, self._intent)
             await self._end_copies(is_failing_back=False)
         names = self._options.names
         flawed = [

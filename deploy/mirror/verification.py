@@ -8,7 +8,7 @@ from ..console import count
 from ..exits import Exit, Failure
 from .contact import meet
 from .failures import WrongDirection, volume_step
-from .prospects import mirrors_in, not_a_target, publish
+from .prospects import mirrors_in, not_a_target, publish, record_intent
 from .sites import View, open_site
 from .source_volumes import intent_for, observe
 from .volume import VolumeMirror
@@ -29,7 +29,7 @@ async def verify(source: str, target: str, say: Callable[[str], None]) -> None:
         async with states.locked():
             intent = await intent_for(origins, states)
             served, _ = await observe(origins, intent)
-            await states.write_intent(intent)
+            await record_intent(states, intent)
             mirrors = {one.state.origin.identity: one for one in await mirrors_in(states)}
             volumes = [*origins.volumes.values()]
             for line in await omissions(ours, volumes, "mirror verify {cluster} OTHER-TARGET"):
