@@ -96,7 +96,7 @@ class Oracle:
         self._check_writable_copies(may_fork=may_fork)
         for cluster in changed:
             await self._check_refusals(cluster)
-            await self.check_access(cluster, with_history=True)
+            await self.check_access(cluster, cluster.limited, with_history=True)
         held = set().union(*(one.contents for one in self.copies()))
         require(self._synced <= held, NO_SILENT_LOSS, f"no copy has {sorted(self._synced - held)}")
 
@@ -160,7 +160,7 @@ class Oracle:
             await _check_refused(owner.call(creation), copy)
             if copy.family:
                 await _check_refused(owner.write(copy.live.inodes[f"/{MARK}"], b"probe"), copy)
-                self.checked[f"a write to a {copy.listed.state} {copy.listed.role} copy"] += 1
+                self.checked[f"a refused write ({copy.listed.state}, {copy.listed.role})"] += 1
 
     def check_rivals(self, first, second):
         """A mirror command has reached both clusters."""
@@ -188,9 +188,9 @@ class Oracle:
 
     # --- rule 2
 
-    async def check_access(self, cluster, *, with_history):
+    async def check_access(self, cluster, machines, *, with_history):
         volumes = {one.name: one.listed.inode for one in self.copies(cluster)}
-        for machine in cluster.limited:
+        for machine in machines:
             access = machine.access
             tops = {"its root": access.root} if access.root else volumes
             reader = self._readers[access.name]
@@ -263,7 +263,9 @@ class Oracle:
         """The target is a healthy standby."""
         moved, named = self.moved_since_contact(target), rounds_in(result)
         is_back = moved & self.surveys[self.standbys[target].source].copies.keys()
-        require(result.code == Exit.OK or is_back, HEALTH_IS_TRUE, f"{target} is healthy, but fails")
+        require(
+            result.code == Exit.OK or is_back, HEALTH_IS_TRUE, f"{target} is healthy, but fails"
+        )
         missing = self.standbys[target].volumes.keys() - moved - named.keys()
         require(not missing, HEALTH_IS_TRUE, f"{target} is healthy, but lacks {sorted(missing)}")
         self.checked["a rehearsal of a healthy standby"] += 1

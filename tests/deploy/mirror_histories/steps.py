@@ -20,11 +20,14 @@ from tidefs.tests.deploy.mirror_histories.oracle import (
     Standby,
     require,
 )
-from tidefs.tests.deploy.mirror_histories.surveys import MARK, PATHS
+from tidefs.tests.deploy.mirror_histories.surveys import MARK, PATHS, STATE_VOLUME
 from tidefs.tests.deploy.mirror_histories.users import Users
 from tidefs.tests.sim import determinism
 
-STEPS = 10, 14
+STEPS = 8, 11
+"""Of the administrator, after the first round. Users work between them."""
+THEMES = "moves", "accesses", "volumes", "disasters", "switches"
+"""The seed chooses one, whose steps become likelier: most faults need several steps of one kind."""
 STRANGER = {"uid": 2000, "groups": [2000]}
 MOVE_END_S = 40
 NEW_STATE_FILE = b"new"
@@ -37,7 +40,7 @@ def play(seed, script=None):
 
     async def main():
         async with open_world(seed) as world:
-            history = History(world, random.Random(seed), log.append)
+            history = History(world, seed, log.append)
             await history.begin()
             await (script or History.draw_steps)(history)
         return history.counts + history.oracle.checked
@@ -53,7 +56,8 @@ def play(seed, script=None):
 
 
 class History:
-    def __init__(self, world, chance, log):
+    def __init__(self, world, seed, log):
+        chance = random.Random(seed)
         self.clusters = world.clusters
         self.oracle = Oracle(world.clusters)
         self.users = Users(self.oracle, chance, log)
@@ -63,13 +67,14 @@ class History:
         self._world = world
         self._chance = chance
         self._log = log
+        self._theme = THEMES[seed % len(THEMES)]
         self._numbers = count(1)
         self._steady = None
         """The source and the target of a successful round, until the next administrative change."""
 
     async def begin(self):
         await self.oracle.check()
-        await self.users.fill(self._copy(self.primary, "root"))
+        await self.users.fill(self.copy(self.primary, "root"))
         for name in ("v", "w") if self._happens(0.6) else ("v",):
             await self.create_volume(self.primary, name)
         for cluster in self.clusters:
@@ -78,6 +83,12 @@ class History:
     async def draw_steps(self):
         await self.users.work(self.primary)
         await self.round(self.primary, self.secondary, kill=self._happens(0.15))
+        if self._theme == "accesses" and (
+            copy := self.oracle.surveys[self.secondary].copies.get("v")
+        ):
+            for directory in copy.live.directories[:2]:
+                if self.oracle.is_whole(copy, directory):
+                    await self.add_access(copy, directory)
         for _ in range(self._chance.randint(*STEPS)):
             for _ in range(self._chance.randint(0, 2)):
                 cluster = self._mostly(self.primary)
@@ -99,21 +110,25 @@ class History:
         are_all_up = len(self._running()) == len(self.clusters)
         has_standby = any(one.is_standby for one in self.oracle.copies(self.secondary))
         is_superseded = bool(self.oracle.writable(self.secondary)) and not has_standby
+        moves, accesses, volumes, disasters, switches = (
+            1 + 3 * (one == self._theme) for one in THEMES
+        )
         return {
-            self._draw_round: 8 * is_paired + 1,
+            self._draw_round: 6 * is_paired + 1,
             self._draw_fail_back: 12 * (is_paired and is_superseded),
-            self._draw_switch: 3 * (is_paired and has_standby),
-            self._draw_promotion: 1 + has_standby * (1 if self.primary.is_up else 16),
-            self._draw_demotion: 1,
+            self._draw_switch: 2 * switches * (is_paired and has_standby),
+            self._draw_promotion: 1 + has_standby * (1 if self.primary.is_up else 24),
+            self._draw_demotion: switches,
             self._draw_verification: 1 * is_paired,
-            self._draw_disaster: 3 * are_all_up,
-            self._draw_return: 8 * (not are_all_up),
-            self._draw_move: 3 * self.primary.is_up,
-            self._draw_reopening: 4 * any(".moved-" in one.name for one in copies),
-            self._draw_removal: 1,
-            self._draw_new_volume: 2 * self.primary.is_up,
+            self._draw_lost_state: 0.2 * volumes * (is_paired and has_standby),
+            self._draw_disaster: 3 * disasters * are_all_up,
+            self._draw_return: 4 * (2 + disasters) * (not are_all_up),
+            self._draw_move: 2 * moves * self.primary.is_up,
+            self._draw_reopening: 2 * moves * any(".moved-" in one.name for one in copies),
+            self._draw_removal: 0.5 * volumes,
+            self._draw_new_volume: 1.5 * volumes * self.primary.is_up,
             self._draw_snapshot: 2,
-            self._draw_access: 4,
+            self._draw_access: 2 * accesses,
         }
 
     # --- mirrors
@@ -192,20 +207,33 @@ class History:
         if result.code is None and target.is_up and self._happens(0.5):
             await self.promote(target)
 
-    async def _draw_verification(self):
-        source, target = self._pair()
-        await self._contact(["mirror", "verify", source, target], source, target)
+    async def verify(self, source, target, *, kill=False):
+        await self._contact(["mirror", "verify", source, target], source, target, kill=kill)
         self.counts["verification"] += 1
 
-    async def demote(self, source, target, *, kill=False):
+    async def _draw_verification(self):
+        await self.verify(*self._pair(), kill=self._happens(0.2))
+
+    async def _draw_lost_state(self):
+        """The administrator removes the state of a mirror, and then takes the advice."""
+        source, target, self._steady = self.primary, self.secondary, None
+        await self._run(["volume", "remove", target, STATE_VOLUME, "--force"])
+        for cluster in self.clusters:
+            self.oracle.mirrors.pop((cluster, target), None)
+        await self.promote(target)
+        await self.round(source, target)
+        await self.round(source, target, "--overwrite")
+        self.counts["lost state"] += 1
+
+    async def demote(self, source, target, *names, kill=False):
         """Returns the retired copies if the command has succeeded."""
         self._steady = None
-        words = ["mirror", "demote", source]
+        words = ["mirror", "demote", *(f"--volume={one}" for one in names), source]
         if target is None:
             result = await self._run(words)
             await self.oracle.check()
         else:
-            result = await self._contact([*words, target], source, target, kill=kill)
+            result = await self._contact([*words, target], source, target, names, kill=kill)
         self.counts["demotion"] += result.code == Exit.OK
         retired = self.oracle.check_demotion(source, result)
         return retired if result.code == Exit.OK and "has all changes" in result.output else []
@@ -340,7 +368,9 @@ class History:
                 await self.users.fork(copy)
 
     async def _draw_reopening(self):
-        copies = [one for one in self.oracle.copies() if ".moved-" in one.name and one.cluster.is_up]
+        copies = [
+            one for one in self.oracle.copies() if ".moved-" in one.name and one.cluster.is_up
+        ]
         await self.reopen(self._chance.choice(copies), writable=self._happens(0.15))
 
     async def remove_volume(self, copy):
@@ -365,11 +395,11 @@ class History:
         result = await self._run(["volume", "create", cluster, name, "--at", PATHS[name], *options])
         if result.code == Exit.OK:
             await self.oracle.surveys[cluster].refresh()
-            await self.users.fill(self._copy(cluster, name))
+            await self.users.fill(self.copy(cluster, name))
 
     async def _draw_new_volume(self):
         name = self._chance.choice([*PATHS])
-        if not self._copy(self.primary, "root").is_active:
+        if not self.copy(self.primary, "root").is_active:
             return
         if old := self.oracle.surveys[self.primary].copies.get(name):
             await self.remove_volume(old)
@@ -442,13 +472,14 @@ class History:
         last = chance.randint(1, chance.choice((12, 40, 80))) if kill is True else kill
         working = chance.randint(1, 50) if work and self._happens(0.5) else 0
         is_disaster = kill is True and victim and self._happens(0.25)
-        is_watched = watched and (len(watched.limited) > 1 or self._happens(0.3))
+        # The first machine may use all volumes, so it is the costly one.
+        readers = watched.limited[0 if self._happens(0.2) else 1 :] if watched else []
 
         async def after_change(request):
             number = next(made)
             is_bookkeeping = getattr(request, "name", b"") == NEW_STATE_FILE
-            if is_watched and watched.is_up and not is_bookkeeping:
-                await self.oracle.check_access(watched, with_history=False)
+            if readers and watched.is_up and not is_bookkeeping:
+                await self.oracle.check_access(watched, readers, with_history=False)
                 self.counts["a check within a command"] += 1
             if number == working:
                 await work()
@@ -462,7 +493,9 @@ class History:
 
         self._log(f"$ tidefs {' '.join(words)}")
         result = await self._world.run(words, after_change)
-        self._log("".join(f"  > {line}\n" for line in result.output.splitlines()) + f"  = {result.code}")
+        self._log(
+            "".join(f"  > {line}\n" for line in result.output.splitlines()) + f"  = {result.code}"
+        )
         return result
 
     def _happens(self, probability):
@@ -479,5 +512,5 @@ class History:
             return self.primary, self.secondary
         return self._chance.sample(self.clusters, 2)
 
-    def _copy(self, cluster, name):
+    def copy(self, cluster, name):
         return self.oracle.surveys[cluster].copies[name]

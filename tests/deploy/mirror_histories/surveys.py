@@ -1,4 +1,4 @@
-"""What users and administrators can see of a cluster. Every request is one that their tools send."""
+"""What users and administrators can see of a cluster. Their tools send the same requests."""
 
 from dataclasses import dataclass, field
 
@@ -187,7 +187,7 @@ def _live(inode):
 
 
 class Reader:
-    """Finds all that a machine with limited access can read. It does not repeat what it has read."""
+    """Finds all that a machine with limited access can read. It reads nothing twice."""
 
     def __init__(self):
         self._read = set()

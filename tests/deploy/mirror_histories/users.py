@@ -42,7 +42,14 @@ class Users:
         if copies := self._oracle.writable(cluster):
             weights = [3 if one.name == "v" else 1 for one in copies]
             [copy] = self._chance.choices(copies, weights)
-            changes = self._write, self._rename, self._swap, self._hide, self._remove, self._schedule
+            changes = (
+                self._write,
+                self._rename,
+                self._swap,
+                self._hide,
+                self._remove,
+                self._schedule,
+            )
             [change] = self._chance.choices(changes, (5, 2, 2, 2, 1, 1))
             await change(copy)
 
@@ -99,7 +106,10 @@ class Users:
             await self._note(copy, deleted=[content])
 
     async def _schedule(self, copy):
-        directory, daily = self._chance.choice(_own_directories(copy)), self._chance.choice((0, 2, 2))
+        directory, daily = (
+            self._chance.choice(_own_directories(copy)),
+            self._chance.choice((0, 2, 2)),
+        )
         self._log(f"a user of {copy} keeps {daily} daily snapshots of {directory or '/'}")
         await copy.cluster.owner.call(SetSchedule(copy.live.inodes[directory], 0, daily))
 

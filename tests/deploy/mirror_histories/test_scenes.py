@@ -1,0 +1,67 @@
+"""Short histories with fixed steps, which the same oracle judges."""
+
+import pytest
+from tidefs.tests.deploy.mirror_histories.steps import play
+
+pytestmark = pytest.mark.full
+
+
+async def mirrored(history):
+    source, target, _ = history.clusters
+    assert (await history.round(source, target)).code == 0
+    assert history.oracle.is_healthy_standby(target)
+    return history.clusters
+
+
+def test_the_removal_of_a_standby_ends_the_health():
+    async def script(history):
+        _, target, _ = await mirrored(history)
+        await history.remove_volume(history.copy(target, "v"))
+        await history.oracle.check()
+        assert "MIRROR_UNPROTECTED" in history.oracle.surveys[target].alerts
+
+    play(1, script)
+
+
+def test_a_former_standby_is_no_copy():
+    async def script(history):
+        first, second, _ = await mirrored(history)
+        await history.promote(second)
+        await history.round(second, first, "--overwrite")
+        await history.promote(first)
+        await history.round(first, second, "--overwrite", names=["v"])
+        assert history.copy(second, "v").is_standby
+        assert "MIRROR_UNPROTECTED" in history.oracle.surveys[second].alerts
+
+    play(1, script)
+
+
+@pytest.mark.parametrize("is_moved_back", [False, True])
+def test_a_moved_volume_is_the_rival_of_its_promoted_copy(is_moved_back):
+    async def script(history):
+        source, target, third = await mirrored(history)
+        await history.move(source, "v", third, "--leave-history")
+        if is_moved_back:
+            await history.move(source, "v", source, "--leave-history")
+        await history.disaster(source)
+        await history.promote(target)
+        await history.restart(source)
+        await history.demote(source, None, "root")
+        await history.verify(source if is_moved_back else third, target)
+
+    counts = play(1, script)
+    assert (counts["move"], counts["two active copies"]) == (1 + is_moved_back, 1)
+
+
+@pytest.mark.parametrize("verb", ["round", "verify"])
+def test_a_killed_command_leaves_the_health_true(verb):
+    """The target learns of a new volume in the first changes of a command."""
+
+    async def script(history):
+        source, target, _ = await mirrored(history)
+        await history.create_volume(source, "x")
+        for changes in range(1, 8):
+            await getattr(history, verb)(source, target, kill=changes)
+        assert "MIRROR_UNPROTECTED" in history.oracle.surveys[target].alerts
+
+    play(1, script)
