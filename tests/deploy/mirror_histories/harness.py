@@ -237,7 +237,8 @@ class World:
                 output.write(failure_of(error).message)
         except* KilledError:
             assert self._is_killed
-        assert code != Exit.INTERRUPTED
+        if code == Exit.INTERRUPTED:  # the command has received a signal for the test run
+            raise KeyboardInterrupt
         return Result(None if self._is_killed else int(code), output.getvalue())
 
     async def send(self, send_request, site, request, payload=()):

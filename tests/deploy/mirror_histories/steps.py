@@ -24,8 +24,8 @@ from tidefs.tests.deploy.mirror_histories.surveys import MARK, PATHS, STATE_VOLU
 from tidefs.tests.deploy.mirror_histories.users import Users
 from tidefs.tests.sim import determinism
 
-STEPS = 8, 11
-"""Of the administrator, after the first round. Users work between them."""
+STEPS = 6, 9
+"""Of the administrator, after the first round and the opening of the theme. Users work between them."""
 THEMES = "moves", "accesses", "volumes", "disasters", "switches"
 """The seed chooses one, whose steps become likelier: most faults need several steps of one kind."""
 STRANGER = {"uid": 2000, "groups": [2000]}
@@ -82,13 +82,9 @@ class History:
 
     async def draw_steps(self):
         await self.users.work(self.primary)
-        await self.round(self.primary, self.secondary, kill=self._happens(0.15))
-        if self._theme == "accesses" and (
-            copy := self.oracle.surveys[self.secondary].copies.get("v")
-        ):
-            for directory in copy.live.directories[:2]:
-                if self.oracle.is_whole(copy, directory):
-                    await self.add_access(copy, directory)
+        excluded = ["root"] if self._theme == "volumes" and self._happens(0.25) else []
+        await self.round(self.primary, self.secondary, excluded=excluded, kill=self._happens(0.15))
+        await self._open_theme()
         for _ in range(self._chance.randint(*STEPS)):
             for _ in range(self._chance.randint(0, 2)):
                 cluster = self._mostly(self.primary)
@@ -103,6 +99,29 @@ class History:
             if self.oracle.is_healthy_standby(cluster):
                 await self.promote(cluster)
 
+    async def _open_theme(self):
+        """Begin with the steps on which the others of the theme depend."""
+        if len(self._running()) < len(self.clusters):
+            return
+        match self._theme:
+            case "moves":
+                await self._draw_move()
+            case "accesses":
+                copy = self.oracle.surveys[self.secondary].copies.get("v")
+                for directory in copy.live.directories[:2] if copy else ():
+                    if self.oracle.is_whole(copy, directory):
+                        await self.add_access(copy, directory)
+            case "volumes":
+                await self._draw_new_volume()
+            case "disasters":
+                await self.disaster(self.primary)
+                await self.promote(self.secondary)
+                await self._draw_return()
+            case "switches":
+                if self._happens(0.5):
+                    await self.round(self.primary, self._third())
+                await self._draw_switch()
+
     def _possible_steps(self):
         """With their weights."""
         copies = [one for cluster in self._running() for one in self.oracle.copies(cluster)]
@@ -114,21 +133,21 @@ class History:
             1 + 3 * (one == self._theme) for one in THEMES
         )
         return {
-            self._draw_round: 6 * is_paired + 1,
-            self._draw_fail_back: 12 * (is_paired and is_superseded),
+            self._draw_round: 3 * (2 + accesses + volumes) * is_paired + 1,
+            self._draw_fail_back: 8 * (1 + disasters) * (is_paired and is_superseded),
             self._draw_switch: 2 * switches * (is_paired and has_standby),
             self._draw_promotion: 1 + has_standby * (1 if self.primary.is_up else 24),
             self._draw_demotion: switches,
             self._draw_verification: 1 * is_paired,
             self._draw_lost_state: 0.2 * volumes * (is_paired and has_standby),
-            self._draw_disaster: 3 * disasters * are_all_up,
-            self._draw_return: 4 * (2 + disasters) * (not are_all_up),
-            self._draw_move: 2 * moves * self.primary.is_up,
-            self._draw_reopening: 2 * moves * any(".moved-" in one.name for one in copies),
+            self._draw_disaster: 2 * are_all_up,
+            self._draw_return: 16 * (not are_all_up),
+            self._draw_move: 1.5 * moves * self.primary.is_up,
+            self._draw_reopening: 3 * moves * any(".moved-" in one.name for one in copies),
             self._draw_removal: 0.5 * volumes,
-            self._draw_new_volume: 1.5 * volumes * self.primary.is_up,
+            self._draw_new_volume: volumes * self.primary.is_up,
             self._draw_snapshot: 2,
-            self._draw_access: 2 * accesses,
+            self._draw_access: 1 + accesses / 2,
         }
 
     # --- mirrors
@@ -186,10 +205,12 @@ class History:
 
     async def _draw_round(self):
         source, target = self._pair()
+        if source.is_up:
+            await self.users.work(source)
         names = [one.name for one in self.oracle.copies(source)]
         options = [f"--keep={self._chance.choice((1, 2))}"] * self._happens(0.7)
         chosen = {}
-        if self._happens(0.2):
+        if self._happens(0.4 if self._theme == "volumes" else 0.1):
             chosen[self._chance.choice(("names", "excluded"))] = [self._chance.choice(names)]
         result = await self.round(source, target, *options, **chosen, kill=self._happens(0.35))
         if "--overwrite" in result.output and result.code and self._happens(0.6):
@@ -243,6 +264,8 @@ class History:
         await self.demote(source, target if self._happens(0.6) else None)
         if source.is_up and self._happens(0.5):
             await self.promote(source, "--force")
+        elif self._happens(0.5):
+            await self.round(target, source)
 
     async def _draw_switch(self):
         source, target = self.primary, self.secondary
@@ -336,8 +359,7 @@ class History:
         if not (names := [one for one in PATHS if one in survey.copies or one in survey.referrals]):
             return
         name = self._chance.choice([*names, *survey.referrals])
-        [third] = [one for one in self.clusters if one not in (home, self.secondary)]
-        target = self._mostly(home if name in survey.referrals else third)
+        target = self._mostly(home if name in survey.referrals else self._third())
         options = ["--leave-history"] * self._happens(0.9) + ["--force"] * self._happens(0.4)
         await self.move(home, name, target, *options, kill=self._happens(0.25))
 
@@ -408,7 +430,7 @@ class History:
 
     def _has_room_for_two(self):
         """The second cluster has one chunkserver."""
-        return self.primary is not self.clusters[1] and self._happens(0.15)
+        return self.primary is not self.clusters[1] and self._happens(0.25)
 
     # --- snapshots and accesses
 
@@ -508,9 +530,20 @@ class History:
         return cluster if self._happens(0.75) else self._chance.choice(self.clusters)
 
     def _pair(self):
-        if self._happens(0.75):
-            return self.primary, self.secondary
-        return self._chance.sample(self.clusters, 2)
+        """The right one, that of a forgotten service, one with a second standby, or any."""
+        right = self.primary, self.secondary
+        pairs = (
+            right,
+            right[::-1],
+            (self.primary, self._third()),
+            self._chance.sample(self.clusters, 2),
+        )
+        return self._chance.choices(
+            pairs, (6, 1, 1, 1) if self._theme == "switches" else (18, 1, 1, 1)
+        )[0]
+
+    def _third(self):
+        return next(one for one in self.clusters if one not in (self.primary, self.secondary))
 
     def copy(self, cluster, name):
         return self.oracle.surveys[cluster].copies[name]

@@ -80,19 +80,20 @@ RICH_SEEDS = ()
 @contextmanager
 def counted_decisions():
     """Count the verdicts and findings of the life cycle. The oracle never sees them."""
-    counts, verdict_of, of_copy = Counter(), admission.round_verdict, prospects.Prospect.explained
+    counts, verdict_of = Counter(), admission.round_verdict
+    problems_of = prospects.Prospect.problems.fget
 
     def round_verdict(*arguments, **options):
         counts[verdict := verdict_of(*arguments, **options)] += 1
         return verdict
 
-    def explained(prospect, target):
+    def problems(prospect):
         counts.update([*prospect.findings])
-        return of_copy(prospect, target)
+        return problems_of(prospect)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(admission, "round_verdict", round_verdict)
-        patch.setattr(prospects.Prospect, "explained", explained)
+        patch.setattr(prospects.Prospect, "problems", property(problems))
         yield counts
 
 
