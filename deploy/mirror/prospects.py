@@ -130,13 +130,14 @@ async def prospects_of(
         if is_marked and await xattr_of(target.site, volume.root, MIRROR_XATTR):
             findings = {Finding.STATE_LOST: "is a standby whose state was removed"}
             found.append(Prospect(name, orphan=volume, findings=findings))
-    copied = {one.state.origin.identity for one in mirrors if one.state.phase is not Phase.PROMOTED}
+    standbys = [one for one in mirrors if one.state.phase is not Phase.PROMOTED]
+    copied = {(one.volume.name, *one.state.origin.identity) for one in standbys}
     for intent in intents.values():
         for name, root in sorted(intent.volumes.items()):
             if (
                 intent.wants(name)
                 and not intent.is_promoted
-                and (intent.cluster, root) not in copied
+                and (name, intent.cluster, root) not in copied
             ):
                 reason = f" ({intent.refusals[name]})" if name in intent.refusals else ""
                 found.append(Prospect(name, findings={Finding.NO_COPY: f"has no copy{reason}"}))
