@@ -119,7 +119,7 @@ class _Round:
         source, target, intent = self._source, self._target, self._intent
         admitted, settings = await self.admit()
         count = len(admitted) + len(self.failed)
-        intent.is_promoted &= not admitted
+        intent.is_promoted &= not count
         await record_intent(target, intent)
         await self._name_omissions(settings, [volume for volume, _ in admitted])
         # The command can be killed at any moment. So the health is published before each step
