@@ -20,7 +20,7 @@ from .intent import Intent
 from .life_cycle import Finding, Phase, Standing, is_superseded
 from .prospects import end_of, mirrors_in, publish, record_intent
 from .sites import View, authority_at, contact_at, open_site
-from .source_volumes import intent_for, observe
+from .source_volumes import intent_for, is_left_over, observe
 from .state import SnapshotId, State, States
 from .volume import Options, PlannedRound, VolumeMirror
 
@@ -223,6 +223,8 @@ class _Round:
         named = [one for name, one in volumes.items() if not names or name in {*names, *inside}]
         for line in await omissions(self._source.site, named, "mirror run {cluster} OTHER-TARGET"):
             echo(line)
+        for volume in filter(is_left_over, named):
+            echo(f"volume {volume.name} is skipped: it is retired, and has no mirror")
 
     async def _end_copies(self, *, is_failing_back: bool) -> None:
         """Deal with the target's volumes whose originals the source has stopped serving."""

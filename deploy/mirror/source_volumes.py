@@ -2,12 +2,18 @@
 
 from ...fs.coverage import has_files
 from ...fs.messages.referrals import COPY_ENDING, STATE_ENDING
-from ...fs.messages.volumes import Volume, VolumeState
+from ...fs.messages.volumes import Role, Volume, VolumeState
 from ..recovery.file_backup import has_moved
 from ..recovery.volume_settings import ClusterSettings, read_settings
 from .intent import Intent
 from .life_cycle import Phase, Standing
 from .state import States, has_states
+
+
+def is_left_over(volume: Volume) -> bool:
+    """Retired, but not by a demotion, as a reopened copy is. A promotion of its mirror would make
+    it a second active copy."""
+    return volume.role is Role.RETIRED and volume.partner is None
 
 
 async def served_by(source: States, intent: Intent) -> dict[str, Volume]:
@@ -23,6 +29,8 @@ async def served_by(source: States, intent: Intent) -> dict[str, Volume]:
 
     def is_served(volume: Volume) -> bool:
         if volume.name in working or has_moved(volume, names.get(volume.root, volume.name)):
+            return False
+        if is_left_over(volume):
             return False
         is_arriving = volume.state is VolumeState.PREPARED
         is_copy = copies[volume.name].standing not in (Standing.ACTIVE, Standing.RETIRED)
