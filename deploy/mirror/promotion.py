@@ -239,9 +239,18 @@ class _Promotion:
             for one in promoted
             if one.mirror is not None and one.mirror.state.last is not None
         ]
+        referrals, active = await self._referrals(promoted), await self._active()
+        restore, names = (
+            SettingsRestore(self._site, active),
+            {one.root: one.name for one in active.values()},
+        )
+        own = [one for one in referrals if one.cluster == self._site.cluster and one.root in names]
+        for one in own:  # a volume that has moved to the target takes the place of its referral
+            if one.place is not None:
+                await restore.attach(names[one.root], one.place)
         if saved:
-            saved[0].referrals = await self._referrals(promoted)
-        is_whole = await SettingsRestore(self._site, await self._active()).apply(saved)
+            saved[0].referrals = [one for one in referrals if one not in own]
+        is_whole = await restore.apply(saved)
         return is_whole and not any(one.state.lacks_path for one in _mirrors(promoted))
 
     async def _referrals(self, promoted: list[Prospect]) -> list[SavedReferral]:
