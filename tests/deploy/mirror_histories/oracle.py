@@ -75,6 +75,7 @@ class Oracle:
         self._synced = set()
         """The contents that no user has replaced, and no administrator has deleted."""
         self._writable_max = defaultdict(lambda: 1)
+        self._demoted = set()
         self._public_in_volume = set()
         self._public = set()
         self._in_directory = defaultdict(set)
@@ -176,6 +177,7 @@ class Oracle:
         names = [name for line in _RETIRED.findall(result.output) for name in line.split(", ")]
         copies = [self.surveys[source].copies[name] for name in names]
         require(not any(one.is_active for one in copies), ONE_WRITABLE, f"{copies} are not retired")
+        self._demoted |= {one.key for one in copies}
         return copies
 
     def check_switch(self, retired, target):
@@ -235,7 +237,7 @@ class Oracle:
             for one in self.copies(source)
             if self.mirrors[source, target].wants(one.name)
             and one.listed.state in ("active", "leaving")
-            and one.listed.role != "standby"
+            and (one.listed.role == "active" or (one.key in self._demoted and not one.is_standby))
             and not one.name.endswith(".incoming")
         ]
 

@@ -138,8 +138,8 @@ class History:
             self._draw_switch: 2 * switches * (is_paired and has_standby),
             self._draw_promotion: 1 + has_standby * (1 if self.primary.is_up else 24),
             self._draw_demotion: switches,
-            self._draw_verification: 1 * is_paired,
-            self._draw_lost_state: 0.2 * volumes * (is_paired and has_standby),
+            self._draw_verification: 1.5 * is_paired,
+            self._draw_lost_state: 0.4 * volumes * (is_paired and has_standby),
             self._draw_disaster: 2 * are_all_up,
             self._draw_return: 16 * (not are_all_up),
             self._draw_move: 1.5 * moves * self.primary.is_up,
@@ -182,6 +182,7 @@ class History:
         await oracle.check()
         if not is_reached:
             return result
+        oracle.check_demotion(source, result)
         if result.code is not None:
             oracle.check_rivals(source, target)
         is_refused = result.code == Exit.USAGE or "nothing was changed" in result.output

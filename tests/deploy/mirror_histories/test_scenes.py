@@ -53,6 +53,41 @@ def test_a_moved_volume_is_the_rival_of_its_promoted_copy(is_moved_back):
     assert (counts["move"], counts["two active copies"]) == (1 + is_moved_back, 1)
 
 
+def test_a_promotion_activates_no_reopened_copy():
+    async def script(history):
+        source, target, third = await mirrored(history)
+        await history.move(source, "v", third, "--leave-history")
+        await history.reopen(history.copy(source, "v.moved-1"), writable=False)
+        assert "v.moved-1 is skipped" in (await history.round(source, target)).output
+        await history.promote(target)
+        assert "v.moved-1" not in history.oracle.surveys[target].copies
+
+    play(1, script)
+
+
+def test_a_promotion_attaches_a_volume_that_has_moved_to_the_target():
+    async def script(history):
+        source, _, target = history.clusters
+        await history.move(source, "v", target, "--leave-history")
+        await history.round(source, target)
+        await history.promote(target)
+        assert history.copy(target, "v").listed.path == "/open/v"
+
+    assert play(1, script)["a promotion of a healthy standby"] == 1
+
+
+def test_a_refused_volume_ends_the_health_of_a_partly_promoted_target():
+    async def script(history):
+        source, target, _ = await mirrored(history)
+        await history.promote(target, "--volume=root")
+        await history.remove_volume(history.copy(source, "v"))
+        await history.create_volume(source, "v")
+        assert (await history.round(source, target, names=["v"])).code == 1
+        assert "MIRROR_UNPROTECTED" in history.oracle.surveys[target].alerts
+
+    play(1, script)
+
+
 @pytest.mark.parametrize("verb", ["round", "verify"])
 def test_a_killed_command_leaves_the_health_true(verb):
     """The target learns of a new volume in the first changes of a command."""
