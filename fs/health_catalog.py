@@ -337,7 +337,8 @@ GROUPS = (
                 "VOLUMES_RETIRED",
                 NOTICE,
                 "`tidefs mirror demote` has made volumes read-only",
-                "Work in the promoted cluster, and mirror from there to this one",
+                "Finish the switch: repeat that command if it has failed, promote the other"
+                " cluster, and mirror from there to this one",
             ),
             Check(
                 "RECOVERY_HOLD",

@@ -153,15 +153,15 @@ def status(target: str, as_json: bool) -> None:
 
     TARGET is the cluster that has the copy. The source need not be reachable.
     """
-    found, problems = run_with_sites(lambda: read_status(target))
+    found, findings = run_with_sites(lambda: read_status(target))
     if as_json:
-        print_json({"volumes": [*map(as_json_fields, found)], "problems": problems})
+        print_json({"volumes": [*map(as_json_fields, found)], "findings": findings})
         return
     rows = [["VOLUME", "STATE", "LAG", "SNAPSHOT"]]
     for one in found:
         lag = "-" if one.lag_s is None else format_clock(one.lag_s, with_hours=True)
         rows.append([one.volume, one.state, lag, one.snapshot or "-"])
-    print_lines([*table(rows), *problems])
+    print_lines([*table(rows), *findings])
     for one in found:
         for name in one.retained:
             click.echo(

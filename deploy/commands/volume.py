@@ -458,6 +458,12 @@ def reopen(source: str, name: str, writable: bool, force: bool) -> None:
         " before you remove it",
         err=True,
     )
+    if not found.path:
+        click.echo(
+            "warning: no directory above the volume restricts the machines with --user, so only its"
+            " own permissions do: `tidefs volume mount` gives it a path",
+            err=True,
+        )
 
 
 def _exact_duration(seconds: int) -> str:

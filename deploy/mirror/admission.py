@@ -20,7 +20,7 @@ _REFUSALS = {
     Verdict.FORMER_SOURCE: "volume {name} of {target} is the former source. To fail back, stop its"
     " clients and add --overwrite: a snapshot then retains the work that was not mirrored",
     Verdict.PROMOTED: "volume {name} of {target} was promoted: stop this mirror. To fail back,"
-    " mirror in the other direction",
+    " mirror in the other direction. After a drill, demote the target, and add --overwrite",
     Verdict.RETIRED_LATER: "volume {name} of {target} was promoted and then retired, so it may have"
     f" newer data: mirror in the other direction, or add {_RETAINS}",
     Verdict.OTHER_MIRROR: "{target} has the mirror of this volume from another cluster: check"
@@ -98,6 +98,7 @@ async def _taken_over(
     if earlier is not None:
         state.rounds, state.retained = earlier.rounds, earlier.retained
         state.own_in_target += earlier.own_in_target
+        state.detached = earlier.detached
     if reverse is None or reverse.origin.identity != (target.cluster, copy.root):
         return state
     state.own_in_target += reverse.own_in_source

@@ -10,7 +10,7 @@ from .sites import Site
 from .state import States
 
 
-async def meet(ours: Site, theirs: Site) -> tuple[States, States]:
+async def meet(ours: Site, theirs: Site, *, is_quiet: bool = False) -> tuple[States, States]:
     """The states of both clusters, with the rivals reported."""
     if ours.cluster == theirs.cluster:
         raise WrongDirection(
@@ -20,11 +20,11 @@ async def meet(ours: Site, theirs: Site) -> tuple[States, States]:
     await ours.check_usable()
     await theirs.check_usable()
     source, target = await States(ours).refresh(), await States(theirs).refresh()
-    await report_rivals(source, target)
+    await report_rivals(source, target, is_quiet=is_quiet)
     return source, target
 
 
-async def report_rivals(first: States, second: States) -> None:
+async def report_rivals(first: States, second: States, *, is_quiet: bool = False) -> None:
     """Record in the health of both clusters which volumes are active in both, and which are not."""
     copies = {side: await side.copies() for side in (first, second)}
     both = {
@@ -32,7 +32,7 @@ async def report_rivals(first: States, second: States) -> None:
         for name in copies[first].keys() & copies[second].keys()
         if are_rivals(copies[first][name], copies[second][name])
     }
-    if both:
+    if both and not is_quiet:
         names = f"{first.site.name} and {second.site.name}"
         echo(
             f"warning: both {names} accept changes of these volumes: {some(sorted(both))}. Run"

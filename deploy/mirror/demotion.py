@@ -30,7 +30,7 @@ async def demote(source: str, target: str | None, names: Sequence[str], *, force
             await _alone(await States(ours).refresh(), names, force=force)
         else:
             async with open_site(target) as theirs:
-                await _with_target(*await meet(ours, theirs), names, force=force)
+                await _with_target(*await meet(ours, theirs, is_quiet=True), names, force=force)
 
 
 async def _alone(source: States, names: Sequence[str], *, force: bool) -> None:
@@ -55,13 +55,15 @@ async def _with_target(
     if replaced := [one for one in volumes if theirs[one.name].is_in_service]:
         await _retire(source, replaced, target.site.as_other, force=force)
         await report_rivals(await source.refresh(), await target.refresh())
+        is_later = all(theirs[one.name].promotions > ours[one.name].promotions for one in replaced)
         echo(
-            f"To fail back, run `tidefs mirror run {new} {old}`: a snapshot then retains the work"
-            " that was not mirrored"
+            f"To make {source.site.name} the standby, run `tidefs mirror run {new} {old}"
+            f"{'' if is_later else ' --overwrite'}`: a snapshot then retains the work that was not"
+            " mirrored"
         )
     elif any(theirs[one.name].standing is Standing.STANDBY for one in volumes):
         await _switch(source, target, names, force=force)
-        echo(f"{target.site.name} has all changes: run `tidefs mirror promote {new}`")
+        echo(f"{target.site.name} has all their changes: run `tidefs mirror promote {new}`")
     else:
         raise WrongDirection(
             f"{target.site.name} has no active or standby copy of these volumes, so nothing was"
@@ -121,6 +123,9 @@ async def _retire(
         await source.note_copies(volume, partner or volume.partner or volume.rival, volume.rival)
         await site.call(SetRole(volume.root, Role.RETIRED))
     echo(f"these volumes of {site.name} are retired: {some([one.name for one in volumes])}")
+    copies = await (await source.refresh()).copies()
+    if others := [name for name, one in copies.items() if one.is_in_service]:
+        echo(f"these volumes stay active there, and are not part of the switch: {some(others)}")
 
 
 async def _writers(site: Site, volume: Volume) -> list[str]:

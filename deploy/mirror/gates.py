@@ -30,9 +30,21 @@ async def gate_of(site: Site, directory: Attributes) -> str:
 
 async def gates_above(site: Site, volume: Volume) -> dict[int, str]:
     """The gates between a volume and the top of its tree, by inode."""
-    parents = {one.root: one.parent for one in (await living_volumes(site)).values()}
+    parents = await _parents(site)
+    return await _gates(site, parents.get(volume.root, 0), parents)
+
+
+async def gates_from(site: Site, directory: int) -> dict[int, str]:
+    """The gates that a volume in this directory would have."""
+    return await _gates(site, directory, await _parents(site))
+
+
+async def _parents(site: Site) -> dict[int, int]:
+    return {one.root: one.parent for one in (await living_volumes(site)).values()}
+
+
+async def _gates(site: Site, directory: int, parents: dict[int, int]) -> dict[int, str]:
     gates: dict[int, str] = {}
-    directory = parents.get(volume.root, 0)
     while directory and directory not in gates:  # concurrent renames can show a cycle
         gates[directory] = await gate_of(site, await attributes_of(site, directory))
         directory = parents[directory] if directory in parents else await parent_of(site, directory)

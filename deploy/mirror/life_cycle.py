@@ -169,6 +169,8 @@ class Finding(Enum):
     """What a promotion finds about a volume."""
 
     EXCLUDED = auto()
+    OMITTED = auto()
+    """It is excluded, and has no copy."""
     SOURCE_MOVED = auto()
     SOURCE_REMOVED = auto()
     NO_COPY = auto()
@@ -177,6 +179,10 @@ class Finding(Enum):
     STATE_LOST = auto()
     EXPOSED = auto()
     """The target lacks a directory that restricts the access to the original."""
+    DEMOTED_LATER = auto()
+    """The source answers, and is retired, so one more round would avoid any loss."""
+    UNFINISHED = auto()
+    """A promotion has begun."""
     NO_PATH = auto()
     FEW_CHUNKSERVERS = auto()
     UNVERIFIED = auto()
@@ -198,6 +204,7 @@ _FLAWED = Consequence(True, True, True, True)
 
 PROMOTIONS: dict[Finding, Consequence] = {
     Finding.EXCLUDED: _UNWANTED,
+    Finding.OMITTED: _UNWANTED._replace(is_forcible=False),
     Finding.SOURCE_MOVED: _UNWANTED,
     Finding.SOURCE_REMOVED: _UNWANTED,
     Finding.NO_COPY: _BLOCKED._replace(is_forcible=False),
@@ -205,6 +212,8 @@ PROMOTIONS: dict[Finding, Consequence] = {
     Finding.NO_SNAPSHOT: _BLOCKED,
     Finding.STATE_LOST: _BLOCKED,
     Finding.EXPOSED: _BLOCKED,
+    Finding.DEMOTED_LATER: _BLOCKED,
+    Finding.UNFINISHED: _FLAWED._replace(fails_promotion=False),
     Finding.NO_PATH: _FLAWED,
     Finding.FEW_CHUNKSERVERS: _FLAWED,
     Finding.UNVERIFIED: _FLAWED,

@@ -3,39 +3,32 @@ that is promoted."""
 
 import os
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from copy import copy
+from collections.abc import Callable
+from contextlib import AsyncExitStack
 from typing import NamedTuple
 
-import trio
 from msgspec.structs import replace
 
 from ...fs.attributes import MIRROR_ROUND_XATTR, MIRROR_XATTR
-from ...fs.errors import TideError
 from ...fs.messages.roles import SetRole
-from ...fs.messages.volumes import ROOT_VOLUME, Role, Settings, SetVolume, Volume, VolumeState
+from ...fs.messages.volumes import ROOT_VOLUME, Role, Settings, SetVolume, Volume
 from ...fs.process.quantities import format_clock
 from ..admin.snapshots.requests import some
-from ..admin.tasks import background
 from ..console import echo, shell_word
 from ..exits import Exit, Failure
 from ..recovery.file_backup import remove_xattr
 from ..recovery.manifest import SavedReferral
 from ..recovery.volume_settings import SettingsRestore
-from .contact import report_rivals
+from . import takeover
 from .failures import volume_step
 from .gates import gates_above
 from .intent import Intent
 from .life_cycle import PROMOTIONS, Finding, Phase, is_promotable
 from .prospects import Prospect, mirrors_in, not_a_target, prospects_of, publish
-from .sites import Site, open_site
-from .source_volumes import observe
+from .reached_sources import ReachedSources, reach
+from .sites import open_site
 from .state import States
 from .volume import VolumeMirror
-
-SOURCE_TIMEOUT_S = 5
-"""After a disaster the source is gone, and people are waiting."""
 
 
 class PromoteOptions(NamedTuple):
@@ -61,9 +54,10 @@ async def promote(target: str, options: PromoteOptions, say: Callable[[str], Non
         async with AsyncExitStack() as stack:
             if not options.dry_run:
                 await stack.enter_async_context(states.locked())
-            promotion = _Promotion(states, options, await states.intents())
-            sources = await stack.enter_async_context(promotion.reachable_sources())
-            await (promotion.rehearse(say) if options.dry_run else promotion.run(sources))
+            intents = await states.intents()
+            sources = await stack.enter_async_context(reach(intents))
+            promotion = _Promotion(states, options, intents, sources)
+            await (promotion.rehearse(say) if options.dry_run else promotion.run())
 
 
 def _is_expected(prospect: Prospect) -> bool:
@@ -94,14 +88,21 @@ async def _reactivate(states: States, options: PromoteOptions, say: Callable[[st
         assert other is not None
         (say if options.dry_run else echo)(
             f"volume {volume.name} {'would be' if options.dry_run else 'is'} active as it is. Make"
-            f" sure that nobody works with its copy in {other.name}"
+            f" sure that nobody works with its copy in {other.name}, and run a round"
         )
     return bool(volumes)
 
 
 class _Promotion:
-    def __init__(self, states: States, options: PromoteOptions, intents: dict[str, Intent]) -> None:
+    def __init__(
+        self,
+        states: States,
+        options: PromoteOptions,
+        intents: dict[str, Intent],
+        sources: ReachedSources,
+    ) -> None:
         self._states = states
+        self._sources = sources
         self._site = states.site
         self._options = options
         self._intents = intents
@@ -109,26 +110,15 @@ class _Promotion:
         self._standbys: set[int] = set()
         """Below cluster version 6, no role tells them from the active volumes."""
 
-    @asynccontextmanager
-    async def reachable_sources(self) -> AsyncIterator[list[States]]:
-        """Learn from each source that answers which of its volumes have moved since the last round.
-        A removal does not count: it may be the very disaster."""
-        sources: list[States] = []
-        async with background() as nursery:
-            for intent in self._intents.values():
-                with trio.move_on_after(SOURCE_TIMEOUT_S), suppress(Failure, TideError, OSError):
-                    source = await nursery.start(_hold_open, intent.source)
-                    assert isinstance(source, Site)
-                    if source.cluster == intent.cluster:
-                        sources.append(await _learn_moves(await States(source).refresh(), intent))
-            yield sources
-
     async def _choose(self) -> tuple[list[Prospect], list[Prospect]]:
         """The volumes that this command promotes, and the others that it concerns."""
         names, force = self._options.names, self._options.force
         found = await prospects_of(self._states, self._intents, names)
         self._standbys = {one.volume.root for one in _mirrors(found)}
         found = [one for one in found if not names or one.name in names]
+        for prospect in found:
+            if self._role_in_source(prospect) is Role.RETIRED and not _is_final(prospect):
+                prospect.findings[Finding.DEMOTED_LATER] = "was retired after its last round"
         chosen = [
             one
             for one in found
@@ -136,24 +126,36 @@ class _Promotion:
         ]
         return chosen, [one for one in found if one not in chosen]
 
+    def _role_in_source(self, prospect: Prospect) -> Role | None:
+        """None if that is unknown, or if the promotion has begun."""
+        state = prospect.mirror.state if prospect.mirror else None
+        if state is None or state.phase is not Phase.MIRRORING or prospect.is_ended:
+            return None
+        return self._sources.roles.get(state.origin.identity)
+
     async def rehearse(self, say: Callable[[str], None]) -> None:
         chosen, others = await self._choose()
         for prospect in chosen:
-            say(f"volume {prospect.name} would have {_outcome(prospect)}")
+            say(f"volume {prospect.name} would have {self._outcome(prospect)}")
         for prospect in (*chosen, *others):
             for line in prospect.explained(self._site.name):
                 say(line)
         if flawed := [one.name for one in (*chosen, *others) if one.problems]:
             message = f"a promotion would not fully serve these volumes: {some(flawed)}"
             raise Failure(Exit.PARTIAL, f"{message}. Nothing was changed")
-        say("Nothing was changed" if chosen else f"{self._site.name} has no volume to promote")
+        if not chosen:
+            raise Failure(Exit.FAILURE, f"{self._site.name} has no standby that it could promote")
+        say("Nothing was changed")
 
-    async def run(self, sources: list[States]) -> None:
+    async def run(self) -> None:
         states, site = self._states, self._site
         chosen, others = await self._choose()
+        for prospect in chosen:
+            prospect.findings.pop(Finding.UNFINISHED, None)
         for line in (line for one in (*chosen, *others) for line in one.explained(site.name)):
             echo(line)
         await self._begin(chosen)
+        await publish(states)
         for prospect in chosen:
             with volume_step(prospect.name, self._failed, site):
                 await self._activate(prospect)
@@ -163,7 +165,7 @@ class _Promotion:
             await self._release(prospect)
         is_whole &= await self._attach_earlier({one.name for one in promoted})
         await publish(states)
-        await self._warn_of_sources(promoted, sources)
+        await self._warn_of_sources(promoted)
         for prospect in (*chosen, *others):
             is_whole &= not any(PROMOTIONS[one].fails_promotion for one in prospect.findings)
         refused = [one for one in others if one.problems or self._options.names]
@@ -273,16 +275,18 @@ class _Promotion:
         return found
 
     async def _release(self, prospect: Prospect) -> None:
-        echo(f"volume {prospect.name} has {_outcome(prospect)}")
+        echo(f"volume {prospect.name} has {self._outcome(prospect)}")
         if (mirror := prospect.mirror) is None:
             return
+        intent = self._intents.get(mirror.state.origin.cluster)
+        await takeover.attach_again(self._site, mirror.volume, mirror.state.detached, intent)
         await mirror.remove_working_snapshots()
         await mirror.remove_marks()
-        intent = self._intents.get(mirror.state.origin.cluster)
         if intent is not None and not intent.is_promoted:
             intent.is_promoted = True
             await self._states.write_intent(intent)
         mirror.state.phase, mirror.state.is_exclusive = Phase.PROMOTED, False
+        mirror.state.detached = []
         await mirror.save()
 
     async def _attach_earlier(self, promoted: set[str]) -> bool:
@@ -299,22 +303,33 @@ class _Promotion:
                 await mirror.save()
         return is_whole
 
-    async def _warn_of_sources(self, promoted: list[Prospect], sources: list[States]) -> None:
-        unreached = {
-            one.state.origin.cluster
-            for one in _mirrors(promoted)
-            if not (one.state.last and one.state.last.is_source_retired)
-        }
-        for source in sources:
-            with trio.move_on_after(SOURCE_TIMEOUT_S), suppress(Failure, TideError, OSError):
-                await report_rivals(await source.refresh(), self._states)
-                unreached.discard(source.site.cluster)
+    def _outcome(self, prospect: Prospect) -> str:
+        if prospect.snapshot is None or prospect.mirror is None:
+            return "no complete round, and may lack data"
+        name, state = os.fsdecode(prospect.snapshot.name), prospect.mirror.state
+        last = state.last if state.has_own_round else None
+        is_last = last is not None and last.target.name == name
+        made_ns = last.source.made_ns if last and is_last else prospect.snapshot.made_ns
+        age = format_clock(max(0, time.time_ns() - made_ns) / 1e9, with_hours=True)
+        role, files = (
+            self._sources.roles.get(state.origin.identity),
+            f"the files of {name} (age {age})",
+        )
+        if not (is_last and _is_final(prospect)) or role is Role.ACTIVE:
+            return f"{files}, without the source's later changes"
+        unless = ", unless that was undone" if role is None else ""
+        return f"{files}, when the source was retired{unless}"
+
+    async def _warn_of_sources(self, promoted: list[Prospect]) -> None:
+        exposed = _mirrors([one for one in promoted if not _is_final(one)])
+        unreached = {one.state.origin.cluster for one in exposed}
+        unreached -= await self._sources.report_rivals(self._states)
         for cluster in sorted(unreached):
             name = self._intents[cluster].source if cluster in self._intents else "SOURCE"
             echo(
                 f"warning: the source {name} was not reached. If it returns, it accepts changes"
                 f" too: run `tidefs mirror demote {shell_word(name)} {shell_word(self._site.name)}`"
-                " before its clients reach it. A volume that it has moved to another cluster since"
+                " at once. A volume that it has moved to another cluster since"
                 " the last round is served here from its old copy"
             )
 
@@ -323,42 +338,7 @@ def _mirrors(prospects: list[Prospect]) -> list[VolumeMirror]:
     return [one.mirror for one in prospects if one.mirror is not None]
 
 
-def _outcome(prospect: Prospect) -> str:
-    if prospect.snapshot is None or prospect.mirror is None:
-        return "no complete round, and may lack data"
-    name, last = os.fsdecode(prospect.snapshot.name), prospect.mirror.state.last
-    is_last = (
-        last is not None and last.target.name == name and Finding.NO_ROUND not in prospect.findings
-    )
-    made_ns = last.source.made_ns if last and is_last else prospect.snapshot.made_ns
-    age = format_clock(max(0, time.time_ns() - made_ns) / 1e9, with_hours=True)
-    if last and is_last and last.is_source_retired:
-        return f"the files of {name}, when the source was retired (age {age})"
-    return f"the files of {name} (age {age}), without the source's later changes"
-
-
-async def _hold_open(source: str, task_status: trio.TaskStatus[Site]) -> None:
-    """In a task of its own, the timeout can abandon the opening without ending the promotion."""
-    async with open_site(source) as site:
-        task_status.started(site)
-        await trio.sleep_forever()
-
-
-async def _learn_moves(source: States, intent: Intent) -> States:
-    now = copy(intent)
-    await observe(source, now)
-    linked = {one.name for one in now.referrals}
-    retained = {one.root for one in source.volumes.values() if one.state is VolumeState.MOVED}
-    moved = {
-        name
-        for name, root in intent.volumes.items()
-        if now.volumes.get(name) != root and (name in linked or root in retained)
-    }
-    # A volume that has come back has no copy, and so the promotion reports it.
-    back = {name: now.volumes[name] for name in moved & now.volumes.keys()}
-    intent.volumes = {
-        name: root for name, root in intent.volumes.items() if name not in moved
-    } | back
-    earlier = [one for one in intent.referrals if one.name not in linked | now.volumes.keys()]
-    intent.referrals = [*earlier, *now.referrals]
-    return source
+def _is_final(prospect: Prospect) -> bool:
+    """Whether the last round has followed a demotion."""
+    state = prospect.mirror.state if prospect.mirror else None
+    return bool(state and state.has_own_round and state.last and state.last.is_source_retired)

@@ -30,7 +30,11 @@ _PUBLISHED_MAX_BYTES = 32_768
 """Half the limit of an extended attribute."""
 _FORCE = "`tidefs mirror promote {target} --volume {name} --force`"
 _REMEDIES = {
-    Finding.EXCLUDED: "`tidefs mirror promote {target} --volume {name}` promotes its copy",
+    Finding.EXCLUDED: "a round, or a promotion, with --volume {name} includes it",
+    Finding.DEMOTED_LATER: f"repeat `tidefs mirror demote`, or run a round. Or {_FORCE} accepts the"
+    " loss",
+    Finding.UNFINISHED: "repeat `tidefs mirror promote {target}`",
+    Finding.OMITTED: "a round with --volume {name} includes it",
     Finding.SOURCE_MOVED: f"only if that cluster is lost, promote the copy with {_FORCE}",
     Finding.SOURCE_REMOVED: f"{_FORCE} promotes the copy",
     Finding.NO_COPY: "complete a round of `tidefs mirror run`, or add --exclude {name} to one",
@@ -62,8 +66,11 @@ class Prospect:
         """Where a promotion attaches the volume. Another volume may have the path of an ended
         one."""
         last = self.mirror.state.last if self.mirror else None
-        is_ended = self.findings.keys() & {Finding.SOURCE_MOVED, Finding.SOURCE_REMOVED}
-        return None if last is None or is_ended else last.settings.place
+        return None if last is None or self.is_ended else last.settings.place
+
+    @property
+    def is_ended(self) -> bool:
+        return Finding.SOURCE_MOVED in self.findings or Finding.SOURCE_REMOVED in self.findings
 
     @property
     def problems(self) -> list[str]:
@@ -134,13 +141,14 @@ async def prospects_of(
     copied = {(one.volume.name, *one.state.origin.identity) for one in standbys}
     for intent in intents.values():
         for name, root in sorted(intent.volumes.items()):
-            if (
-                intent.wants(name)
-                and not intent.is_promoted
-                and (name, intent.cluster, root) not in copied
-            ):
+            if intent.is_promoted or (name, intent.cluster, root) in copied:
+                continue
+            if intent.wants(name):
                 reason = f" ({intent.refusals[name]})" if name in intent.refusals else ""
                 found.append(Prospect(name, findings={Finding.NO_COPY: f"has no copy{reason}"}))
+            else:
+                text = "is excluded from the mirror, and has no copy"
+                found.append(Prospect(name, findings={Finding.OMITTED: text}))
     return found
 
 
@@ -177,6 +185,8 @@ async def _of_copy(mirror: VolumeMirror, intent: Intent | None, servers: int) ->
     prospect = Prospect(name, mirror, snapshot=rounds[-1] if rounds else None)
     findings, last = prospect.findings, state.last
     prospect.replicas = min(last.settings.replicas, servers) if last else 0
+    if state.phase is not Phase.MIRRORING:
+        findings[Finding.UNFINISHED] = "is being promoted"
     if state.phase is Phase.CONFIGURING:
         return prospect  # the promotion is decided
     if (end := end_of(state, name, intent)) is not None:

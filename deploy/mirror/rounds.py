@@ -92,6 +92,7 @@ class _Round:
         served, settings = await observe(source, intent)
         await self._check_security()
         copies, departed, admitted = await source.copies(), await source.departed(), []
+        reversed_names: dict[str, str] = {}
         for name, original in copies.items():
             volume = source.volumes[name]
             if not intent.wants(name) or (options.names and name not in options.names):
@@ -108,9 +109,22 @@ class _Round:
                     f" `tidefs mirror promote {shell_word(source.site.name)}`"
                 )
             intent.refusals.pop(name, None)
-            with volume_step(name, self.failed, *self._sites):
-                state = await admit(source, target, volume, departed, overwrite=options.overwrite)
-                admitted.append((volume, state))
+            try:
+                with volume_step(name, self.failed, *self._sites):
+                    state = await admit(
+                        source, target, volume, departed, overwrite=options.overwrite
+                    )
+                    admitted.append((volume, state))
+            except WrongDirection as refusal:
+                reversed_names[name] = refusal.message
+        if reversed_names:
+            message = next(iter(reversed_names.values()))
+            if any(state.last is not None for _, state in admitted):
+                message += (
+                    f". That holds only for {some([*reversed_names])}: --exclude and --volume"
+                    " separate these from the other volumes"
+                )
+            raise WrongDirection(message)
         intent.refusals |= self.failed
         return admitted, settings
 

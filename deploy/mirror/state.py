@@ -78,6 +78,15 @@ class Round(Struct):
     is_source_retired: bool = False
 
 
+class DetachedVolume(Struct):
+    """An active volume that had this path, percent-encoded, in a volume that became a standby. With
+    ``gates``, it was retired."""
+
+    root: int
+    path: str
+    gates: list[str]
+
+
 class State(Struct):
     """The state of one target volume."""
 
@@ -116,6 +125,7 @@ class State(Struct):
     """The lineage of the origin."""
     lacks_path: bool = False
     """The promotion could not attach the volume."""
+    detached: list[DetachedVolume] = field(default_factory=list)
 
     @property
     def has_own_round(self) -> bool:

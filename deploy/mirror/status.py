@@ -42,7 +42,8 @@ async def status(target: str) -> tuple[list[VolumeStatus], list[str]]:
             raise not_a_target(states)
         by_name = {one.name: one for one in found if one.mirror is not None}
         rows = [await _status(one, by_name.get(one.volume.name)) for one in mirrors]
-        return rows, [line for one in found if one.problems for line in one.explained(site.name)]
+        listed = [one for one in found if one.problems or one.mirror is None]
+        return rows, [line for one in listed for line in one.explained(site.name)]
 
 
 async def _status(mirror: VolumeMirror, prospect: Prospect | None) -> VolumeStatus:

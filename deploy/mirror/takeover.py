@@ -2,6 +2,7 @@
 the paths, quotas and schedules from those of the source."""
 
 import os
+from urllib.parse import quote, unquote_to_bytes
 
 from ...fs.coverage import has_files
 from ...fs.errors import TideError
@@ -16,32 +17,87 @@ from ..admin.leader.paths import NO_SUCH_PATH, Directories, inode_at
 from ..admin.snapshots.lists import all_schedules
 from ..console import echo, shell_word
 from ..recovery.file_backup import living_volumes
-from .gates import gates_above
+from ..recovery.manifest import Place
+from ..recovery.volume_settings import SettingsRestore
+from .gates import gates_above, gates_from
+from .intent import Intent
 from .sites import Site, View
+from .state import DetachedVolume
 from .update import Common
 from .walk import printable
 
 
-async def detach(site: Site, volume: Volume) -> None:
+async def active_volumes_in(site: Site, volume: Volume) -> list[DetachedVolume]:
+    """Those that ``detach`` would take the path from."""
+    return [
+        DetachedVolume(one.root, quote(path), sorted({*(await gates_above(site, one)).values()}))
+        for one, path in await _nested(site, volume)
+        if one.role is Role.ACTIVE and has_files(one)
+    ]
+
+
+async def detach(site: Site, volume: Volume, active: list[DetachedVolume]) -> None:
     """Detach a standby, and the volumes in it. The directories above a volume belong to another
     round, so they may grant more than the source does."""
+    known = {one.root: one for one in active}
+    for nested, path in await _nested(site, volume):
+        said = f"detached volume {nested.name} from {printable(path)} of volume {volume.name}"
+        if nested.root in known and known[nested.root].gates:
+            await site.call(SetRole(nested.root, Role.RETIRED))
+            said += ", and retired it, because it lies below a private directory"
+        await site.call(MountVolume(nested.root, 0, b""))
+        if nested.root in known:
+            echo(f"{said}. The promotion restores it, unless the source has a volume of that name")
+    if any(one.root == volume.root and one.parent for one in (await living_volumes(site)).values()):
+        await site.call(MountVolume(volume.root, 0, b""))
+
+
+async def attach_again(
+    site: Site, volume: Volume, detached: list[DetachedVolume], intent: Intent | None
+) -> None:
+    """Give the volumes that no round has replaced their paths and roles again."""
+    living = {one.root: one for one in (await living_volumes(site)).values()} if detached else {}
+    in_source = {*intent.volumes, *(one.name for one in intent.referrals)} if intent else set()
+    for former in detached:
+        nested = living.get(former.root)
+        if nested is None or nested.role is Role.STANDBY or not has_files(nested):
+            continue
+        if nested.role is Role.RETIRED and (nested.partner or not former.gates):
+            continue  # not by ``detach``
+        if nested.parent or (
+            nested.name not in in_source and await _attach(site, volume, nested, former)
+        ):
+            if nested.role is Role.RETIRED:
+                await site.call(SetRole(nested.root, Role.ACTIVE))
+            echo(f"volume {nested.name}, which was not mirrored, is attached again")
+            continue
+        cluster = shell_word(site.name)
+        remedy = f"`tidefs volume mount {cluster} {nested.name} PATH`"
+        if nested.role is Role.RETIRED:
+            remedy += (
+                " below a private directory, and only then"
+                f" `tidefs volume reopen {cluster} {nested.name} --writable`"
+            )
+        echo(f"volume {nested.name} was not mirrored, and stays detached: to use it, run {remedy}")
+
+
+async def _attach(site: Site, parent: Volume, nested: Volume, former: DetachedVolume) -> bool:
+    above = os.fsdecode(unquote_to_bytes(former.path.rpartition("/")[0]))
+    try:
+        gates = await gates_from(site, await inode_at(site, above, parent.root))
+    except TideError as error:
+        if error.code not in NO_SUCH_PATH:
+            raise
+        return False
+    restore = SettingsRestore(site, {parent.name: parent, nested.name: nested})
+    is_as_private = {*gates.values()}.issuperset(former.gates)
+    return is_as_private and await restore.attach(nested.name, Place(parent.name, former.path))
+
+
+async def _nested(site: Site, volume: Volume) -> list[tuple[Volume, bytes]]:
     volumes = (await living_volumes(site)).values()
     inside = await Directories(site, volume.root).paths({one.parent for one in volumes} - {0})
-    for nested in [one for one in volumes if one.parent in inside]:
-        is_active = nested.role is Role.ACTIVE and has_files(nested)
-        path = printable(inside[nested.parent] + b"/" + nested.entry)
-        said = f"detached volume {nested.name} from {path} of volume {volume.name}"
-        if is_active and await gates_above(site, nested):
-            await site.call(SetRole(nested.root, Role.RETIRED))
-            said += (
-                ". It has lain below a private directory, so it is retired until you run"
-                f" `tidefs volume reopen {shell_word(site.name)} {nested.name} --writable`"
-            )
-        await site.call(MountVolume(nested.root, 0, b""))
-        if is_active:
-            echo(said)
-    if any(one.root == volume.root and one.parent for one in volumes):
-        await site.call(MountVolume(volume.root, 0, b""))
+    return [(one, inside[one.parent] + b"/" + one.entry) for one in volumes if one.parent in inside]
 
 
 async def end_schedules(site: Site, volume: Volume) -> None:

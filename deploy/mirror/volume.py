@@ -256,7 +256,10 @@ class VolumeMirror:
         """Not before ``_retain_foreign_data`` of all volumes: a detached one changes its parent."""
         site = self.live.site
         if self.state.has_old_quotas:
-            await takeover.detach(site, self.volume)
+            if active := await takeover.active_volumes_in(site, self.volume):
+                self.state.detached += [one for one in active if one not in self.state.detached]
+                await self.save()
+            await takeover.detach(site, self.volume, self.state.detached)
             await takeover.end_schedules(site, self.volume)
             await takeover.lift_quotas(site, self.volume)
             self.state.has_old_quotas = False

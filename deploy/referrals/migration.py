@@ -119,8 +119,7 @@ class _Migration:
             ancestors += await obstacles.private_ancestors(home, referral)
         if ancestors:
             warnings.append(exposure := obstacles.exposure_by_path(ancestors, target))
-            if target.cluster != home.cluster:  # there, the directories above the referral apply
-                refusals.append(f"{exposure}: restrict its top directory, and add --force")
+            refusals.append(f"{exposure}: restrict its top directory, and add --force")
         if exposure := await obstacles.exposure_by_network(source.site, await contact_at(target)):
             warnings.append(exposure)
             refusals.append(f"{exposure}. Run `tidefs access enable` for it, or add --force")

@@ -99,7 +99,11 @@ def check_demoted(leader: Leader) -> Iterator[Alert]:
     if demoted:
         names = _listed([tables.volumes.get(one.root).name for one in demoted])
         cause = f"`tidefs mirror demote` has retired {names}, so changes fail with EROFS"
-        remedy = "work in the promoted cluster, and mirror from there to this one"
+        remedy = (
+            "finish the switch: repeat that command if it has failed, promote the other cluster,"
+            " and mirror from there to this one. `tidefs volume remove` deletes a volume that the"
+            " other cluster has dropped"
+        )
         yield Alert("VOLUMES_RETIRED", NOTICE, cause, remedy)
 
 

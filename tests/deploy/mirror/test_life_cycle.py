@@ -101,6 +101,50 @@ def test_a_demotion_is_undone_only_by_force(pair):
     pair.assert_equal()
 
 
+def test_no_promotion_follows_an_unfinished_demotion_unasked(pair):
+    with pair.ours() as fs:
+        fs.put("/late", b"synced")
+    command("mirror", "demote", pair.source.directory)
+    pair.promote(code=1, says="was retired after its last round")
+    pair.demote()
+    pair.promote("--dry-run", says="when the source was retired")
+    pair.reversed().promote("--force")
+    pair.promote("--dry-run", says="without the source's later changes")
+
+
+def test_a_switch_names_the_excluded_volumes_and_the_switch_back_restores_them(own_pair):
+    pair, back = own_pair, own_pair.reversed()
+    with pair.ours() as fs:
+        fs.mkdir("/private", 0o700)
+    for name, path in (("scratch", "/scratch"), ("secret", "/private/secret")):
+        volume("create", pair.source.directory, name, "--at", path)
+    pair.run("--exclude=scratch", "--exclude=secret")
+    command("mirror", "status", pair.target.directory, says="volume scratch is excluded")
+    pair.demote(says="not part of the switch: scratch, secret")
+    pair.promote(says="volume secret is excluded")
+    back.run(says="and retired it")
+    assert not is_writable(pair.source, "secret")
+    back.demote()
+    back.promote(says="volume scratch, which was not mirrored, is attached again")
+    with admin.connect(pair.source.directory) as source:
+        found = {one.name: (one.path, one.role) for one in source.list_volumes()}
+    assert found["scratch"] == ("/scratch", "active")
+    assert found["secret"] == ("/private/secret", "active")
+    back.promote("--dry-run", code=1, says="has no standby")
+
+
+def test_an_interrupted_promotion_is_reported(pair):
+    async def stop(request):
+        if isinstance(request, SetRole):
+            raise KilledError
+
+    with after_changes(stop), pytest.raises(KilledError):
+        pair.promote()
+    assert checks(pair.target) == {"MIRROR_UNPROTECTED": "volume v is being promoted"}
+    pair.promote()
+    assert "MIRROR_UNPROTECTED" not in checks(pair.target)
+
+
 @pytest.mark.timeout(300)
 def test_a_demotion_can_stop_after_any_change(pair):
     for changes in range(1, 200, 4):

@@ -1,0 +1,75 @@
+"""What a promotion learns from the sources that still answer."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from copy import copy
+
+import trio
+
+from ...fs.errors import TideError
+from ...fs.messages.volumes import Role, VolumeState
+from ..admin.tasks import background
+from ..exits import Failure
+from .contact import report_rivals
+from .intent import Intent
+from .life_cycle import Identity
+from .sites import Site, open_site
+from .source_volumes import observe
+from .state import States
+
+TIMEOUT_S = 5
+"""After a disaster the source is gone, and people are waiting."""
+_UNANSWERED = (Failure, TideError, OSError)
+
+
+class ReachedSources:
+    def __init__(self) -> None:
+        self.roles: dict[Identity, Role] = {}
+        """Of all volumes of these sources."""
+        self._sources: list[States] = []
+
+    async def add(self, site: Site, intent: Intent) -> None:
+        """Update the intent, in memory, with the volumes that have moved since the last round. A
+        removal does not count: it may be the very disaster."""
+        source, now = States(site), copy(intent)
+        await observe(source, now)
+        linked = {one.name for one in now.referrals}
+        retained = {one.root for one in source.volumes.values() if one.state is VolumeState.MOVED}
+        for name, root in [*intent.volumes.items()]:
+            if now.volumes.get(name) != root and (name in linked or root in retained):
+                del intent.volumes[name]
+                if name in now.volumes:  # it has come back, and the promotion reports that
+                    intent.volumes[name] = now.volumes[name]
+        earlier = [one for one in intent.referrals if one.name not in linked | now.volumes.keys()]
+        intent.referrals = [*earlier, *now.referrals]
+        self.roles |= {(site.cluster, one.root): one.role for one in source.volumes.values()}
+        self._sources.append(source)
+
+    async def report_rivals(self, target: States) -> set[str]:
+        """Returns the ids of the sources that have answered again."""
+        answered = set()
+        for source in self._sources:
+            with trio.move_on_after(TIMEOUT_S), suppress(*_UNANSWERED):
+                await report_rivals(await source.refresh(), target)
+                answered.add(source.site.cluster)
+        return answered
+
+
+@asynccontextmanager
+async def reach(intents: dict[str, Intent]) -> AsyncIterator[ReachedSources]:
+    reached = ReachedSources()
+    async with background() as nursery:
+        for intent in intents.values():
+            with trio.move_on_after(TIMEOUT_S), suppress(*_UNANSWERED):
+                site = await nursery.start(_hold_open, intent.source)
+                assert isinstance(site, Site)
+                if site.cluster == intent.cluster:
+                    await reached.add(site, intent)
+        yield reached
+
+
+async def _hold_open(source: str, task_status: trio.TaskStatus[Site]) -> None:
+    """In a task of its own, the timeout can abandon the opening without ending the promotion."""
+    async with open_site(source) as site:
+        task_status.started(site)
+        await trio.sleep_forever()
