@@ -125,12 +125,17 @@ class Contents:
         self._meter = meter
         self._seed = int.from_bytes(source.tree.randomness.bytes(8)) % SEED_END
 
-    async def first_difference(self, then: Attributes, now: Attributes) -> int | None:
-        """The first offset within ``now`` at which the files differ."""
-        if now.size > then.size:
-            return then.size
+    async def first_difference(
+        self, then: Attributes, now: Attributes, equal: tuple[Attributes, Attributes] | None = None
+    ) -> int | None:
+        """The first offset at which two files of one size differ. ``equal``: two files in snapshots
+        of the same clusters that are known to be equal, and whose chunks need no comparison."""
         wanted, found = await _file(self._source, then), await _file(self._target, now)
-        for index in sorted(wanted.indexes | found.indexes):
+        indexes = wanted.indexes | found.indexes
+        if equal is not None:
+            ours, theirs = await _file(self._source, equal[0]), await _file(self._target, equal[1])
+            indexes -= wanted.shared_with(ours) & found.shared_with(theirs)
+        for index in sorted(indexes):
             data, stale = await self._unmatched(wanted, found, index)
             if not (ranges := IntervalSet([*data, *stale]).within(0, now.size)):
                 continue

@@ -154,6 +154,7 @@ class _Round:
         for mirror, plan in planned:
             with volume_step(mirror.volume.name, self.failed, *self._sites):
                 await mirror.copy(plan)
+                await mirror.clean_up(plan)
                 done = f"{plan.round.target.name} is complete: {mirror.meter}"
                 echo(f"volume {mirror.volume.name}: {done}")
         await self._finish(count)

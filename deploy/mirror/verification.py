@@ -65,7 +65,7 @@ async def _verify(mirror: VolumeMirror, source: View, say: Callable[[str], None]
     with open_worklist() as worklist:
         walk = Walk(*common, worklist, mirror.meter)
         walk.add(b"", True)
-        await walk.compare(report, data=True)
+        await walk.compare(report)
     if differences:
         state.is_last_trusted = False
         await mirror.save()

@@ -5,7 +5,7 @@
 2. ``take_snapshot``: snapshot the source.
 3. ``copy``: make the standby equal to that snapshot.
 4. Record the round, and create the target's snapshot with the round's name. That is the commit.
-5. Remove the mirror's snapshots that are no longer needed.
+5. ``clean_up``: remove the mirror's snapshots that are no longer needed.
 
 A failure needs no clean-up: the next round starts from whatever step was reached.
 """
@@ -86,10 +86,6 @@ class VolumeMirror:
 
     # --- a round
 
-    async def run_round(self, site: Site, volume: Volume, settings: ClusterSettings) -> None:
-        planned = await self.prepare(View(site, volume.root))
-        await self.copy(await self.take_snapshot(site, volume, settings, planned))
-
     async def prepare(self, source: View) -> SnapshotId:
         """Step 1. Returns the name of the round."""
         state, name = self.state, self._new_name()
@@ -120,7 +116,7 @@ class VolumeMirror:
         return PlannedRound(source, snapshot, taken)
 
     async def copy(self, planned: PlannedRound) -> None:
-        """Steps 3 to 5."""
+        """Steps 3 and 4."""
         state, (source, snapshot, taken) = self.state, planned
         is_changed = state.copying is not None or state.has_old_quotas or not state.has_own_round
         state.copying = taken.source
@@ -143,7 +139,10 @@ class VolumeMirror:
             raise Failure(Exit.FAILURE, "the round's snapshot was removed: repeat the command")
         await self.save()
         await self._mark()
-        await self._remove_unneeded(source)
+
+    async def clean_up(self, planned: PlannedRound) -> None:
+        """Step 5."""
+        await self._remove_unneeded(planned.source)
 
     async def settle(self) -> bool:
         """Count the committing round as complete if its snapshot exists. Only reads."""

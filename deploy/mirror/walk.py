@@ -9,9 +9,10 @@ from typing import TypeGuard
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import TideError
+from ...fs.limits import CHUNK_BYTES
 from ...fs.messages.meta import GetXattr, ListXattrs, ReadLink
 from ...fs.snapshot_inodes import is_hidden
-from ..admin.leader.paths import NO_SUCH_PATH, read_pages, shown
+from ..admin.leader.paths import NO_SUCH_PATH, attributes_of, inode_at, read_pages, shown
 from ..admin.snapshots.changes import stream_changes
 from ..admin.tasks import JOBS_AT_ONCE, run_all
 from ..api.admin.server_files import TOP, ServerPaths
@@ -181,18 +182,21 @@ class Walk:
         wanted = await self.source.site.call(ReadLink(then.inode))
         return wanted == await self.target.site.call(ReadLink(now.inode))
 
-    async def compare(self, report: Callable[[str], None], *, data: bool) -> None:
-        """Report each included entry that differs. ``data``: also compare the contents of files."""
+    async def compare(
+        self, report: Callable[[str], None], equal: tuple[View, View] | None = None
+    ) -> None:
+        """Report each included entry that differs, also in its data. ``equal``: two earlier
+        snapshots that were found equal."""
 
         async def visit(entry: Entry) -> None:
             if is_directory(entry.then) and is_directory(entry.now):
                 await self.descend(entry, wholly=entry.is_deep)
-            if difference := await self._difference(entry, data=data):
+            if difference := await self._difference(entry, equal):
                 report(f"{printable(entry.path)} {difference}")
 
         await self.run(Stage.VISIT, visit)
 
-    async def _difference(self, entry: Entry, *, data: bool) -> str:
+    async def _difference(self, entry: Entry, equal: tuple[View, View] | None) -> str:
         _, _, then, now = entry
         if then is None or now is None:
             return f"is only in the {'target' if now else 'source'}"
@@ -203,9 +207,10 @@ class Walk:
         is_linked = then.links > 1 and not is_directory(then)
         if is_linked and (partner := self.worklist.pair(then.inode, now.inode)) is not None:
             return "" if partner == now.inode else "differs in its hard links"
-        if not (data and then.kind is Kind.FILE):
+        if then.kind is not Kind.FILE:
             return ""
-        offset = await self.contents.first_difference(then, now)
+        earlier = await _files_at(equal, entry.path) if equal and then.size > CHUNK_BYTES else None
+        offset = await self.contents.first_difference(then, now, earlier)
         return "" if offset is None else f"differs at byte {offset}"
 
 
@@ -215,6 +220,19 @@ async def _visit(visit: Callable[[Entry], Awaitable[None]], entry: Entry) -> Non
             await visit(entry)
     except OSError as error:
         raise Failure(Exit.FAILURE, f"{printable(entry.path)}: {explained(error)}") from None
+
+
+async def _files_at(views: tuple[View, View], path: bytes) -> tuple[Attributes, Attributes] | None:
+    found = []
+    for view in views:
+        try:
+            inode = await inode_at(view.site, os.fsdecode(path), view.inode(view.root))
+        except TideError as error:
+            if error.code not in NO_SUCH_PATH:
+                raise
+            return None
+        found.append(await attributes_of(view.site, inode))
+    return (found[0], found[1]) if all(one.kind is Kind.FILE for one in found) else None
 
 
 async def _xattrs(site: Site, one: Attributes) -> dict[bytes, bytes]:

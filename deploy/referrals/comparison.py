@@ -19,8 +19,6 @@ from ..mirror.worklist import open_worklist
 from ..recovery.file_backup import xattr_of
 from ..recovery.volume_settings import read_settings
 
-ROUNDS_KEPT = 2
-"""The target's snapshot of the previous round must outlast a round, for its list of changes."""
 DIFFERENCES_NAMED = 10
 
 
@@ -32,22 +30,20 @@ async def run_compared_round(
     earlier = await _compared_round(mirror, states, source)
     settings = await read_settings(source.site, {volume.root: volume})
     planned = await mirror.take_snapshot(source.site, volume, settings, name)
-    meter = Meter(f"{mirror.volume.name}, comparison", bytes_per_s)
+    await mirror.copy(planned)
+    if (common := await mirror.common(source)) is None:
+        raise Failure(Exit.FAILURE, "the round's snapshot was removed: repeat the command")
     with open_worklist() as worklist:
-        if earlier is not None:  # the end of the round removes the source's earlier snapshot
-            wanted = source.at(planned.snapshot)
-            await Walk(wanted, mirror.live, worklist, meter).add_changes(earlier.source, wanted)
-        await mirror.copy(planned)
-        if (common := await mirror.common(source)) is None:
-            raise Failure(Exit.FAILURE, "the round's snapshot was removed: repeat the command")
-        walk = Walk(*common, worklist, meter)
+        walk = Walk(*common, worklist, Meter(f"{mirror.volume.name}, comparison", bytes_per_s))
         if earlier is None:
             echo(f"volume {mirror.volume.name}: comparing all data with the source")
             walk.add(b"", True)
         else:
+            await walk.add_changes(earlier.source, common.source)
             await walk.add_changes(earlier.target, common.target)
-        await _compare(walk, mirror)
+        await _compare(walk, mirror, earlier)
     await states.site.call(SetXattr(states.root, COMPARED_ROUND_XATTR, name.name.encode(), 0))
+    await mirror.clean_up(planned)  # only now, because it removes the snapshots of ``earlier``
 
 
 async def _compared_round(mirror: VolumeMirror, states: States, source: View) -> Common | None:
@@ -59,7 +55,7 @@ async def _compared_round(mirror: VolumeMirror, states: States, source: View) ->
     return await mirror.common(source) if is_compared else None
 
 
-async def _compare(walk: Walk, mirror: VolumeMirror) -> None:
+async def _compare(walk: Walk, mirror: VolumeMirror, earlier: Common | None) -> None:
     named: list[str] = []
     differences = 0
 
@@ -69,7 +65,7 @@ async def _compare(walk: Walk, mirror: VolumeMirror) -> None:
         if differences <= DIFFERENCES_NAMED:
             named.append(difference)
 
-    await walk.compare(report, data=True)
+    await walk.compare(report, earlier)
     if differences:
         mirror.state.is_last_trusted = False
         await mirror.save()

@@ -29,7 +29,7 @@ from ..mirror.volume import Options, VolumeMirror
 from ..recovery.file_backup import living_volumes
 from ..recovery.volume_settings import SettingsRestore
 from . import protection
-from .comparison import ROUNDS_KEPT, run_compared_round
+from .comparison import run_compared_round
 from .linking import check_active
 from .obstacles import other_snapshots
 
@@ -135,7 +135,7 @@ class IncomingCopy:
         await record_lineage(self.source, original, self.target)
 
     def _mirror(self, bytes_per_s: int) -> VolumeMirror:
-        options = Options(keep=ROUNDS_KEPT, bytes_per_s=bytes_per_s, reports_lag=False)
+        options = Options(keep=1, bytes_per_s=bytes_per_s, reports_lag=False)
         return VolumeMirror(self._states, self._volume, self.state, options)
 
     async def _round(self, bytes_per_s: int) -> VolumeMirror:

@@ -9,6 +9,7 @@ import trio
 from tidefs.deploy.mirror.contents import Contents
 from tidefs.deploy.referrals import comparison
 from tidefs.deploy.referrals.incoming import IncomingCopy
+from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages.referrals import BeginMove
 from tidefs.tests.conftest import call
 from tidefs.tests.deploy import several_clusters
@@ -42,6 +43,26 @@ def change_file(cluster):
         overwrite(fs, "/d/file", 70_000, bytes([fs.read_bytes("/d/file")[70_000] ^ 1]))
 
 
+@pytest.mark.parametrize("is_wrong", [False, True])
+def test_a_later_round_compares_only_the_changed_chunks(sites, monkeypatch, is_wrong):
+    async def note(contents, wanted, found, index):
+        indexes.append(index)
+        return await unmatched(contents, wanted, found, index)
+
+    home, one, _ = sites
+    with files(home) as fs:
+        overwrite(fs, "/d/file", CHUNK_BYTES, b"second chunk")
+    migrate(home, one, "--max-pause=1ms", code=4)
+    with files(home) as fs:
+        overwrite(fs, "/d/file", CHUNK_BYTES, b"SECOND")
+    indexes, unmatched = [], Contents._unmatched
+    monkeypatch.setattr(Contents, "_unmatched", note)
+    if is_wrong:
+        skip_data(monkeypatch)
+    migrate(home, one, code=int(is_wrong), says=f"at byte {CHUNK_BYTES}" * is_wrong)
+    assert set(indexes) == {1}
+
+
 def test_a_difference_in_an_unchanged_file_is_found_before_the_freeze(sites):
     home, one, _ = sites
     migrate(home, one, "--max-pause=1ms", code=4)
@@ -51,7 +72,7 @@ def test_a_difference_in_an_unchanged_file_is_found_before_the_freeze(sites):
     async def note(request):
         requests.append(type(request))
 
-    async def die(walk, mirror):
+    async def die(*arguments):
         raise KilledError
 
     with pytest.MonkeyPatch.context() as patch:  # a wrong round, and a kill before its comparison
@@ -138,6 +159,15 @@ def test_a_private_directory_above_the_volume_or_its_referral_refuses(sites):
     migrate(home, one, "--force", says=private)
     migrate(home, two, code=1, says=private)
     assert "private" not in migrate(home, home).output
+
+
+def test_a_private_directory_in_a_member_cluster_refuses_the_move_home(sites):
+    home, one, _ = sites
+    migrate(home, one)
+    with tidefs.connect(one) as fs:
+        fs.mkdir("/closed", 0o700)
+    volume("mount", one, "v", "/closed/v")
+    migrate(home, home, code=1, says=f"private directory /closed in {one}")
 
 
 def test_an_open_target_refuses_a_secured_volume(sites, stage):
