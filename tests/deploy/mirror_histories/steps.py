@@ -25,7 +25,7 @@ from tidefs.tests.deploy.mirror_histories.users import Users
 from tidefs.tests.sim import determinism
 
 STEPS = 6, 9
-"""Of the administrator, after the first round and the opening of the theme. Users work between them."""
+"""Of the administrator, after the opening of the theme. Users work between them."""
 THEMES = "moves", "accesses", "volumes", "disasters", "switches"
 """The seed chooses one, whose steps become likelier: most faults need several steps of one kind."""
 STRANGER = {"uid": 2000, "groups": [2000]}
@@ -60,14 +60,14 @@ class History:
         chance = random.Random(seed)
         self.clusters = world.clusters
         self.oracle = Oracle(world.clusters)
-        self.users = Users(self.oracle, chance, log)
+        self._theme = THEMES[seed % len(THEMES)]
+        self.users = Users(self.oracle, chance, log, has_secrets=self._theme == "accesses")
         self.counts = Counter()
         self.primary, self.secondary, _ = world.clusters
         """The cluster that was promoted last, and the one that should be its standby."""
         self._world = world
         self._chance = chance
         self._log = log
-        self._theme = THEMES[seed % len(THEMES)]
         self._numbers = count(1)
         self._steady = None
         """The source and the target of a successful round, until the next administrative change."""
@@ -117,6 +117,7 @@ class History:
                 await self.disaster(self.primary)
                 await self.promote(self.secondary)
                 await self._draw_return()
+                await self._draw_fail_back()
             case "switches":
                 if self._happens(0.5):
                     await self.round(self.primary, self._third())
@@ -224,9 +225,10 @@ class History:
             await self.demote(target, source)
             options = []
         await self.users.work(source)
-        result = await self.round(source, target, *options, kill=self._happens(0.4))
+        kill = self._happens(0.5) and self._chance.randint(5, 50)
+        result = await self.round(source, target, *options, kill=kill)
         self.counts["fail-back"] += result.code == Exit.OK
-        if result.code is None and target.is_up and self._happens(0.5):
+        if result.code is None and self._happens(0.6):
             await self.promote(target)
 
     async def verify(self, source, target, *, kill=False):

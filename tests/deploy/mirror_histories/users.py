@@ -11,10 +11,11 @@ OWNER = 1000, 1000
 
 
 class Users:
-    def __init__(self, oracle, chance, log):
+    def __init__(self, oracle, chance, log, *, has_secrets):
         self._oracle = oracle
         self._chance = chance
         self._log = log
+        self._weights = 5, 2, 2, 8 if has_secrets else 2, 1, 1
         self._numbers = count(1)
 
     async def fill(self, copy):
@@ -50,13 +51,15 @@ class Users:
                 self._remove,
                 self._schedule,
             )
-            [change] = self._chance.choices(changes, (5, 2, 2, 2, 1, 1))
+            [change] = self._chance.choices(changes, self._weights)
             await change(copy)
 
-    async def _write(self, copy, directory=None):
-        if directory is None:
-            directory = self._chance.choice(_own_directories(copy))
-        name, mode = self._chance.choice("fg"), self._chance.choice((0o644, 0o644, 0o600))
+    async def _write(self, copy):
+        directory = self._chance.choice(_own_directories(copy))
+        await self._write_in(copy, directory, self._chance.choice((0o644, 0o644, 0o600)))
+
+    async def _write_in(self, copy, directory, mode):
+        name = self._chance.choice("fg")
         content, path = self._new_content(copy.family), f"{directory}/{name}"
         self._log(f"a user of {copy} writes {content} to {path}, mode {mode:o}")
         old = copy.live.files.get(path)
@@ -95,7 +98,7 @@ class Users:
         await copy.cluster.owner.call(SetAttributes(copy.live.inodes[directory], mode))
         await self._note(copy)
         if directory != OPEN:
-            await self._write(copy, directory)
+            await self._write_in(copy, directory, 0o644)
 
     async def _remove(self, copy):
         if files := _own_files(copy):
