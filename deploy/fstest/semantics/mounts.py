@@ -3,6 +3,7 @@
 On exit, the clients are always ended, and the test files are removed, also from the trash.
 """
 
+import errno
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
@@ -13,14 +14,19 @@ from typing import NamedTuple
 import trio
 
 from ....client.modes import MODES
+from ....fs import acl
 from ....fs.errors import TideError
 from ....fs.flight_recorder import DIRECTORY_VARIABLE
 from ....fs.limits import DISK_CACHE_MIN_BYTES
 from ....fs.log import set_up
+from ....fs.messages.meta import GetXattr, ListXattrs
+from ....fs.permissions import SEARCH, WRITE, permits
 from ....fs.ports.randomness import RealRandomness
+from ...admin.leader.paths import attributes_of
 from ...admin.leader.session import open_session
 from ...admin.leader.target import Target
 from ...admin.mounts.client import with_mount
+from ...api.files.permissions import current_user
 from ...local_cluster.cluster_directory import Echo
 from ...local_cluster.processes import last_log_line
 from ..testbed.clients import STARTS_PER_CPU, Client, unwritable_root
@@ -111,6 +117,8 @@ class Fleet:
             mode: [_machine(client, mode, network) for client in of_mode]
             for mode, of_mode in self._by_mode.items()
         }
+        if not self._equipment.is_temporary:
+            await _check_writable(target, self._server.root)
         server = UnmountedCalls(self._server, self._server.root)
         directory = DIRECTORY_PREFIX + RealRandomness().bytes(4).hex()
         try:
@@ -147,6 +155,17 @@ def _machine(client: AnyClient, mode: str, network: Network | None) -> Machine:
         calls, control = KernelCalls(Path(client.point)), partial(with_mount, client.point)
     link = Link(client, control, network, works_offline=MODES[mode].disconnects)
     return Machine(calls, link, MODES[mode].leases)
+
+
+async def _check_writable(target: Target, root: int) -> None:
+    """No kernel checks the permissions for a client without a mount."""
+    set_up("error")
+    async with open_session(target, target.metaserver_addresses(), REQUEST_MAX_MS) as session:
+        top, entries = await attributes_of(session, root), None
+        if acl.ACCESS in (await session.call(ListXattrs(root))).names:
+            entries = acl.decode((await session.call(GetXattr(root, acl.ACCESS))).value)
+    if not permits(current_user(), WRITE | SEARCH, top, entries):
+        raise unwritable_root(os.strerror(errno.EACCES))
 
 
 def _create(calls: Calls, directory: str, plans: Sequence[Plan]) -> None:
