@@ -324,6 +324,7 @@ class _Promotion:
         exposed = _mirrors([one for one in promoted if not _is_final(one)])
         unreached = {one.state.origin.cluster for one in exposed}
         unreached -= await self._sources.report_rivals(self._states)
+        self._sources.warn_of_successors(self._site, [one.name for one in promoted])
         for cluster in sorted(unreached):
             name = self._intents[cluster].source if cluster in self._intents else "SOURCE"
             echo(

@@ -9,6 +9,7 @@ import trio
 from ...fs.errors import TideError
 from ...fs.messages.volumes import Role, VolumeState
 from ..admin.tasks import background
+from ..console import echo, on_one_line
 from ..exits import Failure
 from .contact import report_rivals
 from .intent import Intent
@@ -53,6 +54,18 @@ class ReachedSources:
                 await report_rivals(await source.refresh(), target)
                 answered.add(source.site.cluster)
         return answered
+
+    def warn_of_successors(self, target: Site, promoted: list[str]) -> None:
+        """A source may have given way to another of its standbys."""
+        for source in self._sources:
+            for old in filter(None, map(source.volumes.get, promoted)):
+                other = None if old.role is Role.ACTIVE else old.partner
+                if other is not None and other.cluster != target.cluster:
+                    echo(
+                        f"warning: {source.site.name} has given volume {old.name} over to"
+                        f" {on_one_line(other.name)}, which may accept changes too: run `tidefs"
+                        " mirror demote OLD NEW`, where NEW is the cluster that stays in use"
+                    )
 
 
 @asynccontextmanager
