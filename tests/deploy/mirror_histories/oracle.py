@@ -12,7 +12,7 @@ from tidefs.deploy.exits import Exit
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import Create
-from tidefs.tests.deploy.mirror_histories.surveys import MARK, Reader, Survey
+from tidefs.tests.deploy.mirror_histories.surveys import MARK, Reader, Survey, is_state_volume
 
 ONE_WRITABLE = "rule 1"
 NO_MORE_ACCESS = "rule 2"
@@ -175,7 +175,7 @@ class Oracle:
     def check_demotion(self, source, result):
         """Returns the copies that the command has retired."""
         names = [name for line in _RETIRED.findall(result.output) for name in line.split(", ")]
-        copies = [self.surveys[source].copies[name] for name in names]
+        copies = [self.surveys[source].copies[name] for name in names if not is_state_volume(name)]
         require(not any(one.is_active for one in copies), ONE_WRITABLE, f"{copies} are not retired")
         self._demoted |= {one.key for one in copies}
         return copies

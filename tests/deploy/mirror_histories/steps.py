@@ -117,6 +117,10 @@ class History:
                 await self.disaster(self.primary)
                 await self.promote(self.secondary)
                 await self._draw_return()
+                if self._happens(0.15):  # the wrong cluster is demoted
+                    await self.demote(self.primary, None)
+                    await self.round(self.secondary, self.primary)
+                    await self.promote(self.primary, "--force")
                 await self._draw_fail_back()
             case "switches":
                 if self._happens(0.5):
@@ -170,7 +174,6 @@ class History:
         """Run a mirror command on two clusters, while users work in the source."""
         oracle, verb = self.oracle, words[1]
         offers = oracle.count_offers(target)
-        has_standby = any(one.is_standby for one in oracle.copies(target))
         is_reached = source.is_up and target.is_up
         if verb != "verify":
             oracle.note_offer(source, target)
@@ -187,8 +190,8 @@ class History:
         if result.code is not None:
             oracle.check_rivals(source, target)
         is_refused = result.code == Exit.USAGE or "nothing was changed" in result.output
-        has_standby |= any(one.is_standby for one in oracle.copies(target))
-        if is_refused or not has_standby or "To fail back, run" in result.output:
+        is_target = oracle.surveys[target].has_mirror_state
+        if is_refused or not is_target or "To fail back, run" in result.output:
             return result
         if verb == "run":
             before = oracle.mirrors[source, target]
@@ -225,7 +228,7 @@ class History:
             await self.demote(target, source)
             options = []
         await self.users.work(source)
-        kill = self._happens(0.5) and self._chance.randint(5, 50)
+        kill = self._happens(0.5) and self._chance.randint(10, 60)
         result = await self.round(source, target, *options, kill=kill)
         self.counts["fail-back"] += result.code == Exit.OK
         if result.code is None and self._happens(0.6):
@@ -279,7 +282,8 @@ class History:
 
     async def _rehearse(self, target):
         result = await self._run(["mirror", "promote", target, "--dry-run"])
-        self.oracle.check_rehearsal(target, result)
+        if self.oracle.is_healthy_standby(target):
+            self.oracle.check_rehearsal(target, result)
         return result
 
     async def promote(self, target, *options, kill=False):
@@ -346,11 +350,12 @@ class History:
     async def move(self, home, name, target, *options, kill=False):
         self._steady = None
         origins = [one for one in self.oracle.writable() if one.name == name]
-        if "--force" in options:
-            self.oracle.note_override(origins)
+        overridden = origins if "--force" in options else []
+        self.oracle.note_override(overridden)
 
         async def work():
             await self.users.work(home)
+            self.oracle.note_override(overridden)
 
         words = ["volume", "migrate", home, name, "--to", target, *options]
         result = await self._run(words, watched=target, work=work, kill=kill, victim=home)
@@ -438,7 +443,8 @@ class History:
     # --- snapshots and accesses
 
     async def _draw_snapshot(self):
-        cluster = self._chance.choice(self._running())
+        if not (cluster := self._chance.choice((self.primary, self.secondary))).is_up:
+            return
         copies = [one for one in self.oracle.copies(cluster) if one.family and not one.is_moving]
         if not (copies := [one for one in copies if one.listed.state == "active"]):
             return
@@ -449,6 +455,9 @@ class History:
             self.oracle.note_deletion(copy.snapshots[directory, name].contents - copy.live.contents)
             await cluster.owner.call(RemoveSnapshot(copy.live.inodes[directory], name.encode()))
             self.counts["removed snapshot"] += 1
+            await self.oracle.check()
+            if copy.is_standby:
+                await self._rehearse(cluster)
             return
         directory, name = self._chance.choice(copy.live.directories), f"s{next(self._numbers)}"
         self._log(f"the snapshot {name} of {directory or '/'} in {copy} is requested")

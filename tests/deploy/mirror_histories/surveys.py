@@ -113,6 +113,7 @@ class Survey:
         self.copies = {}
         self.referrals = {}
         self.alerts = set()
+        self.has_mirror_state = False
         self._cluster = cluster
         self._applied_index = 0
         self._contents = {}
@@ -130,6 +131,7 @@ class Survey:
         snapshots = (await owner.call(ListSnapshots(0))).snapshots if with_snapshots else []
         known = {one.listed.inode: one for one in self.copies.values()}
         self.referrals = {one.name: one for one in listed if one.state == "referral"}
+        self.has_mirror_state = any(one.name == STATE_VOLUME for one in listed)
         self.copies = {}
         for row in listed:
             if row.state == "referral" or is_state_volume(row.name):

@@ -88,6 +88,17 @@ def test_a_refused_volume_ends_the_health_of_a_partly_promoted_target():
     play(1, script)
 
 
+def test_the_promotion_of_a_second_standby_warns_of_the_first():
+    async def script(history):
+        source, first, second = await mirrored(history)
+        await history.round(source, second)
+        await history.demote(source, first)
+        await history.promote(first)
+        await history.promote(second)
+
+    assert play(1, script)["a warning of two active copies"]
+
+
 @pytest.mark.parametrize("verb", ["round", "verify"])
 def test_a_killed_command_leaves_the_health_true(verb):
     """The target learns of a new volume in the first changes of a command."""
