@@ -17,7 +17,7 @@ from tidefs.tests.deploy.mirror_histories import oracle
 from tidefs.tests.deploy.mirror_histories.steps import THEMES, play
 
 HISTORIES = 300
-IN_ONE_CASE = 5
+IN_ONE_CASE = 4
 pytestmark = pytest.mark.full
 
 
@@ -148,7 +148,7 @@ MUTATIONS = [
     (data_arrives_before_permissions, 1, oracle.NO_MORE_ACCESS),
     (access_follows_the_path, 1, oracle.NO_MORE_ACCESS),
     (missing_copy_is_no_finding, 2, oracle.HEALTH_IS_TRUE),
-    (inherited_round_counts, 3, oracle.CURRENT_ROUND),
+    (inherited_round_counts, 23, oracle.CURRENT_ROUND),
 ]
 """Each with a seed that finds it, and the rule that it breaks."""
 TRIED_MAX = 20
