@@ -61,6 +61,8 @@ class Standby:
     """That of the last contact."""
     volumes: dict[str, tuple] = field(default_factory=dict)
     """By name: the key and the path of each volume that a promotion must serve."""
+    active: set[tuple] = field(default_factory=set)
+    """The keys of the source's volumes that were active at that contact."""
     trees: dict[str, list] = field(default_factory=lambda: defaultdict(list))
     """By name: the trees that a round may have copied since the last one that surely has."""
 
@@ -228,6 +230,7 @@ class Oracle:
         volumes = {one.name: (one.key, one.listed.path) for one in self._wanted(source, target)}
         if is_certain:
             standby.source, standby.volumes = source, volumes
+            standby.active = {one.key for one in self.copies(source) if one.is_active}
         elif standby.source is source:
             standby.volumes = dict(standby.volumes.items() & volumes.items())
 
@@ -245,7 +248,14 @@ class Oracle:
         has_findings = any(one.startswith("MIRROR") for one in self.surveys[cluster].alerts)
         standby = self.standbys[cluster]
         copies = [one for one in self.copies(cluster) if one.is_standby]
-        return not has_findings and any(one.name in standby.volumes for one in copies)
+        is_standby = any(one.name in standby.volumes for one in copies)
+        return is_standby and not has_findings and not self._is_demoted_since_contact(standby)
+
+    def _is_demoted_since_contact(self, standby):
+        """The health cannot know that, but a promotion that reaches the source refuses to drop the
+        last changes."""
+        retired = {one.key for one in self.copies(standby.source) if one.listed.role == "retired"}
+        return standby.source.is_up and bool(retired & standby.active)
 
     def moved_since_contact(self, target):
         """Only a promotion that reaches the source can learn of these moves."""

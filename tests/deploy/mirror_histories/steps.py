@@ -263,7 +263,9 @@ class History:
             result = await self._contact([*words, target], source, target, names, kill=kill)
         self.counts["demotion"] += result.code == Exit.OK
         retired = self.oracle.check_demotion(source, result)
-        return retired if result.code == Exit.OK and "has all changes" in result.output else []
+        return (
+            retired if result.code == Exit.OK and "has all their changes" in result.output else []
+        )
 
     async def _draw_demotion(self):
         source, target = self._pair()

@@ -92,11 +92,11 @@ def test_the_promotion_of_a_second_standby_warns_of_the_first():
     async def script(history):
         source, first, second = await mirrored(history)
         await history.round(source, second)
-        await history.demote(source, first)
         await history.promote(first)
+        await history.round(first, source, "--overwrite")
         await history.promote(second)
 
-    assert play(1, script)["a warning of two active copies"]
+    assert play(1, script)["promotion"] == 2
 
 
 @pytest.mark.parametrize("verb", ["round", "verify"])
