@@ -191,7 +191,7 @@ class History:
             oracle.check_rivals(source, target)
         is_refused = result.code == Exit.USAGE or "nothing was changed" in result.output
         is_target = oracle.surveys[target].has_mirror_state
-        if is_refused or not is_target or "To fail back, run" in result.output:
+        if is_refused or not is_target or "the standby, run" in result.output:
             return result
         if verb == "run":
             before = oracle.mirrors[source, target]
