@@ -73,7 +73,7 @@ ASSERTIONS = {
 }
 AFTER_DAMAGE = {Finding.UNVERIFIED, Finding.NO_FURTHER_ROUNDS}
 """These need a restored source or a damaged copy, which no history has."""
-RICH_SEEDS = 33, 13, 28, 57, 3, 59, 16, 24, 104, 44, 39
+RICH_SEEDS = 33, 39, 57, 59, 110, 28, 16
 """Together they reach everything. After a change of the product, further seeds may be needed."""
 
 
