@@ -162,10 +162,13 @@ def _check_isolation(facts):
             assert found == wanted, f"an unrelated call suffers: {step.call}: {key} is {found}"
     subjects = {one for step in facts.steps for one in step.subjects}
     subjects |= {facts.on_servers(one) for one in subjects if type(one) is Name}
+    theirs = set()  # so far: a later remote write to a conflict copy does not make it theirs
     for before, after in pairwise(facts.run.moments):
+        if not after.is_local:
+            theirs |= _affected(before.tree, after.tree) | after.revised
         for key in differences(before.tree, after.tree) & before.tree.keys():
             subject = key._replace(name=CONFLICT.sub("", key.name)) if type(key) is Name else key[0]
-            is_theirs = subject in facts.theirs and type(key) is not Name
+            is_theirs = subject in theirs and type(key) is not Name
             is_copy = type(key) is not Name and type(subject) is int and not is_theirs
             assert not after.is_local or subject in subjects or is_copy, f"no call has named {key}"
 
