@@ -11,6 +11,7 @@ from ..exits import Exit, Failure
 from .contact import meet, report_rivals
 from .failures import WrongDirection
 from .life_cycle import Standing
+from .prospects import record_intent
 from .rounds import RunOptions, run_round
 from .sites import Site, open_site
 from .source_volumes import intent_for
@@ -37,7 +38,8 @@ async def _alone(source: States, names: Sequence[str], *, force: bool) -> None:
     copies = await source.copies()
     own = [source.volumes[name] for name, one in copies.items() if one.standing in _IN_USE]
     volumes = _chosen([one for one in own if one.partner or one.rival], names, source.site)
-    await _retire(source, volumes, None, force=force)
+    await _check_unused(source.site, volumes, force=force)
+    await _retire(source, volumes, None)
     echo("No round has copied the last changes. A mirror into this cluster retains them")
 
 
@@ -53,7 +55,8 @@ async def _with_target(
     volumes = _chosen(related, names, source.site)
     old, new = shell_word(source.site.name), shell_word(target.site.name)
     if replaced := [one for one in volumes if theirs[one.name].is_in_service]:
-        await _retire(source, replaced, target.site.as_other, force=force)
+        await _check_unused(source.site, replaced, force=force)
+        await _retire(source, replaced, target.site.as_other)
         await report_rivals(await source.refresh(), await target.refresh())
         is_later = all(theirs[one.name].promotions > ours[one.name].promotions for one in replaced)
         echo(
@@ -85,7 +88,12 @@ async def _switch(source: States, target: States, names: Sequence[str], *, force
         name for name in intent.volumes if intent.wants(name) and (not names or name in names)
     ]
     volumes = [source.volumes[name] for name in wanted]
-    await _retire(source, volumes, target.site.as_other, force=force)
+    await _check_unused(source.site, volumes, force=force)
+    async with target.locked():  # first, so that the health shows a command that is killed later
+        intent = await intent_for(source, target)
+        intent.retired = sorted({*intent.retired, *wanted})
+        await record_intent(target, intent)
+    await _retire(source, volumes, target.site.as_other)
     try:
         await run_round(source, target, options)
     except Failure as failure:
@@ -111,14 +119,15 @@ def _chosen(volumes: list[Volume], names: Sequence[str], site: Site) -> list[Vol
     return [one for one in volumes if not names or one.name in names]
 
 
-async def _retire(
-    source: States, volumes: list[Volume], partner: OtherCluster | None, *, force: bool
-) -> None:
-    site = source.site
-    active = [one for one in volumes if one.role is Role.ACTIVE]
-    if not force and (lines := [line for one in active for line in await _writers(site, one)]):
+async def _check_unused(site: Site, volumes: list[Volume], *, force: bool) -> None:
+    active = [] if force else [one for one in volumes if one.role is Role.ACTIVE]
+    if lines := [line for one in active for line in await _writers(site, one)]:
         heading = "no volume was retired: stop these programs, or add --force, and they get EROFS"
         raise Failure(Exit.BUSY, "\n  ".join([heading, *lines]))
+
+
+async def _retire(source: States, volumes: list[Volume], partner: OtherCluster | None) -> None:
+    site = source.site
     for volume in volumes:
         await source.note_copies(volume, partner or volume.partner or volume.rival, volume.rival)
         await site.call(SetRole(volume.root, Role.RETIRED))

@@ -24,6 +24,8 @@ class Intent(Struct):
     allows_unsecured: bool = False
     volumes: dict[str, int] = field(default_factory=dict)
     """The roots of the volumes that the source served at the last contact, by name."""
+    retired: list[str] = field(default_factory=list)
+    """Those of them that were retired then, or that `demote` was about to retire."""
     referrals: list[SavedReferral] = field(default_factory=list)
     refusals: dict[str, str] = field(default_factory=dict)
     """Why the last round for a volume did not admit it."""

@@ -179,6 +179,8 @@ class Finding(Enum):
     STATE_LOST = auto()
     EXPOSED = auto()
     """The target lacks a directory that restricts the access to the original."""
+    DEMOTING = auto()
+    """A demotion has begun, and no round has followed."""
     DEMOTED_LATER = auto()
     """The source answers, and is retired, so one more round would avoid any loss."""
     UNFINISHED = auto()
@@ -212,6 +214,7 @@ PROMOTIONS: dict[Finding, Consequence] = {
     Finding.NO_SNAPSHOT: _BLOCKED,
     Finding.STATE_LOST: _BLOCKED,
     Finding.EXPOSED: _BLOCKED,
+    Finding.DEMOTING: _FLAWED._replace(fails_promotion=False),  # the source may be lost now
     Finding.DEMOTED_LATER: _BLOCKED,
     Finding.UNFINISHED: _FLAWED._replace(fails_promotion=False),
     Finding.NO_PATH: _FLAWED,

@@ -118,6 +118,7 @@ class _Promotion:
         found = [one for one in found if not names or one.name in names]
         for prospect in found:
             if self._role_in_source(prospect) is Role.RETIRED and not _is_final(prospect):
+                prospect.findings.pop(Finding.DEMOTING, None)
                 prospect.findings[Finding.DEMOTED_LATER] = "was retired after its last round"
         chosen = [
             one

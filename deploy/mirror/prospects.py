@@ -33,6 +33,7 @@ _REMEDIES = {
     Finding.EXCLUDED: "a round, or a promotion, with --volume {name} includes it",
     Finding.DEMOTED_LATER: f"repeat `tidefs mirror demote`, or run a round. Or {_FORCE} accepts the"
     " loss",
+    Finding.DEMOTING: "repeat `tidefs mirror demote`, or run a round",
     Finding.UNFINISHED: "repeat `tidefs mirror promote {target}`",
     Finding.OMITTED: "a round with --volume {name} includes it",
     Finding.SOURCE_MOVED: f"only if that cluster is lost, promote the copy with {_FORCE}",
@@ -203,6 +204,8 @@ async def _of_copy(mirror: VolumeMirror, intent: Intent | None, servers: int) ->
             f"has {count(last.settings.replicas, 'replica')}, but the target has"
             f" {count(servers, 'chunkserver')}"
         )
+    if intent is not None and name in intent.retired and not (last and last.is_source_retired):
+        findings[Finding.DEMOTING] = "has had no round since its demotion began"
     if intent is not None and name in intent.refusals:
         findings[Finding.NO_FURTHER_ROUNDS] = f"gets no rounds: {intent.refusals[name]}"
     return prospect

@@ -23,7 +23,10 @@ async def served_by(source: States, intent: Intent) -> dict[str, Volume]:
     is_promoted = any(one.phase is Phase.PROMOTED for one in copies.values())
     working: set[str] = set()
     for name, volume in volumes.items():
-        if name.endswith(STATE_ENDING) and await has_states(source.site, volume.root):
+        if not name.endswith(STATE_ENDING) or volume.parent:
+            continue
+        # A killed migration may have left its state volume empty, and without the mark.
+        if volume.inodes <= 1 or await has_states(source.site, volume.root):
             working |= {name, name.removesuffix(STATE_ENDING) + COPY_ENDING}
     names = {root: name for name, root in intent.volumes.items()}
 
@@ -44,6 +47,7 @@ async def observe(source: States, intent: Intent) -> tuple[dict[str, Volume], Cl
     served = await served_by(await source.refresh(), intent)
     settings = await read_settings(source.site, {one.root: one for one in source.volumes.values()})
     intent.volumes = {name: one.root for name, one in served.items()}
+    intent.retired = sorted(name for name, one in served.items() if one.role is Role.RETIRED)
     intent.referrals = settings.referrals
     intent.refusals = {name: text for name, text in intent.refusals.items() if name in served}
     return served, settings

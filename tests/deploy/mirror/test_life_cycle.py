@@ -152,6 +152,8 @@ def test_a_demotion_can_stop_after_any_change(pair):
             fs.put("/d/small", b"%d" % changes)
         is_last = completes(pair.demote, changes)
         assert not is_writable(pair.target)
+        if pair.promote("--dry-run", code=None).exit_code:
+            assert "MIRROR_UNPROTECTED" in checks(pair.target)
         pair.demote()
         pair.assert_equal()
         pair.reversed().promote("--force")
