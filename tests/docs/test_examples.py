@@ -33,7 +33,8 @@ def as_printed(output, directory):
 
 
 def masked_lines(output):
-    return [" ".join(VARIABLE.sub("#", line).split()) for line in output.splitlines()]
+    masked = VARIABLE.sub("#", output).replace("# files fetched", "# file fetched")
+    return [" ".join(line.split()) for line in masked.splitlines()]
 
 
 def with_outputs(page, outputs):
