@@ -128,9 +128,10 @@ class _Promotion:
         return chosen, [one for one in found if one not in chosen]
 
     def _role_in_source(self, prospect: Prospect) -> Role | None:
-        """None if that is unknown, or if the promotion has begun."""
+        """None if that is unknown, if the volume gets no rounds, or if its promotion has begun."""
         state = prospect.mirror.state if prospect.mirror else None
-        if state is None or state.phase is not Phase.MIRRORING or prospect.is_ended:
+        has_rounds = not (prospect.is_ended or Finding.EXCLUDED in prospect.findings)
+        if state is None or state.phase is not Phase.MIRRORING or not has_rounds:
             return None
         return self._sources.roles.get(state.origin.identity)
 

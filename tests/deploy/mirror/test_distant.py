@@ -98,6 +98,7 @@ def test_the_guide_from_set_up_to_disaster_and_back(sites):
 
     sites.link.set(is_up=True)
     sites.follow("Fail back")
+    sites.follow("Switch without a loss")
     assert sites.settings("office", "cluster") == ("/home", "nfs", 1 << 30, 7)
     shell("office", "mkdir again; tidefs mount cluster again")
     assert shell("office", "cd again/home; ls -l; cksum *") == worked
