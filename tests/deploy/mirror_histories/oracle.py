@@ -294,6 +294,13 @@ class Oracle:
             require(copy.live == copy.snapshots.get(("", named[name])), CURRENT_ROUND, text)
         self.checked["a promotion of a healthy standby"] += 1
 
+    def check_restored(self, copy, files, output):
+        """A promotion has made a volume active that a fail-back had retired, and no round has
+        changed."""
+        is_named = f"volume {copy.name}, which was not mirrored" in output
+        require(is_named and copy.key not in self._demoted, ONE_WRITABLE, f"{copy} is active again")
+        require(copy.live == files, CURRENT_ROUND, f"{copy} has other files than before")
+
     def check_promoted(self, copy, output, *, is_forced):
         """A promotion has made a copy active. ``output``: of all its attempts."""
         trees = self.standbys[copy.cluster].trees.pop(copy.name, [])

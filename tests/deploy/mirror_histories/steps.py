@@ -296,6 +296,7 @@ class History:
         is_healthy = oracle.is_healthy_standby(target) and not options
         rehearsal = await self._rehearse(target) if is_healthy else None
         waiting = [one for one in oracle.copies(target) if not one.is_active]
+        retired = {one.key: one.live for one in waiting if one.listed.role == "retired"}
         if is_forced:
             oracle.note_override(oracle.copies(target))
         words, output = ["mirror", "promote", target, *options], ""
@@ -309,7 +310,10 @@ class History:
             oracle.check_healthy_promotion(target, rehearsal, result)
         promoted = [one for one in waiting if one.is_active]
         for copy in promoted:
-            oracle.check_promoted(copy, output, is_forced=is_forced)
+            if copy.key in retired and not is_forced:
+                oracle.check_restored(copy, retired[copy.key], output)
+            else:
+                oracle.check_promoted(copy, output, is_forced=is_forced)
         if not promoted:
             return
         self.counts["forced promotion" if is_forced else "promotion"] += 1
