@@ -244,18 +244,27 @@ class _Promotion:
             if one.mirror is not None and one.mirror.state.last is not None
         ]
         referrals, active = await self._referrals(promoted), await self._active()
-        restore, names = (
-            SettingsRestore(self._site, active),
-            {one.root: one.name for one in active.values()},
-        )
-        own = [one for one in referrals if one.cluster == self._site.cluster and one.root in names]
-        for one in own:  # a volume that has moved to the target takes the place of its referral
-            if one.place is not None:
-                await restore.attach(names[one.root], one.place)
-        if saved:
-            saved[0].referrals = [one for one in referrals if one not in own]
+        names = {one.name for one in promoted}
+        restore = SettingsRestore(self._site, active)
+        await self._link(restore, [one for one in referrals if _volume_above(one) in names], active)
+        # No round has copied the directories above the others, so a missing one is no failure.
+        others = [one for one in referrals if _volume_above(one) in active.keys() - names]
+        await self._link(SettingsRestore(self._site, active), others, active)
         is_whole = await restore.apply(saved)
         return is_whole and not any(one.state.lacks_path for one in _mirrors(promoted))
+
+    async def _link(
+        self, restore: SettingsRestore, referrals: list[SavedReferral], active: dict[str, Volume]
+    ) -> None:
+        """A volume that has moved to the target takes the place of its referral."""
+        names, remote = {one.root: one.name for one in active.values()}, dict[str, SavedReferral]()
+        for one in referrals:
+            if one.cluster != self._site.cluster or one.root not in names:
+                remote[one.name] = one
+            elif one.place is not None:
+                await restore.attach(names[one.root], one.place)
+        if remote:
+            await restore.link_all([*remote.values()])
 
     async def _referrals(self, promoted: list[Prospect]) -> list[SavedReferral]:
         """The latest known referrals in the promoted volumes, and those that have replaced a
@@ -271,8 +280,8 @@ class _Promotion:
                 found += state.last.settings.referrals if is_due else []
                 continue
             for one in intent.referrals:
-                above = one.place.volume if one.place else ROOT_VOLUME
-                if one.name == mirror.volume.name or mirror.volume.name == above in names:
+                is_inside = _volume_above(one) == mirror.volume.name and mirror.volume.name in names
+                if is_inside or one.name == mirror.volume.name:
                     found.append(one)
         return found
 
@@ -339,6 +348,11 @@ class _Promotion:
 
 def _mirrors(prospects: list[Prospect]) -> list[VolumeMirror]:
     return [one.mirror for one in prospects if one.mirror is not None]
+
+
+def _volume_above(referral: SavedReferral) -> str:
+    """A detached referral counts as part of the root volume."""
+    return referral.place.volume if referral.place else ROOT_VOLUME
 
 
 def _is_final(prospect: Prospect) -> bool:

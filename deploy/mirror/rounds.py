@@ -75,6 +75,8 @@ async def run_round(source: States, target: States, options: RunOptions) -> None
 class _Round:
     def __init__(self, source: States, target: States, options: RunOptions, intent: Intent) -> None:
         self.failed: dict[str, str] = {}
+        self._standbys: list[str] = []
+        """Those of the source."""
         self._source = source
         self._target = target
         self._options = options
@@ -100,7 +102,7 @@ class _Round:
             is_copy = original.standing not in (Standing.ACTIVE, Standing.RETIRED)
             if name not in served and not (is_copy and options.names):
                 if original.standing in (Standing.STANDBY, Standing.PROMOTING):
-                    echo(f"volume {name} is skipped: it is a standby, which was not promoted")
+                    self._standbys.append(name)
                 continue
             if is_copy and volume.state is not VolumeState.PREPARED:
                 raise WrongDirection(
@@ -238,6 +240,8 @@ class _Round:
         named = [one for name, one in volumes.items() if not names or name in {*names, *inside}]
         for line in await omissions(self._source.site, named, "mirror run {cluster} OTHER-TARGET"):
             echo(line)
+        for name in self._standbys:
+            echo(f"volume {name} is skipped: it is a standby, which was not promoted")
         for volume in filter(is_left_over, named):
             echo(f"volume {volume.name} is skipped: it is retired, and has no mirror")
 

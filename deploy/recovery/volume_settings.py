@@ -150,7 +150,7 @@ class SettingsRestore:
             if one.place is not None:
                 await self.attach(one.name, one.place)
         if referrals := {one.name: one for volume in saved for one in volume.referrals}:
-            await self._link_all([*referrals.values()])
+            await self.link_all([*referrals.values()])
         for one in saved:
             await self._configure(self._volumes[one.name].root, one)
         return not self._is_partial
@@ -163,7 +163,8 @@ class SettingsRestore:
                     await self._call(MountVolume(self._volumes[name].root, *entry))
         return not self._is_partial
 
-    async def _link_all(self, referrals: list[SavedReferral]) -> None:
+    async def link_all(self, referrals: list[SavedReferral]) -> None:
+        """Restore referrals. That changes the directories above them, but not their mtimes."""
         volumes, linked = (await self._call(ListVolumes())).volumes, {}
         for volume in volumes:
             is_referral = volume.state is VolumeState.REFERRAL
