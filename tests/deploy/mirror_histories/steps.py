@@ -166,6 +166,7 @@ class History:
         if is_steady and result.code is not None and not names:
             require(result.code == Exit.OK, USERS_STOP_NO_MIRROR, "the round has failed")
         is_complete = result.code == Exit.OK and not (names or mirror.excluded)
+        is_steady &= self._steady is not None  # a disaster within the command has ended that
         self._steady = (source, target) if is_complete or is_steady else None
         self.counts["round" if result.code == Exit.OK else "failed round"] += 1
         return result
