@@ -87,6 +87,11 @@ async def _switch(source: States, target: States, names: Sequence[str], *, force
     wanted = [
         name for name in intent.volumes if intent.wants(name) and (not names or name in names)
     ]
+    if not wanted:
+        raise WrongDirection(
+            f"all these volumes are excluded from the mirror to {target.site.name}, so none was"
+            " retired: name the volumes with --volume"
+        )
     volumes = [source.volumes[name] for name in wanted]
     await _check_unused(source.site, volumes, force=force)
     async with target.locked():  # first, so that the health shows a command that is killed later

@@ -90,6 +90,12 @@ def test_a_planned_switch_and_back_loses_nothing(pair):
         assert (way.reversed().status()["retained"], checks(way.source)) == ([], {})
 
 
+def test_a_demotion_refuses_if_every_volume_is_excluded(own_pair):
+    own_pair.run("--exclude=root")
+    own_pair.demote(code=2, says="are excluded")
+    own_pair.demote("--volume=root", says="are retired: root")
+
+
 def test_a_demotion_is_undone_only_by_force(pair):
     pair.reversed().demote(code=2, says="has no active volume")
     pair.demote()
