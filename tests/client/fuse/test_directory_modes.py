@@ -48,6 +48,12 @@ class Clusters:
     async def open(self, cluster, mode, kernel):
         return MemoryFileSystem(TRUST_MS)
 
+    def is_silent(self, cluster):
+        return False
+
+    def is_offline(self, cluster, mode):
+        return False
+
     def report(self, location, error):
         self.errors += filter(None, [error])
 

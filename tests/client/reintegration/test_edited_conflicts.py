@@ -36,6 +36,8 @@ async def test_an_edit_during_a_pause(autojump_clock, two, case, edit):
         if edit == "local":
             await anna.put(path, b"later")
         elif edit == "local save":
+            # In a shared directory of a full volume, O_EXCL would fail with EDQUOT.
+            await (await anna.user.create((b"tmp",), 0o644, exclusive=False)).close()
             await play(anna, [("put", "/tmp", b"later"), ("move", "/tmp", path)])
         elif edit == "of the copy":
             await bert.put(conflict.ours + suffix, b"later")

@@ -161,6 +161,7 @@ def test_replicated_limits_do_not_change():
     agreed = {name: value for name, value in vars(replicated_limits).items() if name.isupper()}
     agreed = {name: value for name, value in agreed.items() if not name.startswith("_")}
     assert agreed == {
+        "CLUSTER_NAME_MAX": 4_096,
         "AUTHORITIES_MAX_BYTES": 16_384,
         "CONTACT_MAX_BYTES": 4_096,
         "MOVES_MAX": 32,
