@@ -334,8 +334,14 @@ class _Promotion:
     async def _warn_of_sources(self, promoted: list[Prospect]) -> None:
         exposed = _mirrors([one for one in promoted if not _is_final(one)])
         unreached = {one.state.origin.cluster for one in exposed}
-        unreached -= await self._sources.report_rivals(self._states)
-        self._sources.warn_of_successors(self._site, [one.name for one in promoted])
+        answered = await self._sources.report_rivals(self._states)
+        if {one.state.origin.cluster for one in _mirrors(promoted)} - unreached - answered:
+            echo(
+                "warning: the retired source was not reached, so make sure that no other standby of"
+                " it is promoted"
+            )
+        unreached -= answered
+        await self._sources.note_succession(self._site, [one.name for one in promoted])
         for cluster in sorted(unreached):
             name = self._intents[cluster].source if cluster in self._intents else "SOURCE"
             echo(

@@ -55,8 +55,9 @@ class ReachedSources:
                 answered.add(source.site.cluster)
         return answered
 
-    def warn_of_successors(self, target: Site, promoted: list[str]) -> None:
-        """A source may have given way to another of its standbys."""
+    async def note_succession(self, target: Site, promoted: list[str]) -> None:
+        """Warn if a source has given way to another of its standbys. Record the target there, so
+        that the promotion of that other standby warns too."""
         for source in self._sources:
             for old in filter(None, map(source.volumes.get, promoted)):
                 other = None if old.role is Role.ACTIVE else old.partner
@@ -66,6 +67,9 @@ class ReachedSources:
                         f" {on_one_line(other.name)}, which may accept changes too: run `tidefs"
                         " mirror demote OLD NEW`, where NEW is the cluster that stays in use"
                     )
+                    if old.role is Role.RETIRED:
+                        with trio.move_on_after(TIMEOUT_S), suppress(*_UNANSWERED):
+                            await source.note_copies(old, target.as_other, None)
 
 
 @asynccontextmanager

@@ -172,7 +172,8 @@ class _Round:
                 mirror = VolumeMirror(target, copy, state, options)
                 name = await mirror.prepare(View(source.site, volume.root))
                 await target.note_copies(copy, source.site.as_other, None)
-                await source.note_copies(volume, target.site.as_other, volume.rival)
+                if volume.role is Role.ACTIVE:  # the partner of a retired one is its successor
+                    await source.note_copies(volume, target.site.as_other, volume.rival)
                 prepared.append((mirror, volume, name))
         return prepared
 
