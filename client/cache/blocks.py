@@ -8,7 +8,6 @@ write to such a block copies the buffer.
 No call blocks.
 """
 
-import sys
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 
@@ -20,8 +19,6 @@ from .intervals import Range
 
 SMALLEST_BUFFER_BYTES = 1024
 SPARE_BUFFERS_MAX = 64
-_UNSHARED_REFERENCES = 3
-"""CPython's reference count of an object held by one attribute, one local and the counting call."""
 
 Key = tuple[int, int]
 """Inode, index of the block in its file."""
@@ -212,6 +209,17 @@ class BlockCache:
         if (
             len(buffer) == CACHE_BLOCK_BYTES
             and len(self._spare) < SPARE_BUFFERS_MAX
-            and sys.getrefcount(buffer) <= _UNSHARED_REFERENCES
+            and not _has_views(buffer)
         ):
             self._spare.append(buffer)
+
+
+def _has_views(buffer: bytearray) -> bool:
+    """Readers and senders hold a buffer only through a memoryview, and a bytearray with a view
+    refuses to be resized (Python's manual, ``memoryview.release``). Reference counts differ between
+    the releases of Python."""
+    try:
+        buffer.append(buffer.pop())
+    except BufferError:
+        return True
+    return False
