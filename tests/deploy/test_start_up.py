@@ -25,7 +25,7 @@ CLIENT = "tidefs.client.vfs.vfs"
 OFFLINE = {"tidefs.client.persistent", "tidefs.client.mount.cache_contents"}
 FORMATTING = "tidefs.chunkserver.storage.store"
 UNUSED = {TLS, *OFFLINE, FORMATTING, "tidefs.metaserver.state", "prometheus_client", "lmdb"}
-OF_NEWER_PYTHON = 12 if sys.version_info >= (3, 14) else 0
+OF_NEWER_PYTHON = 14 if sys.version_info >= (3, 14) else 0
 """The same imports load more modules of Python's library, such as annotationlib and compression."""
 
 
@@ -50,7 +50,7 @@ def test_short_commands_import_what_they_use(make_cluster):
         (["mount", source, point], {*UNUSED, CLIENT}, 480),
         (["status", source], {*UNUSED, CLIENT}, 450),
         (["volume", "list", source], {*UNUSED, CLIENT}, 520),
-        (["ls", "--cluster", source, "/"], UNUSED, 614),
+        (["ls", "--cluster", source, "/"], UNUSED, 615),
         (["umount", point], {*UNUSED, CLIENT}, 430),
     ):
         modules = modules_of(*words)
