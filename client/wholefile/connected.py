@@ -247,7 +247,7 @@ class ConnectedPublisher:
     def start(self, nursery: trio.Nursery) -> None:
         pass
 
-    def opened(self, container: Container) -> None:
+    def opened(self, container: Container, flags: int) -> None:
         pass
 
     def export(self) -> dict[str, Attributes | None]:

@@ -80,8 +80,8 @@ class Publisher(Protocol):
     def start(self, nursery: trio.Nursery) -> None:
         """Start the background tasks."""
 
-    def opened(self, container: Container) -> None:
-        """Called at each open(2) of a container."""
+    def opened(self, container: Container, flags: int) -> None:
+        """Called at each open(2) of a container, with its flags."""
 
     def export(self) -> dict[str, Attributes | None]:
         """The base versions that publications must name, by path, for a successor."""

@@ -294,7 +294,7 @@ class WholeFiles:
         emptied, no_atime = bool(flags & os.O_TRUNC), bool(flags & os.O_NOATIME)
         known = self._attributes.peek(file.inode)
         if container is not None:
-            self.publisher.opened(container)
+            self.publisher.opened(container, flags)
             if not flags & (FOR_HOARD | os.O_TRUNC):
                 self._containers.note_read(file.inode)
             if emptied:

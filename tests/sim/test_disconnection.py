@@ -92,15 +92,10 @@ def test_a_duplicated_update_is_detected():
 @pytest.mark.parametrize(
     "seed",
     [
-        pytest.param(
-            3,
-            marks=pytest.mark.xfail(
-                strict=True, reason="a weak mount revalidates a file between its read and its save"
-            ),
-        ),
+        pytest.param(3, marks=pytest.mark.ci),
         pytest.param(4, marks=pytest.mark.ci),
         pytest.param(5, marks=pytest.mark.ci),
-        pytest.param(6, marks=pytest.mark.ci),
+        6,
     ],
 )
 def test_all_updates_are_applied_once_after_offline_work(seed):

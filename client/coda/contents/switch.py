@@ -6,6 +6,7 @@ the log, and a publication that finds the mount connected again goes to the serv
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable
 from contextlib import suppress
 from functools import partial
@@ -31,6 +32,7 @@ from ...wholefile.copies import Copies
 from ...wholefile.publish import NO_SERVERS, reporting
 from ...wholefile.session import Session, has_copy
 from ...wholefile.upload import Replaced, Upload, Uploader
+from ...wholefile.whole_files import FOR_HOARD
 from ..disconnected.phases import Phase
 from ..disconnected.servers import DisconnectableServers
 from .attempts import RecordedAttempts
@@ -271,8 +273,11 @@ class SwitchingPublisher:
     def start(self, nursery: trio.Nursery) -> None:
         nursery.start_soon(self._offline.keep_open_files)
 
-    def opened(self, container: Container) -> None:
+    def opened(self, container: Container, flags: int) -> None:
         self.bases.opened(container)
+        if not flags & FOR_HOARD:
+            truncates = bool(flags & os.O_TRUNC)
+            self._servers.unread.opened(container.inode, container.version, truncates=truncates)
 
     def export(self) -> dict[str, Attributes | None]:
         return self.bases.export()

@@ -289,6 +289,8 @@ class Emulator:
                 self._log_named(request, now_ns)
             return reply
         self.log.record_bases([*touched, target, displaced])
+        self.log.unread.forget([target] if isinstance(request, Unlink) else [displaced])
+        self.log.unread.forget((), records.entries_of(request))
         is_whiteout = isinstance(request, Rename) and request.flags & RenameFlags.WHITEOUT
         made = 0
         if isinstance(request, CREATING) or is_whiteout:
@@ -440,6 +442,7 @@ class Emulator:
         """Record the remote attributes of a file whose data was fetched. Return its attributes,
         with local changes preserved."""
         inode = self.tree.inode(remote.inode)
+        self.log.unread.will_adopt(remote)
         if inode is None or not self.log.touches(remote.inode):
             self.tree.node(remote)
             return remote
@@ -494,7 +497,7 @@ class Emulator:
         if inode is None:
             raise _not_cached(f"inode {number}")
         if inode.links:
-            self._record_base(number, base)
+            self._record_base(number, base, is_append=is_append)
         inode.size, inode.chunks = size, 1
         self._tables.inodes.set_stored(inode, stored_bytes)
         if inode.data_version < LOCAL_VERSIONS:
@@ -588,9 +591,13 @@ class Emulator:
         if (is_missing or not only_missing) and self.tree.node(attributes):
             self.tree.check_name(attributes.inode)
 
-    def _record_base(self, number: int, origin: Origin | None) -> None:
-        is_first = not self.log.stores(number)
+    def _record_base(self, number: int, origin: Origin | None, *, is_append: bool) -> None:
+        is_first, unread = not self.log.stores(number), self.log.unread
         self.log.record_bases([number])
+        if (earlier := unread.origin(number)) is not None:
+            unread.note(number)  # the conflict of this change tells the user
+            if origin is None or (not is_append and earlier < origin):
+                origin = earlier
         base = self.log.base(number)
         if base is None or origin is None or origin.data_version >= LOCAL_VERSIONS:
             return

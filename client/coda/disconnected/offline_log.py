@@ -46,6 +46,7 @@ from .records import (
     request_of,
 )
 from .tree import DEPTH_MAX, Tree, decoded
+from .unread import UnreadVersions
 
 
 def deletes_in(request: Change[Any], displaced: int) -> int:
@@ -125,6 +126,7 @@ class OfflineLog:
         self.tree = tree = Tree(kv, self.touches)
         self.sets = FileSets(tree, lambda dentry: bool(self.trails.at(dentry)))
         self.deletions = Deletions(tree, self.base)
+        self.unread = UnreadVersions(tree)
         self._kv = kv
         self._optimises = optimises
         packed = kv.get(records.SETTINGS)
@@ -278,7 +280,10 @@ class OfflineLog:
             if inode is not None:
                 dentry = self.tree.entry(number) or (0, b"")
                 xattrs = dict(self.tree.tables.xattrs.of(number))
-                self._kv.put(key, pack(Base(inode.attributes(), *dentry, xattrs)))
+                attributes = inode.attributes()
+                if origin := self.unread.origin(number):
+                    attributes = replace(attributes, **origin._asdict())
+                self._kv.put(key, pack(Base(attributes, *dentry, xattrs)))
 
     def _is_on_servers(self, number: int) -> bool:
         """Whether an inode exists on the servers. A locally created inode keeps its local

@@ -259,6 +259,7 @@ class Revalidation:
             if is_pinned:
                 self._pinned.add(now.inode)
             else:
+                self._log.unread.will_adopt(now)
                 self._tree.node(now)
                 yield now.inode
 
@@ -330,6 +331,7 @@ class Revalidation:
                 is_exact = False
             else:
                 new[name] = theirs
+                self._log.unread.will_replace((directory, name))
         for theirs in filter(None, new.values()):
             tree.node(theirs)
         if self._log.touches(directory):

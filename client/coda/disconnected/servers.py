@@ -124,6 +124,7 @@ class DisconnectableServers:
         """``mount`` is first called after the whole client is assembled."""
         self.connectivity: Final = connectivity  # the file cache reads it too
         self.numbers = numbers
+        self.unread = emulator.log.unread
         self.counters: Counters = remote.counters
         self.round_trip = remote.round_trip
         self.gate = remote.gate
@@ -260,6 +261,7 @@ class DisconnectableServers:
             return
         self.mount().resume(self._emulator.tree.take_guessed())
         self._emulator.log.sets.clear()
+        self.unread.connected()
         self._open_again()
         session, self._session = self._session, self._remote.session
         self._lock_transfer.give(self._session)

@@ -30,6 +30,7 @@ from ....fs.messages.modlog import (
     BatchedChange,
     Reintegrated,
 )
+from ...cache_format import LOCAL_VERSIONS
 from ...modlog.sender import BatchSender
 from ...wholefile.container import copy_into
 from ...wholefile.container_files import is_local_only
@@ -207,7 +208,9 @@ class Ledger:
             if container is not None and container.changed:
                 self._containers.rebase(container, attributes.data_version, attributes.size)
             elif container is not None:
-                is_current = container.version == known.data_version
+                # A version that was fetched after the base was recorded keeps its own number.
+                is_newer = attributes.data_version < container.version < LOCAL_VERSIONS
+                is_current = container.version == known.data_version and not is_newer
                 if is_current and (known.links or not is_local_only(container)):
                     self._containers.settle(container, attributes.data_version, container.checksum)
                 elif is_local_only(container):  # its data was never sent

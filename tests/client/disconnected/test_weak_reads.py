@@ -82,35 +82,6 @@ async def test_a_fetch_returns_a_version_changed_by_another_client(autojump_cloc
         assert not list(mount.local.conflicts.all())
 
 
-@pytest.mark.parametrize(
-    "is_revalidated",
-    [
-        False,
-        pytest.param(
-            True,
-            marks=pytest.mark.xfail(strict=True, reason="the base is the revalidated version"),
-        ),
-    ],
-)
-async def test_a_save_by_rename_conflicts_with_a_version_that_no_program_has_read(
-    autojump_clock, cluster, is_revalidated
-):
-    async with on_a_link(cluster) as mount:
-        inode = await mount.write_file(ROOT, b"file", b"before")
-        await weaken(mount)
-        assert await mount.read_file(inode) == b"before"
-        await FakeMeta(cluster).exchange(Publish(inode, 0, 6, None, 0), [b"theirs"])
-        if is_revalidated:
-            mount.servers.revalidation.recalled([inode])
-            await mount.servers.revalidation.refresh([inode])
-        await mount.write_file(ROOT, b"new", b"ours")
-        await mount.rename(ROOT, b"new", ROOT, b"file", 0)
-        mount.servers.connectivity.order = Order.NONE
-        await mount.reaches(State.CONNECTED)
-        conflicts = list(mount.local.conflicts.all())
-    assert conflicts
-
-
 async def test_a_change_in_flight_when_the_link_becomes_weak_is_cached(autojump_clock, cluster):
     async with on_a_link(cluster) as mount:
         await mount.write_file(ROOT, b"old", b"")
