@@ -119,6 +119,7 @@ nav:
       - design/takeover.md
       - design/referrals.md
       - design/mirrors.md
+      - design/shared-data.md
       - design/invariants.md
       - design/simulator.md
       - design/source-tree.md

@@ -18,6 +18,8 @@ from .replicated_limits import OVERWRITTEN_MAX as OVERWRITTEN_MAX
 from .replicated_limits import REINTEGRATED_AT_ONCE_MAX as REINTEGRATED_AT_ONCE_MAX
 from .replicated_limits import REPLICAS_MAX as REPLICAS_MAX
 from .replicated_limits import SESSION_SLOTS as SESSION_SLOTS
+from .replicated_limits import SHARED_CHUNKS_MAX as SHARED_CHUNKS_MAX
+from .replicated_limits import SHARED_INLINE_MAX_BYTES as SHARED_INLINE_MAX_BYTES
 from .replicated_limits import SYMLINK_MAX_BYTES as SYMLINK_MAX_BYTES
 from .replicated_limits import VOLUME_NAME_MAX as VOLUME_NAME_MAX
 from .replicated_limits import VOLUMES_MAX as VOLUMES_MAX

@@ -100,6 +100,10 @@ REPLICAS_MAX = 9
 CHUNKS_DROPPED_MAX = 1_000
 """The maximum number of chunks that one log entry deletes. An entry takes about 10 ms of CPU on
 each member."""
+SHARED_CHUNKS_MAX = 500
+"""The maximum number of chunks that one log entry shares between files."""
+SHARED_INLINE_MAX_BYTES = 1 * _MIB
+"""The most inline data that one log entry copies from a snapshot."""
 
 # --- Locks ---
 

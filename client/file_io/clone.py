@@ -4,6 +4,8 @@ A new chunk is reserved for each source chunk, each replica copies the chunk fro
 one Commit adds all new chunks to the file. The target range must be a hole; holes in the source
 remain holes. Every other case, and every failure, raises NOT_SUPPORTED. The kernel then copies the
 data through its page cache and reports any error.
+
+The chunks of a source in a snapshot are not copied at all: the files share them (``ShareData``).
 """
 
 import logging
@@ -14,11 +16,19 @@ from typing import NamedTuple
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import CHUNK_BYTES, CLONE_CHUNKS_MAX, CLONE_MIN_BYTES, CLONES_IN_FLIGHT_MAX
+from ...fs.limits import (
+    CHUNK_BYTES,
+    CLONE_CHUNKS_MAX,
+    CLONE_MIN_BYTES,
+    CLONES_IN_FLIGHT_MAX,
+    INLINE_MAX_BYTES,
+    SHARED_CHUNKS_MAX,
+)
 from ...fs.messages.locations import ChunkLocation
-from ...fs.messages.meta import Commit, Extents, NewChunk
+from ...fs.messages.meta import SHARING_VERSION, Commit, Extents, NewChunk, ShareData
+from ...fs.snapshot_inodes import is_in_snapshot, is_in_trash
 from ..cache.intervals import IntervalSet
-from .backend import Backend, extents, fetch_layout
+from .backend import Backend, extents, fetch_layout, under_locks
 from .file import File
 from .push import release_reservation
 from .writer import Writer
@@ -46,6 +56,16 @@ class Cloner:
         self._backend = backend
         self._writer = writer
 
+    def can_share(self, source: File) -> bool:
+        """Whether other files can share the chunks of a file."""
+        is_frozen = is_in_snapshot(source.inode) and not is_in_trash(source.inode)
+        return is_frozen and self._backend.meta.cluster_version >= SHARING_VERSION
+
+    def smallest_range(self, source: File) -> int:
+        """A shorter range is copied faster by the kernel. Sharing needs no space, so it is used for
+        every file that has a chunk: a restore must succeed on full chunkservers."""
+        return 1 if source.size > INLINE_MAX_BYTES and self.can_share(source) else CLONE_MIN_BYTES
+
     async def clone(
         self, source: File, source_offset: int, target: File, target_offset: int, length: int
     ) -> int:
@@ -56,6 +76,10 @@ class Cloner:
         if source is not target:
             await self._writer.flush(source)
         async with self._writer.flushed(target):
+            if self.can_share(source) and (
+                shared := await self._share(source, source_offset, target, target_offset, length)
+            ):
+                return shared
             plan = await self._plan(source, source_offset, target, target_offset, length)
             if plan.length:
                 try:
@@ -74,6 +98,32 @@ class Cloner:
 
     async def _clone(self, source: ChunkLocation, location: ChunkLocation, length: int) -> None:
         await self._backend.chunks.clone(location, source, length)
+
+    async def _share(
+        self, source: File, source_offset: int, target: File, target_offset: int, length: int
+    ) -> int:
+        """Return the length of the shared range; 0: the target has no hole for it. A refusal for a
+        quota is final, since a copy would exceed the quota too."""
+        rest, length = source.size - source_offset, min(length, SHARED_CHUNKS_MAX * CHUNK_BYTES)
+        length = rest if rest <= length else length - length % CHUNK_BYTES
+        if length <= 0:
+            return 0
+        indexes = source_offset // CHUNK_BYTES, target_offset // CHUNK_BYTES
+        request = ShareData(target.inode, source.inode, *indexes, -(-length // CHUNK_BYTES))
+        target.check_not_lost()
+        base = target.version
+        try:
+            reply = await under_locks(target, partial(self._backend.write_back.bypass, request))
+        except TideError as error:
+            if error.code is not Code.LAYOUT_CHANGED:
+                raise
+            return 0
+        target.forget_layout()
+        target.forget_clean(target_offset, target_offset + length)
+        target.see_own(reply.attributes, base)
+        target.inline = False if reply.attributes.stored_bytes > INLINE_MAX_BYTES else None
+        self._backend.absorb(reply.attributes, own=True)
+        return length
 
     # --- what can be cloned ------------------------------------------------------------------
 

@@ -75,6 +75,7 @@ from ...fs.messages.meta import (
     ReportFailure,
     ReturnGrants,
     SetAttributes,
+    ShareData,
     Unlink,
 )
 from ...fs.messages.modlog import (
@@ -261,7 +262,11 @@ class WriteBack:
         return True
 
     async def bypass(
-        self, request: Commit | Punch, payload: Sequence[Buffer] = (), *, session: int | None
+        self,
+        request: Commit | Punch | ShareData,
+        payload: Sequence[Buffer] = (),
+        *,
+        session: int | None,
     ) -> Node:
         """Send a change of file data, and return the reply. The cached attributes stay readable
         meanwhile, but the versions that another change would get cannot be predicted from them."""

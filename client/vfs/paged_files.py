@@ -14,7 +14,7 @@ import trio
 from ...fs.attributes import CAPABILITY
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import CHUNK_BYTES, CLONE_MIN_BYTES, MIB, SESSION_KEEPALIVE_MS
+from ...fs.limits import CHUNK_BYTES, MIB, SESSION_KEEPALIVE_MS
 from ...fs.messages.locks import LockAnswer
 from ...fs.messages.meta import GetSpace, SetAttributes, Space
 from ..file_io.clone import Cloner
@@ -391,7 +391,8 @@ class PagedFiles:
         if (
             source_offset % CHUNK_BYTES
             or target_offset % CHUNK_BYTES
-            or min(length, source.file.size - source_offset) < CLONE_MIN_BYTES
+            or min(length, source.file.size - source_offset)
+            < self._cloner.smallest_range(source.file)
         ):
             raise TideError(Code.NOT_SUPPORTED, "cloning a part of a chunk")
         return self._clone(source.file, source_offset, target, target_offset, length)

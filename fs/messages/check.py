@@ -105,6 +105,22 @@ class CheckCopies(Request[ReplicasChecked]):
     handles: list[int]
 
 
+class ChunkFiles(Message):
+    """The inodes of some files with a chunk, and the ``after`` for the rest; empty at the end."""
+
+    inodes: list[int]
+    after: bytes
+
+
+@method(0x0807)
+class ListChunkFiles(Request[ChunkFiles]):
+    """List the files, also in snapshots and in the trash, that have or share a chunk. ``after``:
+    empty at first. UNKNOWN_METHOD: the leader's release shares no chunks."""
+
+    handle: int
+    after: bytes = b""
+
+
 class Divergence(Message):
     """A chunk whose replicas differ. ``alike``: its servers, grouped by their data."""
 

@@ -790,6 +790,33 @@ class Punch(Change[Node]):
     size: int
 
 
+SHARING_VERSION = 6
+"""The cluster version that has ``ShareData``."""
+
+
+@method(0x014F)
+class ShareData(Change[Node]):
+    """Fill a hole of a file with the data of ``source``, a file in a snapshot.
+
+    ``count`` chunks of the source from the index ``source_first`` on, but nothing past its end,
+    appear from the index ``first`` on. The file grows to the end of that range. Both files then
+    share the stored chunks, until one is written; inline data is copied. ``mtime_ns``: None for
+    the current time.
+
+    LAYOUT_CHANGED: the range is no hole, the file has inline data, or it continues past a partial
+    last chunk. STALE_HANDLE: the snapshot was removed. TOO_LARGE: the request, or its batch,
+    exceeds SHARED_CHUNKS_MAX stored chunks or SHARED_INLINE_MAX_BYTES. UNKNOWN_METHOD before
+    SHARING_VERSION.
+    """
+
+    inode: int
+    source: int
+    source_first: int
+    first: int
+    count: int
+    mtime_ns: int | None = None
+
+
 class AtimeUpdate(Message):
     """An atime update: the inode was read at ``atime_ns``, when its change counter was
     ``change``."""

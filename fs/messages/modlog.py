@@ -34,6 +34,7 @@ from .meta import (
     Rename,
     SetAttributes,
     SetXattr,
+    ShareData,
     Unlink,
 )
 
@@ -47,6 +48,7 @@ CREATING_CHANGES = (Create, MakeDirectory, MakeSymlink)
 XATTR_CHANGES = (SetXattr, RemoveXattr)
 """The further changes that a transaction may have, and any batch from XATTRS_VERSION on."""
 XATTRS_VERSION = 6
+_BATCHED = (*LOGGABLE_CHANGES, *XATTR_CHANGES, ShareData)
 TRANSACTIONS_VERSION = 4
 """The cluster version that has transactions and durable logs."""
 WATCHES_VERSION = 6
@@ -103,7 +105,7 @@ class BatchedChange(Embedded, dict=True):
         Raises MALFORMED if such a request is not allowed in a write-back log.
         """
         kind = METHODS.get(self.method)
-        if kind is None or kind not in LOGGABLE_CHANGES + XATTR_CHANGES:
+        if kind is None or kind not in _BATCHED:
             raise TideError(Code.MALFORMED, f"method {self.method:#06x} in a write-back log")
         request: Change[Any] = convert(kind, self.fields)
         return request

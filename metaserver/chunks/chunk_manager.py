@@ -36,6 +36,7 @@ from ..replication.driver import Driver, perform_with_retry
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.entries import AdmitServer, HandlesReserved, ReserveHandles
 from ..state.machine import State
+from ..state.records import FIRST_ALIAS
 from .copy_on_write import ChunkCloner, PendingTruncations
 from .locations import Chunkserver, Chunkservers, Damage
 from .replica_table import ReplicaTable
@@ -246,8 +247,8 @@ class ChunkManager:
         self.grants.forget(request.handle)
         self.changed()
 
-    def doubted(self, handles: Iterable[int]) -> None:
-        """Have chunks that have become in doubt settled in the background."""
+    def examine(self, handles: Iterable[int]) -> None:
+        """Have chunks settled in the background, or given their new replica count."""
         for handle in handles:
             self.servers.changed.add(handle)
         self.changed()
@@ -425,7 +426,8 @@ class ChunkManager:
     def published(self, inode: int) -> None:
         """Drop the reservations for the chunk indexes that a Publish has filled."""
         for index, new_handle in self._state.tables.chunks.of_file(inode):
-            self.servers.changed.add(new_handle)
+            if new_handle < FIRST_ALIAS:
+                self.servers.changed.add(new_handle)
             for handle in self.reservations.drop_at(inode, index):
                 self.grants.dropped(handle)
 

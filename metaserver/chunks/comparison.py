@@ -50,7 +50,7 @@ async def compare_replicas(
         if not (was_at_rest and is_at_rest(handle, chunk) and holders(handle, chunk) == servers):
             busy.append(handle)
         elif len(alike) > 1:
-            found.append(Divergence(handle, chunk.inode, list(alike.values())))
+            found.append(Divergence(handle, state.file_with(handle, chunk), list(alike.values())))
         else:
             unanswered.append(handle)
 

@@ -1,4 +1,4 @@
-"""Copy-on-write of chunks that belong to a snapshot or a backup (GFS section 3.4).
+"""Copy-on-write of chunks that belong to a snapshot, a backup or another file (GFS section 3.4).
 
 Before a client may write such a chunk, each server with a replica clones it locally under a new
 handle, and the clone replaces the chunk in the file. The chunkservers' write floor prevents writes
@@ -11,6 +11,7 @@ records no pending truncations. So they are applied before the snapshot is creat
 
 import logging
 from contextlib import suppress
+from itertools import islice
 
 import trio
 
@@ -21,7 +22,7 @@ from ...fs.messages.chunk import CloneChunk, Cloned
 from ..replication.driver import Driver
 from ..state.entries import CopyOnWrite, GrantChunk
 from ..state.machine import State
-from ..state.records import ChunkRecord
+from ..state.records import Alias, ChunkRecord
 from ..state.tables.chunks import NO_CUT
 from .locations import Chunkservers, Replica
 from .replicas import COPY_TIMEOUT_MS, ChunkserverConnections, name_of
@@ -65,13 +66,42 @@ class ChunkCloner:
         Raises LAYOUT_CHANGED if the chunk has left the file, UNAVAILABLE if too few servers can
         clone it, or NO_SPACE.
         """
-        chunk = self._state.chunk(handle)
-        if chunk is None:
-            raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is deleted")
+        chunk = self._in_file(handle)
+        if isinstance(chunk, Alias):
+            return await self._clone_base(handle, chunk)
+        if self._state.tables.aliases.is_base(handle):
+            await self._grants.check_not_lost(handle, chunk)
         if sources := self._unchanged_since_backup(handle, chunk):
             with suppress(TideError):
-                return await self._replace(handle, chunk, chunk.version, sources)
-        return await self._replace(handle, chunk, *await self._fence(handle, chunk))
+                return await self._replace(handle, handle, chunk.version, sources)
+        return await self._replace(handle, handle, *await self._fence(handle, chunk))
+
+    async def _clone_base(self, handle: int, alias: Alias) -> Grant:
+        """The base is locked too, because a move or another clone changes its version. Nothing
+        locks an alias after a base, so the two locks cannot deadlock.
+
+        A fence would make the replica on a server that is down stale, at each first write of each
+        clone. So it is used only if the replicas may differ, or have failed without it."""
+        async with self._grants.exclusively(alias.base):
+            self._in_file(handle)
+            base = self._state.chunk(alias.base)
+            assert base is not None, "its alias exists"
+            await self._grants.check_not_lost(alias.base, base)
+            sources = [one.server for one in self._servers.intact(alias.base, base.version)]
+            if sources and not self._grants.is_unsettled(alias.base, base):
+                try:
+                    return await self._replace(handle, alias.base, base.version, sources)
+                except TideError as error:
+                    if error.code is not Code.UNAVAILABLE:
+                        raise
+            return await self._replace(handle, alias.base, *await self._fence(alias.base, base))
+
+    def _in_file(self, handle: int) -> ChunkRecord:
+        chunks = self._state.tables.chunks
+        chunk = chunks.record_or_alias(handle)
+        if chunk is None or not chunks.is_in_file(handle, chunk):
+            raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is deleted")
+        return chunk
 
     def _unchanged_since_backup(self, handle: int, chunk: ChunkRecord) -> list[int]:
         """The replicas of a chunk that needs no fence but the write floor of a backup. After a
@@ -82,15 +112,15 @@ class ChunkCloner:
             return []
         return [one.server for one in self._servers.intact(handle, chunk.version)]
 
-    async def _replace(
-        self, handle: int, chunk: ChunkRecord, version: int, sources: list[int]
-    ) -> Grant:
+    async def _replace(self, handle: int, source: int, version: int, sources: list[int]) -> Grant:
+        """Replace ``handle`` with a clone of ``source``, which ``sources`` have at ``version``."""
+        chunk = self._in_file(handle)
         copy, copy_version = self._handles.take(), self._versions.next()
         self._reservations.reserve(LEADER, chunk.inode, chunk.index, copy, chunk.volume)
         try:
-            length = self._length(handle)
+            length = self._length(chunk)
             request = CloneChunk(
-                copy, copy_version, handle, version, length, self._servers.addresses(sources)
+                copy, copy_version, source, version, length, self._servers.addresses(sources)
             )
             cloned = await self._clone(request, sources)
             await self._driver.perform(CopyOnWrite(handle, copy, copy_version, length))
@@ -99,7 +129,7 @@ class ChunkCloner:
         for server in cloned:
             self._servers.holds(server, copy, Replica(copy_version, clean=True))
         self._servers.changed.add(copy)
-        log.info("%s is shared: its file now uses %s", name_of(handle), name_of(copy))
+        log.info("%s is shared: its file now uses %s", name_of(source), name_of(copy))
         rotation = copy % len(cloned)
         grant = Grant(copy_version, tuple(cloned[rotation:] + cloned[:rotation]))
         self._grants.record(copy, grant)
@@ -114,11 +144,8 @@ class ChunkCloner:
         self._servers.changed.add(handle)
         return version, sources
 
-    def _length(self, handle: int) -> int:
+    def _length(self, chunk: ChunkRecord) -> int:
         """The length of the file's data in the chunk. Later bytes are truncated or uncommitted."""
-        chunk = self._state.chunk(handle)
-        if chunk is None:
-            raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is deleted")
         size = self._state.attributes(chunk.inode).size - chunk.index * CHUNK_BYTES
         return max(0, min(size, CHUNK_BYTES if chunk.cut == NO_CUT else chunk.cut))
 
@@ -131,9 +158,7 @@ class ChunkCloner:
             if isinstance(outcome, Cloned)
         }
         errors = [one for one in outcomes.values() if isinstance(one, TideError)]
-        if len({*cloned.values()}) == 1 and len(cloned) >= self._grants.minimum(
-            request.source_handle
-        ):
+        if len({*cloned.values()}) == 1 and len(cloned) >= self._grants.minimum(request.handle):
             return sorted(cloned)
         await self._grants.replicas.delete(request.handle, request.version, [*cloned])
         no_space = [error for error in errors if error.code is Code.NO_SPACE]
@@ -141,7 +166,7 @@ class ChunkCloner:
             raise no_space[0]
         raise TideError(
             Code.UNAVAILABLE,
-            f"{name_of(request.source_handle)} is in a snapshot or backup, and cannot be copied: "
+            f"{name_of(request.source_handle)} is shared, and cannot be copied: "
             + ("; ".join(map(str, errors)) or "its replicas differ"),
         )
 
@@ -167,12 +192,21 @@ class PendingTruncations:
         else:
             self._suspects.add(handle)
 
+    async def examine_aliases(self) -> None:
+        """Find the pending truncations of all aliases, which no scan of chunks visits."""
+        after = 0
+        while some := list(islice(self._state.tables.aliases.all(after), CHUNKS_PER_SLICE)):
+            for handle, alias in some:
+                self.examine(handle, alias)
+            after = some[-1][0]
+            await trio.lowlevel.checkpoint()
+
     async def apply(self, volume: int) -> None:
         """Apply the pending truncations in a volume. Raises UNAVAILABLE or NO_SPACE if a chunk
         cannot be written."""
         await self.all_examined.wait()
         for count, handle in enumerate(sorted(self._suspects), start=1):
-            chunk = self._state.chunk(handle)
+            chunk = self._state.tables.chunks.record_or_alias(handle)
             if chunk is None or not self._hides_bytes(handle, chunk):
                 self._suspects.discard(handle)
             elif chunk.volume == volume and not self._state.has_no_name(chunk.inode):
@@ -188,7 +222,7 @@ class PendingTruncations:
         return cut != NO_CUT and file is not None and file.size > chunk.index * CHUNK_BYTES + cut
 
     async def _apply_one(self, handle: int, chunk: ChunkRecord) -> None:
-        if self._grants.is_lost(handle):
+        if self._grants.is_lost(self._state.tables.chunks.data_of(handle)):
             return  # a grant would recreate the chunk and hide the loss
         try:
             await self._grants.obtain(handle)

@@ -24,7 +24,7 @@ class ChunkView(NamedTuple):
     is_reserved: Callable[[int], bool]
     granted: Callable[[int], Collection[int]]
     """The servers on which a chunk may be written at the moment."""
-    wanted: Callable[[ChunkRecord], int]
+    wanted: Callable[[int, ChunkRecord], int]
     """The replica count of a chunk."""
 
 
@@ -74,7 +74,7 @@ def _is_surplus(server: Chunkserver, handle: int, record: ChunkRecord, view: Chu
     A stale, damaged or unclean replica is deleted only then; until then re-replication decides
     about it. Surplus good replicas are deleted one at a time, as chosen by ``choose_surplus``.
     """
-    good, wanted = view.servers.intact(handle, record.version), view.wanted(record)
+    good, wanted = view.servers.intact(handle, record.version), view.wanted(handle, record)
     if any(holder.is_report_incomplete for holder in good):
         return False  # it may have returned without a disk, which another holder has adopted
     if server not in good:

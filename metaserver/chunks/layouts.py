@@ -108,10 +108,11 @@ class Layouts:
         assert draft is not None, "settled"
         is_certain = True
         for handle in draft.unready:
-            if self._chunks.grants.is_lost(handle):
-                is_certain &= await self._chunks.grants.search(handle)
+            data = self._state.tables.chunks.data_of(handle)
+            if self._chunks.grants.is_lost(data):
+                is_certain &= await self._chunks.grants.search(data)
             else:
-                await self._make_readable(handle)
+                await self._make_readable(handle, data)
         draft = self._draft_to_read(request)
         assert draft is not None, "settled"
         if (
@@ -129,14 +130,14 @@ class Layouts:
     def _is_lost(self, location: ChunkLocation) -> bool:
         return not location.replicas and self._chunks.grants.is_lost(location.handle)
 
-    async def _make_readable(self, handle: int) -> None:
-        """Apply a pending truncation, or settle the chunk. If that fails, the chunk gets no
-        replicas in the layout."""
+    async def _make_readable(self, handle: int, data: int) -> None:
+        """Apply a pending truncation, or settle the chunk that has the ``data``. If that fails, the
+        chunk gets no replicas in the layout."""
         with contextlib.suppress(TideError):
             if self._state.pending_truncation_of(handle) != NO_CUT:
                 await self._chunks.grants.obtain(handle)
         with contextlib.suppress(TideError):
-            await self._chunks.grants.settle(handle)
+            await self._chunks.grants.settle(data)
 
     def _layout(self, request: GetLayout, draft: _Draft, right: Right) -> Layout:
         is_preallocated = request.write and self._state.is_preallocated(request.inode)
@@ -159,12 +160,13 @@ class Layouts:
         size = attributes_of(self._state, request.inode).size
         for chunk in chunks_of(self._state, request.inode, request.first, request.count):
             has_old_bytes = chunk.cut != NO_CUT and size > chunk.index * CHUNK_BYTES + chunk.cut
-            is_interrupted = is_in_snapshot(request.inode) and self._chunks.grants.is_interrupted(
+            is_frozen = chunk.alias or is_in_snapshot(request.inode)
+            is_interrupted = is_frozen and self._chunks.grants.is_interrupted(
                 chunk.handle, chunk.version
             )
             if has_old_bytes or chunk.in_doubt or is_interrupted:
                 # Truncated or in-doubt data must not be read before a grant has settled it.
-                unready.append(chunk.handle)
+                unready.append(chunk.alias or chunk.handle)
                 locations.append(_location(chunk, chunk.version, []))
                 continue
             good = self._chunks.servers.good(chunk.handle, chunk.version)
@@ -193,6 +195,8 @@ class Layouts:
             return
         own = self._state.session(session)
         for chunk in self._state.chunks(request.inode, request.first, request.count):
+            if chunk.alias:  # the writers of its base have written another file
+                continue
             others = (one for one in self._state.writers.of(chunk.handle) if one != session)
             for other in filter(None, map(self._state.session, others)):
                 if not (own and own.leases and other.leases):
@@ -215,7 +219,9 @@ class Layouts:
         ungranted: list[int] = []
         for index in range(request.first, request.first + request.count):
             chunk = chunks.get(index)
-            if chunk is not None:
+            if chunk is not None and chunk.alias:  # a grant of the base would write other files
+                handle, grant = chunk.alias, None
+            elif chunk is not None:
                 handle = chunk.handle
                 is_unrecorded = self._state.writers.lacks(handle, session)
                 grant = None if is_unrecorded else self._chunks.grants.known(handle)

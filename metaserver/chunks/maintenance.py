@@ -36,6 +36,7 @@ from .chunk_manager import ChunkManager
 from .garbage_collection import ChunkView, Garbage, GarbageCollector
 from .handle_sets import HandleSet
 from .locations import Chunkserver, Chunkservers
+from .replica_check import files_with_any
 from .replica_mover import ReplicaMover
 from .rereplication import need_of
 from .rereplicator import Rereplicator
@@ -182,6 +183,8 @@ class Maintenance:
             await trio.lowlevel.checkpoint()
         for server in servers.all():
             self._sweeper.suspect_all(server.replicas.handles - known)
+        if not self._chunks.truncations.all_examined.is_set():
+            await self._chunks.truncations.examine_aliases()
         self._chunks.truncations.all_examined.set()
 
     def _examine(self, handle: int, chunk: ChunkRecord | None) -> None:
@@ -194,7 +197,7 @@ class Maintenance:
             if servers.holders(handle):
                 self._sweeper.suspect(handle)
             return
-        wanted, holders = self._state.replica_count_of(chunk.volume), servers.holders(handle)
+        wanted, holders = self._state.replica_count_for(handle, chunk), servers.holders(handle)
         self._newer.examine(handle, chunk)
         need = None
         if not servers.is_fully_replicated(handle, chunk.version, wanted):
@@ -205,7 +208,7 @@ class Maintenance:
         if need is None:
             under_replicated.discard(handle)
         else:
-            under_replicated.put(need, chunk.inode)
+            under_replicated.put(need)
         if need is None and len(holders) == wanted:
             self.moving.examine(handle, holders)
         else:
@@ -223,9 +226,7 @@ class Maintenance:
                 or not grants.have_all_reported()
             )
             self._lost_since = conditions if is_certain else None
-            self._lost_in = sorted(
-                {under_replicated.without_replicas.get(handle, 0) for handle in self._lost} - {0}
-            )
+            self._lost_in = await files_with_any(self._state, self._lost)
         lost = len(self._lost)
         self._summary = ReplicationSummary(
             len(under_replicated), under_replicated.unavailable - lost, lost, self._lost_in
@@ -324,7 +325,7 @@ class GarbageSweeper:
             chunks.get,
             self._chunks.reservations.__contains__,
             self._in_use,
-            lambda chunk: self._state.replica_count_of(chunk.volume),
+            self._state.replica_count_for,
         )
         garbage: dict[int, list[Garbage]] = {}
         for handle in handles:
@@ -349,7 +350,7 @@ class GarbageSweeper:
         replica count."""
         if chunk is None:
             return replica_count > 0 and handle not in self._chunks.reservations
-        return replica_count > self._state.replica_count_of(chunk.volume)
+        return replica_count > self._state.replica_count_for(handle, chunk)
 
     def _in_use(self, handle: int) -> Collection[int]:
         """The servers whose replica must stay, because a grant names it, or because a grant or a

@@ -92,7 +92,7 @@ def _check_chunk(
         if not up or handle in chunks.reservations or state.tables.recoveries.holds(handle):
             return None
         return ChunkReplicas(handle, 0, 0, 0, 0, 0, up)
-    wanted = state.replica_count_of(chunk.volume)
+    wanted = state.replica_count_for(handle, chunk)
     if servers.is_fully_replicated(handle, chunk.version, wanted):
         return None
     good = [holder.server for holder in servers.intact(handle, chunk.version)]
@@ -105,7 +105,13 @@ def _check_chunk(
     if len(good) == wanted and not unusable:
         return None
     return ChunkReplicas(
-        handle, chunk.inode, chunk.index, wanted, len(good), len(offline), unusable
+        handle,
+        state.file_with(handle, chunk),
+        chunk.index,
+        wanted,
+        len(good),
+        len(offline),
+        unusable,
     )
 
 
@@ -117,15 +123,31 @@ async def files_only_on(state: State, servers: Chunkservers, leaving: Iterable[i
     """The inodes of files with a chunk that is available on no server outside ``leaving``. A server
     that has not reported to this leader may hold any chunk."""
     leaving_ids = set(leaving)
-    found: set[int] = set()
+    found: list[int] = []
     for count, handle in enumerate(_suspects(state, servers, leaving_ids)):
         chunk = state.chunk(handle)
         if chunk is not None and all(
             holder.server in leaving_ids for holder in servers.good(handle, chunk.version)
         ):
-            found.add(chunk.inode)
+            found.append(handle)
         if count % CHUNKS_PER_SLICE == 0:
             await trio.lowlevel.checkpoint()
+    return await files_with_any(state, found)
+
+
+async def files_with_any(state: State, handles: Iterable[int]) -> list[int]:
+    """The inodes of the files that have or share any of these chunks."""
+    found: set[int] = set()
+    read = 0
+    for handle in handles:
+        page = None
+        while page is None or page.after:
+            page = state.files_with(handle, page.after if page else b"")
+            found.update(page.inodes)
+            read += max(1, len(page.inodes))
+            if read >= CHUNKS_PER_SLICE:
+                read = 0
+                await trio.lowlevel.checkpoint()
     return sorted(found)
 
 

@@ -277,7 +277,7 @@ class ReplicaMover:
         return (
             chunk is not None
             and handle not in self._moving
-            and len(holders) == self._state.replica_count_of(chunk.volume)
+            and len(holders) == self._state.replica_count_for(handle, chunk)
             and len(self._chunks.servers.good(handle, chunk.version)) == len(holders)
         )
 
@@ -326,7 +326,7 @@ class ReplicaMover:
         )
         if chunk is None:
             return True
-        wanted = self._state.replica_count_of(chunk.volume)
+        wanted = self._state.replica_count_for(handle, chunk)
         version, sources = await grants.fence(handle, chunk.version)
         target_server = servers.get(target)
         if (

@@ -140,8 +140,8 @@ class UnderReplicatedChunks:
 
     def __init__(self) -> None:
         self._chunks = RankedChunks()
-        self.without_replicas: dict[int, int] = {}
-        """The inode of each chunk that has no replica at all, in any condition or on any server."""
+        self.without_replicas: dict[int, None] = {}
+        """The chunks that have no replica at all, in any condition or on any server."""
         self.without_replicas_changes = 0
         self.tried = self._chunks.tried
         """Skip a chunk because it is being copied or cannot be copied."""
@@ -159,18 +159,19 @@ class UnderReplicatedChunks:
         """The number of chunks without a good replica on a server that is up."""
         return self._chunks.count(0)
 
-    def put(self, need: UnderReplicated, inode: int) -> None:
+    def put(self, need: UnderReplicated) -> None:
         """Add or update an under-replicated chunk."""
         self.discard(need.handle)
         self._chunks.put(need.handle, need.available)
         if not (need.available or need.unusable or need.holders):
-            self.without_replicas[need.handle] = inode
+            self.without_replicas[need.handle] = None
             self.without_replicas_changes += 1
 
     def discard(self, handle: int) -> None:
         """Remove a chunk that has enough replicas or is deleted."""
         self._chunks.discard(handle)
-        if self.without_replicas.pop(handle, None) is not None:
+        if handle in self.without_replicas:
+            del self.without_replicas[handle]
             self.without_replicas_changes += 1
 
     def next(self, servers: int) -> int:

@@ -125,7 +125,7 @@ class Rereplicator:
         if chunk is None or handle in self._copying:
             return None
         servers = self._chunks.servers
-        wanted = self._state.replica_count_of(chunk.volume)
+        wanted = self._state.replica_count_for(handle, chunk)
         return due_need(handle, chunk.version, servers, wanted, self._is_expected_back)
 
     def _is_expected_back(self, server: Chunkserver) -> bool:

@@ -24,7 +24,7 @@ from ...fs.ports.randomness import Randomness
 from ..replication.driver import Driver
 from ..state.entries import AddWriter, CutTail, EndPins, GrantChunk
 from ..state.machine import State
-from ..state.records import ChunkRecord
+from ..state.records import FIRST_ALIAS, ChunkRecord
 from ..state.tables.chunks import FAULT, NO_CUT
 from ..state.tables.recovery import FOR_SPACE
 from .locations import Chunkservers, Replica
@@ -65,7 +65,7 @@ class Grants:
         replicas_min: int,
         copy_on_write: Callable[[int], Awaitable[Grant]],
     ) -> None:
-        """``copy_on_write`` clones a chunk that belongs to a snapshot: see `copy_on_write.py`."""
+        """``copy_on_write`` clones a chunk that is shared: see `copy_on_write.py`."""
         self._state = state
         self._driver = driver
         self._servers = servers
@@ -233,8 +233,9 @@ class Grants:
             unlocked.set()
 
     async def obtain(self, handle: int, session: int = 0) -> Grant:
-        """Get or create the grant of a chunk that is in a file or reserved. Concurrent callers
-        share the grant. ``session``, unless 0, is recorded as a writer.
+        """Get or create the grant of an alias, or of a chunk that is in a file or reserved.
+        Concurrent callers share the grant.
+        ``session``, unless 0, is recorded as a writer.
 
         Raises UNAVAILABLE while too few replicas are reachable, LAYOUT_CHANGED if the chunk is
         deleted, and NO_SPACE if too few servers have space for it.
@@ -251,7 +252,7 @@ class Grants:
                         del self._granting[handle]
 
     async def _obtain_locked(self, handle: int, session: int) -> Grant:
-        if self._state.is_in_snapshot(handle):
+        if handle >= FIRST_ALIAS or self._state.is_in_snapshot(handle):
             return await self._copy_on_write(handle)
         if self._state.tables.chunks.is_in_backup(handle) and (
             copy := await self._copy_for_backup(handle)
@@ -436,6 +437,12 @@ class Grants:
         if not taken.accepted and len(taken.absent) + len(taken.outdated) < len(up):
             raise self._too_few(handle, 0)
         return bool(taken.accepted)
+
+    async def check_not_lost(self, handle: int, chunk: ChunkRecord) -> None:
+        """Raise DEVICE_ERROR if no server has a locked chunk."""
+        if self.is_lost(handle) and not await self._is_found(chunk, handle):
+            detail = "is on no chunkserver, and all of them are up: its data is lost"
+            raise TideError(Code.DEVICE_ERROR, f"{name_of(handle)} {detail}")
 
     async def _recreate_lost(self, handle: int, cut: int) -> Grant | None:
         """Recreate a lost chunk. It reads as zeros wherever it is not written again."""

@@ -29,6 +29,7 @@ from ..state.effects import (
     ChunksDoubted,
     ChunksDropped,
     ChunkserversChanged,
+    ChunksReweighed,
     Effect,
     FeedGrown,
     FeedsChanged,
@@ -187,10 +188,13 @@ class Leader:
             elif isinstance(effect, ChunksDropped):
                 self.chunks.delete(effect.handles)
             elif isinstance(effect, ChunksDoubted):
-                self.chunks.doubted(effect.handles)
+                self.chunks.examine(effect.handles)
                 self.writers.wake()
             elif isinstance(effect, GrownPastTruncation):
-                self.chunks.truncations.examine(effect.handle, self.state.chunk(effect.handle))
+                chunk = self.state.tables.chunks.record_or_alias(effect.handle)
+                self.chunks.truncations.examine(effect.handle, chunk)
+            elif isinstance(effect, ChunksReweighed):
+                self.chunks.examine(effect.handles)
             elif isinstance(effect, AccessChanged):
                 self.capabilities.access_changed()
                 self.sessions.silence.access_changed()

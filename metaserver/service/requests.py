@@ -20,7 +20,14 @@ from ...fs.limits import LEASE_BATCH_MAX, SESSION_SLOTS
 from ...fs.messages import chunk as chunk_messages
 from ...fs.messages import meta, own_snapshots, referrals, roles
 from ...fs.messages.base import Done, Message, Request
-from ...fs.messages.check import CheckCopies, CompareCopies, DamagedBlocks, ListDamage, ReadCopies
+from ...fs.messages.check import (
+    CheckCopies,
+    CompareCopies,
+    DamagedBlocks,
+    ListChunkFiles,
+    ListDamage,
+    ReadCopies,
+)
 from ...fs.messages.chunkservers import (
     CheckChunkservers,
     DrainChunkservers,
@@ -71,7 +78,7 @@ from .write_only import WriteOnlyFiles
 
 READ_REPLICAS_TIMEOUT_MS = 60_000
 DAMAGES_AT_ONCE = 2_000
-_WRITES = (meta.Create, meta.Commit, meta.Publish, meta.Punch, meta.SetAttributes)
+_WRITES = (meta.Create, meta.Commit, meta.Publish, meta.Punch, meta.ShareData, meta.SetAttributes)
 
 log = logging.getLogger(__name__)
 
@@ -165,6 +172,9 @@ class Service:
             ),
             ReadCopies: self._read_replicas,
             ListDamage: self._list_damage,
+            ListChunkFiles: lambda request, caller: Answer(
+                self._state.files_with(request.handle, request.after)
+            ),
             Claim: self._acquire_write_lease,
             ClaimFree: self._acquire_free_write_leases,
             GetContents: lambda request, caller: prefetches.contents(
@@ -471,7 +481,10 @@ class Service:
             self._incidents.reported = max(self._incidents.reported, number)
         found = self._incidents.after(number, DAMAGES_AT_ONCE)
         chunks = {one.handle: self._state.chunk(one.handle) for one in found}
-        inodes = {handle: chunk.inode if chunk else 0 for handle, chunk in chunks.items()}
+        inodes = {
+            handle: self._state.file_with(handle, chunk) if chunk else 0
+            for handle, chunk in chunks.items()
+        }
         blocks = [(one.server, one.handle, one.offset, inodes[one.handle]) for one in found]
         return Answer(DamagedBlocks(number + len(found), blocks, self._incidents.reported))
 

@@ -23,17 +23,18 @@ from ...fs.limits import (
 )
 from ...fs.messages.access import Access
 from ...fs.messages.base import Message, Request
-from ...fs.messages.check import ListDamage
-from ...fs.messages.meta import Change, Publish, ReturnGrants
+from ...fs.messages.check import ListChunkFiles, ListDamage
+from ...fs.messages.meta import Change, Publish, ReturnGrants, ShareData
 from ...fs.messages.modlog import BatchedChange, Reintegrate
 from ...fs.messages.replace import Replace
 from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.replicated_limits import GUARDS_MAX
 from ..state.machine import State
+from ..state.operations import share
 from ..state.operations.checks import TIME_END, check_not_in_trash, writes_to_trash
 from ..state.operations.feeds import check_closes
 from ..state.operations.link import check_available
-from ..state.versions import CHANGE_FEEDS, TRANSACTIONS, UNCHANGED_IN_TRASH
+from ..state.versions import CHANGE_FEEDS, SHARED_DATA, TRANSACTIONS, UNCHANGED_IN_TRASH
 
 SIGNED = frozenset({(ListDamage, "number"), (Access, "volume"), (BatchedChange, "base")})
 """The numbers that may be negative, besides times (``*_ns``) and those with a negative default."""
@@ -61,6 +62,8 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
     instead, so that only that change is refused."""
     if isinstance(request, Replace):
         check_available(state.tables)  # even if the precheck was not conclusive
+    if state.totals.version < SHARED_DATA and _shares_data(request):
+        share.check_available(state.tables)
     if not isinstance(request, Reintegrate):
         return request
     if request.guards is not None and state.totals.version < TRANSACTIONS:
@@ -82,6 +85,11 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
     return replace(request, changes=[diverted(logged) for logged in request.changes])
 
 
+def _shares_data(request: Change[Any]) -> bool:
+    batch = request.changes if isinstance(request, Reintegrate) else ()
+    return ShareData.METHOD in (request.METHOD, *(one.method for one in batch))
+
+
 def validate(request: Request[Any]) -> None:
     """Raise a TideError that names the invalid value, if there is one."""
     _check_signs(request)
@@ -89,6 +97,8 @@ def validate(request: Request[Any]) -> None:
         _check_batch(request)
     elif isinstance(request, CreateSnapshot) and len(request.nonce) > NONCE_MAX_BYTES:
         raise TideError(Code.INVALID, f"a nonce has at most {NONCE_MAX_BYTES} bytes")
+    elif isinstance(request, ListChunkFiles) and len(request.after) > NONCE_MAX_BYTES:
+        raise TideError(Code.INVALID, "invalid cursor")
     elif isinstance(request, ReturnGrants) and len(request.inodes) > GRANTS_RETURNED_MAX:
         raise TideError(Code.TOO_LARGE, f"name at most {GRANTS_RETURNED_MAX} files at a time")
     elif len(getattr(request, "servers", ())) > SERVERS_MAX:

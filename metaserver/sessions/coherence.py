@@ -40,6 +40,7 @@ from ...fs.messages.meta import (
     ReadDirectory,
     Rename,
     SetAttributes,
+    ShareData,
     Unlink,
 )
 from ...fs.messages.modlog import Reintegrate
@@ -80,7 +81,7 @@ _OF_SCOPES = (SetVolume, SetQuota, RemoveVolume)
 lease."""
 _OF_ALL = (*_OF_SCOPES, CreateSnapshot, PinChunks, JoinMove, SetRole)
 _OF_VOLUMES = (*_OF_ALL, CreateVolume, MountVolume, LinkVolume)
-_OF_SIZES = (SetAttributes, Commit, Publish, Punch, Reintegrate)
+_OF_SIZES = (SetAttributes, Commit, Publish, Punch, ShareData, Reintegrate)
 """The changes that can alter the size of a file."""
 
 
@@ -538,6 +539,8 @@ class AppendHolders:
             is_behind = any(one in self._waiting for one in ahead)
             return is_behind and session not in self._holders(change.inode)
         if isinstance(change, SetAttributes | Commit | Publish | Punch) and change.size is not None:
+            return self.excludes(ticket, session, change.inode)
+        if type(change) is ShareData:
             return self.excludes(ticket, session, change.inode)
         if isinstance(change, Reintegrate) and change.guards is not None:  # it has no write leases
             return any(self.delays(ticket, session, one.request) for one in change.changes)

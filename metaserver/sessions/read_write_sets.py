@@ -263,6 +263,7 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     meta.RemoveXattr: _xattr,
     meta.Commit: _inode,
     meta.Punch: _inode,
+    meta.ShareData: _inode,
     meta.Publish: _publication,
     meta.NoteReadings: _nothing,
     feed.ReportCloses: _nothing,

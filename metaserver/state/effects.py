@@ -34,6 +34,12 @@ class ChunksDoubted(NamedTuple):
     handles: list[int]
 
 
+class ChunksReweighed(NamedTuple):
+    """These chunks have gained or lost an alias, so their replica count may have changed."""
+
+    handles: list[int]
+
+
 class Orphaned(NamedTuple):
     """This inode lost its last name. The leader sends ``Reap`` when no session has it open."""
 
@@ -106,6 +112,7 @@ Effect: TypeAlias = (
     ChunksDropped
     | GrownPastTruncation
     | ChunksDoubted
+    | ChunksReweighed
     | Orphaned
     | SessionStarted
     | SessionEnded

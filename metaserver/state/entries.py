@@ -299,7 +299,7 @@ class ForceReplacement(Request[Done]):
 
 @method(0x030F)
 class CopyOnWrite(Request[Done]):
-    """Replace a chunk that a file shares with snapshots by a writable ``copy`` of its first
+    """Replace a shared chunk, or an alias, in its file by a writable ``copy`` of its first
     ``length`` bytes. LAYOUT_CHANGED if the chunk has left the file."""
 
     handle: int

@@ -87,6 +87,10 @@ From cluster version 6 on:
 |---------------------------------|-----------------------------------------------------|
 | 0xda session                    | nothing: this silent session's locks are protected  |
 | 0xdb volume                     | RoleRecord: see ``tables/roles.py``                 |
+| 0xcb                            | (next alias, write floor): ``tables/aliases.py``    |
+| 0xdd handle                     | Alias                                               |
+| 0xde base, volume, handle       | nothing: the reference of this alias                |
+| 0xdf handle                     | the shared length of this base                      |
 
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes plus 19 other bytes; LMDB allows 511.
@@ -185,6 +189,11 @@ MOVE = b"\xd9"
 PROTECTED = b"\xda"
 VOLUME_ROLE = b"\xdb"
 SILENT_VOLUMES = b"\xdc"
+
+SHARING = b"\xcb"
+ALIAS = b"\xdd"
+REFERENCE = b"\xde"
+BASE = b"\xdf"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

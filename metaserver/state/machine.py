@@ -13,7 +13,7 @@ from ...fs.ids import NO_SESSION
 from ...fs.messages.base import METHODS, Message, Request
 from ...fs.messages.modlog import Reintegrate
 from ...fs.replicated_limits import SESSION_SLOTS
-from .effects import Applied, Context, Effect
+from .effects import Applied, ChunksReweighed, Context, Effect
 from .entries import INTERNAL_METHODS, Entry
 from .feed.recording import Recorder
 from .history import Past, SnapshotRecord
@@ -52,6 +52,9 @@ class State(Queries):
             self.tables.terms.end()
         effects: list[Effect] = []
         reply = self._answer(entry, effects)
+        if (aliases := self.tables.aliases).reweighed:
+            effects.append(ChunksReweighed(aliases.reweighed))
+            aliases.reweighed = []
         totals.applied_index = entry.index
         totals.applied_term = entry.term
         totals.time_ns = max(totals.time_ns, entry.time_ns)

@@ -15,6 +15,7 @@ from ...fs.limits import (
 )
 from ...fs.messages import meta
 from ...fs.messages.access import Access
+from ...fs.messages.check import ChunkFiles
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.names import FindNames, FoundNames
 from ...fs.messages.roles import AccessRoots
@@ -24,6 +25,7 @@ from . import keys
 from .keys import NUMBER_MAX
 from .operations.checks import check_name, check_xattr_name
 from .records import (
+    FIRST_ALIAS,
     ChunkRecord,
     FileChunk,
     ServerRecord,
@@ -206,10 +208,11 @@ class Queries:
         return self.tables.chunks.described(inode, first, count)
 
     def handles_of(self, inode: int) -> list[int]:
-        """The handles of all chunks of an inode, by index. The inode may have been deleted."""
+        """The handles of all chunks of an inode but its aliases, by index. The inode may have been
+        deleted."""
         if inode < 1:  # a log of release 0.2 may name any number as overwritten
             return []
-        return [handle for _, handle in self.tables.chunks.of_file(inode)]
+        return [handle for _, handle in self.tables.chunks.of_file(inode) if handle < FIRST_ALIAS]
 
     def is_preallocated(self, inode: int) -> bool:
         """Whether the number is reserved for an inode that a client may have created already, but
@@ -244,6 +247,21 @@ class Queries:
         """One chunk, None when it belongs to no file."""
         return self.tables.chunks.record(handle)
 
+    def files_with(self, handle: int, after: bytes = b"") -> ChunkFiles:
+        """Answer a ``ListChunkFiles``. The file that wrote a base may have lost it long ago."""
+        chunks, chunk = self.tables.chunks, self.chunk(handle)
+        if chunk is None:
+            return ChunkFiles([], b"")
+        inodes, last = self.tables.aliases.files_of(handle, READDIR_ENTRIES_MAX, after)
+        is_own = not inodes or chunks.is_mapped(handle) or self.tables.history.is_pinned(handle)
+        return ChunkFiles([chunk.inode, *inodes] if is_own and not after else inodes, last)
+
+    def file_with(self, handle: int, chunk: ChunkRecord) -> int:
+        """The inode of one file that has or shares a chunk."""
+        if not self.tables.aliases.is_base(handle):
+            return chunk.inode
+        return next(iter(self.files_with(handle).inodes), chunk.inode)
+
     def schedules(self) -> list[Schedule]:
         """All snapshot schedules, by directory."""
         found = self.tables.kv.scan(keys.SCHEDULE)
@@ -256,12 +274,14 @@ class Queries:
     @property
     def write_floor(self) -> int:
         """Chunks are not written at this version or an older one."""
-        return max(self.tables.history.floor, self.tables.pins.floor)
+        tables = self.tables
+        shared = tables.aliases.floor if tables.aliases.may_exist else 0
+        return max(tables.history.floor, tables.pins.floor, shared)
 
     def pending_truncation_of(self, handle: int) -> int:
-        """The pending truncation of a chunk; NO_CUT (-1): none. A chunk that only snapshots contain
-        is never truncated."""
-        chunk = self.tables.chunks.record(handle)
+        """The pending truncation of a chunk or an alias; NO_CUT (-1): none. One that only snapshots
+        contain is never truncated."""
+        chunk = self.tables.chunks.record_or_alias(handle)
         if chunk is None or not self.tables.chunks.is_in_file(handle, chunk):
             return NO_CUT
         return chunk.cut
@@ -272,6 +292,8 @@ class Queries:
         chunk = self.tables.chunks.record(handle)
         if chunk is None:
             return 0
+        if self.tables.aliases.may_exist and (length := self.tables.aliases.length_of(handle)):
+            return length
         versions = [self.tables.inodes.get(chunk.inode)]
         if not self.tables.chunks.is_in_file(handle, chunk):
             history = self.tables.history
@@ -320,6 +342,13 @@ class Queries:
         volumes = self.tables.volumes
         own = volumes.get(volume).copies if volumes.exists(volume) else 0
         return own or self.totals.replicas
+
+    def replica_count_for(self, handle: int, chunk: ChunkRecord) -> int:
+        """The replica count of a chunk: the highest of its volume and those that share it."""
+        count = self.replica_count_of(chunk.volume)
+        if self.tables.aliases.may_exist:
+            return max([count, *map(self.replica_count_of, self.tables.aliases.volumes_of(handle))])
+        return count
 
     def mounted_in(self, number: int) -> int:
         """The parent of a directory, 0: none. For the root of a volume: the directory that it is

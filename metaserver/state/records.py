@@ -28,14 +28,27 @@ class ChunkRecord(Message):
     in_doubt: bool = False
 
 
+FIRST_ALIAS = 1 << 63
+"""The lowest handle of an alias. The handles of chunks are lower."""
+
+
+class Alias(ChunkRecord):
+    """A chunk of a file that has no replicas, but shares the data of the chunk ``base``. Its
+    versions are 0, and it is never in doubt."""
+
+    base: int = 0
+
+
 class FileChunk(Message):
-    """One chunk, as part of its file."""
+    """One chunk, as part of its file. With an ``alias``, ``cut`` is that of the alias, and the
+    handle, the version and ``in_doubt`` are those of its base."""
 
     index: int
     handle: int
     version: int
     cut: int
     in_doubt: bool = False
+    alias: int = 0
 
 
 class VolumeRecord(msgspec.Struct):

@@ -148,6 +148,11 @@ def _publish(request: meta.Publish) -> Needs:
     return [Needed(request.inode, Need.WRITE_DATA), Needed(request.source, Need.OWN)]
 
 
+def _share_data(request: meta.ShareData) -> Needs:
+    """Require what a copy requires."""
+    return [Needed(request.inode, Need.WRITE_DATA), Needed(request.source, Need.READ)]
+
+
 def _atime_updates(request: meta.NoteReadings) -> Needs:
     return [Needed(update.inode, Need.READ) for update in request.readings]
 
@@ -201,6 +206,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.Commit: _of_inode(Need.WRITE_DATA),
     meta.Punch: _of_inode(Need.WRITE_DATA),
     meta.Publish: _publish,
+    meta.ShareData: _share_data,
     meta.NoteReadings: _atime_updates,
     modlog.BeginLog: _nothing,
     modlog.Reintegrate: lambda request: [

@@ -101,5 +101,7 @@ BUFFERED_XATTRS = 6
 """A batch that is no transaction can change extended attributes."""
 LEASED_VOLUMES = 6
 """A silent session records the volumes in which it had write leases."""
+SHARED_DATA = 6
+"""Files can share chunks (``tables/aliases.py``)."""
 VOLUME_ROLES = 6
 """A volume can be a standby, or retired (``role_rules.py``)."""

@@ -33,7 +33,8 @@ _OF_FILES = (
     *(meta.SetAttributes, meta.SetXattr, meta.RemoveXattr, meta.Commit, meta.Punch, meta.Publish),
     *(locks.SetLock, leases.Claim, meta.GetLayout),
 )
-_OF_SETTINGS: dict[type[Request[Any]], str] = {
+_OF_ONE_INODE: dict[type[Request[Any]], str] = {
+    meta.ShareData: "inode",  # its source is only read
     volumes.CreateVolume: "parent",
     volumes.MountVolume: "parent",
     LinkVolume: "parent",
@@ -109,7 +110,7 @@ def check_batch(tables: Tables, batch: Reintegrate) -> None:
 def _changed(request: Request[Any]) -> Iterable[int]:
     if isinstance(request, _OF_FILES):
         return inodes_of(request)
-    field = _OF_SETTINGS.get(type(request))
+    field = _OF_ONE_INODE.get(type(request))
     return () if field is None else (getattr(request, field),)
 
 

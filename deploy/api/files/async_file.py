@@ -23,8 +23,8 @@ from ....fs.errors import Code, TideError
 from ....fs.limits import (
     API_REQUEST_MAX_BYTES,
     API_STREAM_MIN_BYTES,
-    CLONE_MIN_BYTES,
     FILE_MAX_BYTES,
+    INLINE_MAX_BYTES,
 )
 from .clusters import Cluster
 from .errors import os_error, os_errors
@@ -302,7 +302,7 @@ async def copy_contents(source: AsyncFile, target: AsyncFile) -> None:
     holes. Raises TideError or OSError."""
     size, offset, written = source._file.size, 0, 0
     try:
-        while source._vfs is target._vfs and size - offset >= CLONE_MIN_BYTES:
+        while source._vfs is target._vfs and offset < size > INLINE_MAX_BYTES:
             ends = source._handle, offset, target._handle, offset
             if not (count := await settled(target._vfs.copy_file_range(*ends, size - offset))):
                 break

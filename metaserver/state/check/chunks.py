@@ -8,11 +8,12 @@ from ....fs.codec import pack, unpack
 from ....fs.limits import CHUNK_BYTES
 from .. import keys
 from ..entries import RecordChange
-from ..records import ChunkRecord
+from ..records import FIRST_ALIAS, ChunkRecord
 from ..tables.catalog import Tables
 from ..tables.chunk_map import END
-from ..tables.chunks import NO_CUT
+from ..tables.chunks import NO_CUT, decoded_record, record_key
 from ..tables.inode import Inode
+from .aliases import is_shared
 from .finding import Finding, found, unchanged
 from .usage import Usage
 
@@ -45,8 +46,11 @@ class MappedChunk:
             yield found(f"{name} at index {self.index} of inode {self.inode}", f"it is {state}")
         if not self.is_in_file:
             return
-        key = keys.numbered(keys.CHUNK, self.handle)
+        key = record_key(self.handle)
         packed = tables.kv.get(key)
+        if packed is None and self.handle >= FIRST_ALIAS:
+            yield found(f"index {self.index} of inode {self.inode}", "its alias has no record")
+            return
         if packed is None:
             # The version is unknown. For a chunk in doubt, replicas that differ are overwritten
             # from the largest set of identical replicas.
@@ -54,7 +58,7 @@ class MappedChunk:
             reason = f"it is at index {self.index} of inode {self.inode}, but has no record"
             yield found(name, reason, self.record, RecordChange(key, None, pack(new)))
             return
-        chunk = ChunkRecord(*unpack(packed))
+        chunk = decoded_record(self.handle, packed)
         expected = replace(chunk, inode=file.number, index=self.index, volume=file.volume)
         if self.belongs_elsewhere(tables):
             row = RecordChange(self.record.key, self.record.before, None)
@@ -71,8 +75,8 @@ class MappedChunk:
 
     def belongs_elsewhere(self, tables: Tables) -> bool:
         """Whether the chunk's record names another slot, which also maps the chunk."""
-        packed = tables.kv.get(keys.numbered(keys.CHUNK, self.handle))
-        chunk = None if packed is None else ChunkRecord(*unpack(packed))
+        packed = tables.kv.get(record_key(self.handle))
+        chunk = None if packed is None else decoded_record(self.handle, packed)
         return (
             chunk is not None
             and (chunk.inode, chunk.index) != (self.inode, self.index)
@@ -86,14 +90,10 @@ def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
     for handle, chunk in chunks.all():
         usage.handle_max = handle
         what, position = f"chunk {handle}", f"index {chunk.index} of inode {chunk.inode}"
-        record_key = keys.numbered(keys.CHUNK, handle)
-        packed = tables.kv.get(record_key)
+        key = record_key(handle)
+        packed = tables.kv.get(key)
         if not chunks.is_in_file(handle, chunk) and not chunks.is_held(handle, chunk):
-            file = tables.inodes.get(chunk.inode)
-            changes = []
-            if file is not None and not chunks.handle_at(chunk.inode, chunk.index):
-                key = chunks.map.key_of(chunk.inode, chunk.index)
-                changes = [unchanged(record_key, packed), RecordChange(key, None, pack(handle))]
+            changes = _repair_unmapped(tables, handle, chunk)
             yield found(what, f"it is not mapped at {position}", *changes)
         cut = chunk.cut if 0 < chunk.cut < CHUNK_BYTES else NO_CUT
         cut_version = max(0, min(chunk.cut_version, chunk.version))
@@ -105,12 +105,27 @@ def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
             expected = replace(
                 chunk, cut=cut, cut_version=cut_version, version=max(1, chunk.version)
             )
-            yield found(what, reason, RecordChange(record_key, packed, pack(expected)))
+            yield found(what, reason, RecordChange(key, packed, pack(expected)))
     for inode in chunks.map.all_with_generations():
         is_deleted = tables.kv.get(keys.numbered(keys.INODE, inode)) is None
         if is_deleted and next(chunks.map.all_detached(inode), None) is None:
             yield found(f"inode {inode}", "it is deleted, but its chunk map generations remain")
     yield from _check_writers(tables)
+
+
+def _repair_unmapped(tables: Tables, handle: int, chunk: ChunkRecord) -> list[RecordChange]:
+    """Return a chunk to a hole in its file. A base may have left its file long ago, so it must not
+    return there; it is deleted instead, once no alias names it and no backup can."""
+    key = record_key(handle)
+    packed = tables.kv.get(key)
+    if is_shared(tables, handle):
+        return []  # the finding of that alias restores the reference
+    if tables.aliases.is_base(handle):
+        return [] if tables.pins.covers(handle) else [RecordChange(key, packed, None)]
+    if tables.inodes.get(chunk.inode) is None or tables.chunks.handle_at(chunk.inode, chunk.index):
+        return []
+    slot = tables.chunks.map.key_of(chunk.inode, chunk.index)
+    return [unchanged(key, packed), RecordChange(slot, None, pack(handle))]
 
 
 def _check_writers(tables: Tables) -> Iterator[Finding]:

@@ -18,6 +18,7 @@ from .. import keys
 from ..entries import Reconnect, RecordChange
 from ..keys import INODE, NUMBER_MAX, numbered
 from ..kv import KeyValue
+from ..records import FIRST_ALIAS
 from ..tables.catalog import Tables
 from ..tables.dentries import FIRST_COOKIE, Dentry, printable
 from ..tables.inode import UNCOUNTED, Inode, decoded
@@ -132,7 +133,7 @@ class Files:
     def _dropped_chunks(self, number: int) -> Iterator[Finding]:
         for key, packed in self._dropped.of(number):
             index, handle = keys.last_number(key), unpack(packed)
-            if self._tables.chunks.handle_at(number, index) >= handle:
+            if handle <= self._tables.chunks.handle_at(number, index) < FIRST_ALIAS:
                 what = f"chunk {handle} at index {index} of inode {number}"
                 yield found(what, "it is recorded as removed", RecordChange(key, packed, None))
 

@@ -32,7 +32,7 @@ def _check_versions(tables: Tables) -> Iterator[str]:
     if pinned != dict(tables.history.pinned()):
         yield "the chunks in snapshots differ from the pinned chunks"
     for handle in pinned:
-        if tables.chunks.record(handle) is None:
+        if tables.chunks.record_or_alias(handle) is None:
             yield f"chunk {handle} is in a snapshot, but is missing"
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from ....fs.ids import ROOT
 from ..queries import Queries
 from ..tables.catalog import Tables
+from .aliases import check_aliases
 from .chunks import check_chunks
 from .files import Files
 from .finding import Finding, found
@@ -29,6 +30,7 @@ def findings(tables: Tables) -> Iterator[Finding]:
     names, usage = Tally(tables.totals.next_inode), Usage()
     yield from Files(tables, names, usage).findings()
     yield from check_links(tables, names)
+    yield from check_aliases(tables)
     yield from check_chunks(tables, usage)
     yield from usage.compare(tables)
     yield from check_derived(tables)

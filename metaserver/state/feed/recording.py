@@ -30,7 +30,9 @@ _NO_LINK = Link(0, 0, b"")
 _OF_TREE = frozenset({keys.INODE, keys.DENTRY, keys.LISTING, keys.BACK_REFERENCE})
 
 
-def _content(tables: Tables, request: meta.Commit | meta.Punch | meta.Publish) -> Subjects:
+def _content(
+    tables: Tables, request: meta.Commit | meta.Punch | meta.Publish | meta.ShareData
+) -> Subjects:
     return [(request.inode, EventKind.MODIFY)]
 
 
@@ -59,6 +61,7 @@ SUBJECTS: dict[type[Request[Any]], Callable[[Tables, Any], Subjects]] = {
     meta.Commit: _content,
     meta.Punch: _content,
     meta.Publish: _content,
+    meta.ShareData: _content,
     meta.SetAttributes: _attributes,
     meta.SetXattr: _xattr,
     meta.RemoveXattr: _xattr,

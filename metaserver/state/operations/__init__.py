@@ -22,6 +22,7 @@ from . import (  # noqa: F401
     resize,
     roles,
     sessions,
+    share,
     snapshots,
     trash,
     unlink,

@@ -5,7 +5,7 @@ from typing import Any
 from ....fs.errors import Code, ErrorData, TideError
 from ....fs.messages.base import Request
 from ....fs.messages.locks import LockKind, SetLock, TestLock, Unlock
-from ....fs.messages.meta import Commit, GetLayout, Publish, Punch, SetAttributes
+from ....fs.messages.meta import Commit, GetLayout, Publish, Punch, SetAttributes, ShareData
 from ....fs.messages.volumes import Role
 from ....fs.replicated_limits import (
     FILE_MAX_BYTES,
@@ -168,7 +168,7 @@ def check_lock(request: SetLock | Unlock | TestLock, session: int, *, pid: int =
 
 def writes_to_trash(tables: Tables, request: Request[Any]) -> bool:
     """Whether a request would change the content of a file in the trash."""
-    if not isinstance(request, Commit | Punch | Publish | SetAttributes | GetLayout):
+    if not isinstance(request, Commit | Punch | Publish | ShareData | SetAttributes | GetLayout):
         return False
     if isinstance(request, SetAttributes) and request.size is None:
         return False

@@ -4,7 +4,7 @@ from ....fs.attributes import ctime_after_write
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
-from ....fs.messages.meta import Commit, NewChunk, Node, Patch, Publish
+from ....fs.messages.meta import Commit, NewChunk, Node, Patch, Publish, ShareData
 from ....fs.replicated_limits import CHUNK_BYTES, INLINE_MAX_BYTES
 from ..effects import Context
 from ..tables.catalog import Tables
@@ -66,14 +66,20 @@ def _commit_chunks(tables: Tables, inode: Inode, request: Commit, size: int) -> 
 
 
 def finish_write(
-    tables: Tables, inode: Inode, request: Commit | Publish, data_changed: bool, context: Context
+    tables: Tables,
+    inode: Inode,
+    request: Commit | Publish | ShareData,
+    data_changed: bool,
+    context: Context,
 ) -> Message:
     """Set the versions and times of a written file, and store the inode."""
     if data_changed:
         inode.data_version += 1
         tables.inodes.note_content(inode)
     inode.mtime_ns = context.time_ns if request.mtime_ns is None else request.mtime_ns
-    written_ns = request.written_ns if tables.totals.version >= WRITE_TIMES else None
+    written_ns = None
+    if tables.totals.version >= WRITE_TIMES and not isinstance(request, ShareData):
+        written_ns = request.written_ns
     inode.changed(ctime_after_write(inode.ctime_ns, written_ns, context.time_ns))
     tables.inodes.put(inode)
     return Node(inode.attributes())

@@ -12,7 +12,7 @@ from ..tables.catalog import Tables, check_migrated
 from ..tables.dentries import FIRST_COOKIE, printable
 from ..tables.inode import Inode
 from ..tables.usage_counting import key_of
-from ..versions import CORRECTIONS
+from ..versions import CORRECTIONS, SHARED_DATA
 from .checks import check_supported
 from .registry import Perform, operation
 
@@ -33,6 +33,8 @@ def correct_records(tables: Tables, request: CorrectRecords, payload: Buffer) ->
     """Apply ``CorrectRecords``."""
     check_supported(tables, CORRECTIONS)
     corrected = _CORRECTED.union(keys.WRITER + keys.WRITTEN if tables.writers.are_recorded else ())
+    if tables.totals.version >= SHARED_DATA:
+        corrected = corrected.union(keys.ALIAS + keys.REFERENCE + keys.BASE)
     for change in request.changes:
         if not change.key or change.key[0] not in corrected:
             raise TideError(Code.INVALID, f"record {change.key!r} cannot be corrected")

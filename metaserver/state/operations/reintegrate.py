@@ -18,6 +18,7 @@ from ....fs.messages.meta import (
     RemoveDirectory,
     Rename,
     SetAttributes,
+    ShareData,
     Unlink,
 )
 from ....fs.messages.modlog import (
@@ -42,10 +43,11 @@ from ..tables.catalog import Tables
 from ..tables.quotas import ReservedError
 from ..tables.sessions import cacheable
 from ..tables.write_back_logs import WriteBackLogRecord, last_reply
-from ..versions import APPENDS_CONFLICT, BUFFERED_XATTRS, STATED_ANCESTORS
+from ..versions import APPENDS_CONFLICT, BUFFERED_XATTRS, SHARED_DATA, STATED_ANCESTORS
 from ..volume_rules import check_batch
 from .feeds import check_closes
 from .registry import Perform, decide, operation, session_operation
+from .share import WHOLE_ALLOWANCE
 
 _Result = tuple[list[tuple[int, TideError]], list[tuple[int, int, int]]]
 """The refusals with their positions, and ``Reintegrated.versions``."""
@@ -83,6 +85,8 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
     takes_xattrs = request.guards is not None or tables.totals.version >= BUFFERED_XATTRS
     if not takes_xattrs and any(isinstance(one, XATTR_CHANGES) for _, one in todo):
         raise TideError(Code.MALFORMED, "an extended attribute outside a transaction")
+    if tables.totals.version < SHARED_DATA and any(type(one) is ShareData for _, one in todo):
+        raise TideError(Code.MALFORMED, f"method {ShareData.METHOD:#06x} in a write-back log")
 
     def run(tables: Tables, log: WriteBackLogRecord, context: Context) -> _Result:
         with tables.quotas.drawing_on(log.session):
@@ -174,9 +178,8 @@ def _apply_batch(
     taken = 0
     ancestors: dict[int, Ancestor] = {}
     recorder = Recorder(tables, context) if tables.feeds.records else None
-    closed: dict[int, list[int]] = {}
-    for close in batch.closes:
-        closed.setdefault(close.before, []).append(close.inode)
+    allowance = WHOLE_ALLOWANCE
+    closed = _closes_by_position(batch) if batch.closes else {}
 
     def record_closes(at: int) -> None:
         """A file with a refused change is incomplete."""
@@ -197,6 +200,8 @@ def _apply_batch(
             number = 0
             if isinstance(request, CREATING_CHANGES):
                 log.take(number := batched.inode)
+            elif type(request) is ShareData:
+                allowance = allowance.after(tables, request)
             else:
                 _check_unchanged(tables, batched, request, context.session)
             perform = decide(tables, request, piece, sender=context.session)
@@ -219,6 +224,13 @@ def _apply_batch(
         record_closes(len(todo))
         recorder.finish()
     return refused, list(versions.values())
+
+
+def _closes_by_position(batch: Reintegrate) -> dict[int, list[int]]:
+    closed: dict[int, list[int]] = {}
+    for close in batch.closes:
+        closed.setdefault(close.before, []).append(close.inode)
+    return closed
 
 
 def _keep_latest_ctime(tables: Tables, latest: dict[int, int], now: Attributes) -> None:

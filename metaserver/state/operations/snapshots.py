@@ -102,7 +102,7 @@ def set_schedule(tables: Tables, request: SetSchedule, payload: Buffer) -> Perfo
 @operation(CopyOnWrite)
 def copy_on_write(tables: Tables, request: CopyOnWrite, payload: Buffer) -> Perform:
     """Apply ``CopyOnWrite``."""
-    chunk = tables.chunks.record(request.handle)
+    chunk = tables.chunks.record_or_alias(request.handle)
     if chunk is None or not tables.chunks.is_in_file(request.handle, chunk):
         raise TideError(Code.LAYOUT_CHANGED, f"chunk {request.handle:016x} is in no file")
 

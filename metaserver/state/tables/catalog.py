@@ -11,6 +11,7 @@ from ..locks.table import Locks
 from ..records import Totals
 from ..versions import BACK_REFERENCES, NEWEST
 from .accesses import Accesses, KeyRecords
+from .aliases import Aliases
 from .back_references import BackReferences
 from .chunks import Chunks, ChunkWriters
 from .dentries import Names
@@ -55,7 +56,10 @@ class Tables:
         self.inline = InlineData(history, self.inodes)
         self.writers = ChunkWriters(kv, self.totals)
         self.pins = BackupPins(kv)
-        self.chunks = Chunks(history, self.inodes, self.totals, self.writers, self.pins)
+        self.aliases = Aliases(kv)
+        self.chunks = Chunks(
+            history, self.inodes, self.totals, self.writers, self.pins, self.aliases
+        )
         tree = TrashTree(kv, self.totals, self.inodes, self.back_references, self.xattrs)
         bins = Bins(kv, self.inodes, self.names, self.xattrs)
         self.trash = Trash(kv, self.totals, self.volumes, self.inodes, tree, bins)

@@ -19,6 +19,7 @@ from ....fs.codec import pack, unpack
 from ....fs.replicated_limits import CHUNK_BYTES, FILE_MAX_BYTES
 from .. import keys
 from ..kv import KeyValue
+from ..records import FIRST_ALIAS
 
 END = FILE_MAX_BYTES // CHUNK_BYTES
 """The exclusive limit of indexes, so that two generations never share a slot."""
@@ -118,11 +119,12 @@ class ChunkMap:
             yield Detached(keys.first_number(key), range(keys.last_number(key), unpack(stop)))
 
     def detached_at(self, inode: int, index: int) -> int:
-        """The highest detached handle at an index that awaits deletion; 0: none."""
+        """The highest detached handle at an index that awaits deletion, but no alias; 0: none."""
         if not self.has_generations(inode):
             return 0
         slots = (part.slot_of(index) for part in self.all_detached(inode))
-        return max((self._handle(inode, slot) for slot in slots if slot is not None), default=0)
+        handles = (self._handle(inode, slot) for slot in slots if slot is not None)
+        return max((one for one in handles if one < FIRST_ALIAS), default=0)
 
     def detached_key(self, inode: int, index: int, handle: int) -> bytes | None:
         """The key of the record of a detached chunk; None: no such record is left."""

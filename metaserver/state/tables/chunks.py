@@ -12,6 +12,9 @@ only increase, so the highest suffices. (A chunk from another file may have a lo
 earlier chunk at its index: then the tombstone stays beside it.) The leader checks that a handle was
 issued for this file and index, because only the leader knows its reservations.
 
+A slot may have an alias in place of a chunk (``aliases.py``). No Commit can name an alias, so it
+neither leaves a tombstone nor removes one.
+
 Many chunks that are removed together are detached in one step (``chunk_map.py``). They are
 invisible from then on, and ``sweep`` deletes them incrementally.
 
@@ -32,8 +35,9 @@ from ....fs.replicated_limits import CHUNK_BYTES, CHUNKS_DROPPED_MAX, WRITERS_DR
 from .. import keys
 from ..history import History
 from ..kv import KeyValue
-from ..records import ChunkRecord, FileChunk, Totals
+from ..records import FIRST_ALIAS, Alias, ChunkRecord, FileChunk, Totals
 from ..versions import BACK_REFERENCES, BOUNDED_DELETION, CHUNK_WRITERS
+from .aliases import Aliases
 from .chunk_map import END, ChunkMap
 from .inode import Inode, decoded
 from .inodes import Inodes
@@ -112,12 +116,29 @@ INDEX_END = END
 """The exclusive limit of chunk indexes."""
 
 
+def record_key(handle: int) -> bytes:
+    """The key of the record of a chunk or an alias."""
+    return keys.numbered(keys.CHUNK if handle < FIRST_ALIAS else keys.ALIAS, handle)
+
+
+def decoded_record(handle: int, packed: bytes) -> ChunkRecord:
+    """The record of a chunk or an alias."""
+    return (ChunkRecord if handle < FIRST_ALIAS else Alias)(*unpack(packed))
+
+
 class Chunks:
     """All chunks, by handle and by index in their file."""
 
     def __init__(
-        self, kv: History, inodes: Inodes, totals: Totals, writers: ChunkWriters, pins: BackupPins
+        self,
+        kv: History,
+        inodes: Inodes,
+        totals: Totals,
+        writers: ChunkWriters,
+        pins: BackupPins,
+        aliases: Aliases,
     ) -> None:
+        self._aliases = aliases
         self._pins = pins
         self._writers = writers
         self._kv = kv
@@ -127,18 +148,31 @@ class Chunks:
         """The chunk maps of all files. Read only."""
 
     def record(self, handle: int) -> ChunkRecord | None:
-        """The chunk with this handle, which a file, a snapshot or a backup has, or None."""
+        """The chunk with this handle, which a file, a snapshot, an alias or a backup has, or None.
+        An alias gives None too, because most callers would look for its replicas."""
         if not 0 < handle < self._totals.next_handle:
             return None
         chunk = self._stored(handle)
         return None if chunk is None or self._is_detached(handle, chunk) else chunk
 
+    def record_or_alias(self, handle: int) -> ChunkRecord | None:
+        """The record of any handle in a chunk map."""
+        return self.record(handle) if handle < FIRST_ALIAS else self._aliases.get(handle)
+
+    def data_of(self, handle: int) -> int:
+        """The chunk whose replicas have the data of a handle in a chunk map."""
+        alias = None if handle < FIRST_ALIAS else self._aliases.get(handle)
+        return handle if alias is None else alias.base
+
     def is_in_file(self, handle: int, chunk: ChunkRecord) -> bool:
-        """Whether its file has the chunk; otherwise only snapshots and backups do."""
+        """Whether its file has the chunk; otherwise only snapshots, aliases and backups do."""
         return self.handle_at(chunk.inode, chunk.index) == handle
 
     def is_in_snapshot(self, handle: int) -> bool:
-        """Whether both a file and a snapshot contain the chunk, which must then not be written."""
+        """Whether both a file and a snapshot contain the chunk, which must then not be written. A
+        base counts as contained for good, whichever files have it."""
+        if self._aliases.may_exist and self._aliases.is_base(handle):
+            return True
         chunk = self.record(handle)
         if chunk is None or not self.is_in_file(handle, chunk):
             return False
@@ -152,9 +186,11 @@ class Chunks:
         return chunk is not None and self.is_in_file(handle, chunk)
 
     def is_held(self, handle: int, chunk: ChunkRecord) -> bool:
-        """Whether a snapshot or a backup has a chunk that is in no file. A detached chunk is pinned
-        only when ``sweep`` reaches it, and must not look like garbage until then."""
+        """Whether a snapshot, an alias or a backup has a chunk that is in no file. A detached chunk
+        is pinned only when ``sweep`` reaches it, and must not look like garbage until then."""
         if self._kv.is_pinned(handle) or self._pins.holds(handle):
+            return True
+        if self._aliases.may_exist and self._aliases.refer_to(handle):
             return True
         if self._totals.version < BACK_REFERENCES:
             return False
@@ -162,13 +198,14 @@ class Chunks:
         return key is not None and (self._kv.is_shared(key) or self._pins.covers(handle))
 
     def copied_on_write(self, handle: int, copy: int, version: int, length: int) -> list[int]:
-        """Replace a chunk that a file shares with snapshots by a copy of ``length`` bytes. Return
-        the handle of the original if no snapshot needs it any more."""
-        chunk = self.record(handle)
+        """Replace a chunk or an alias in its file by a copy of ``length`` bytes. Return the handle
+        of the original if nothing needs it any more."""
+        chunk = self.record_or_alias(handle)
         assert chunk is not None, f"chunk {handle} has no record"
         is_truncated = chunk.cut != NO_CUT and chunk.cut < length
         cut, cut_version = (chunk.cut, version) if is_truncated else (NO_CUT, 0)
-        self.put(copy, replace(chunk, version=version, cut=cut, cut_version=cut_version))
+        place = chunk.inode, chunk.index
+        self.put(copy, ChunkRecord(*place, version, cut, cut_version, chunk.volume, chunk.in_doubt))
         self.put(handle, replace(chunk, cut=NO_CUT))
         self.map.put(chunk.inode, chunk.index, copy)
         for session in self._writers.take_all(handle):
@@ -197,7 +234,13 @@ class Chunks:
                 break
             chunk = self._stored(handle)
             assert chunk is not None, f"chunk {handle} of inode {inode} has no record"
-            found.append(FileChunk(index, handle, chunk.version, chunk.cut, chunk.in_doubt))
+            if type(chunk) is Alias:
+                base = self._stored(chunk.base)
+                assert base is not None, f"chunk {chunk.base}, which inode {inode} shares, is gone"
+                fields = chunk.base, base.version, chunk.cut, base.in_doubt, handle
+                found.append(FileChunk(index, *fields))
+            else:
+                found.append(FileChunk(index, handle, chunk.version, chunk.cut, chunk.in_doubt))
         return found
 
     def add(self, inode: Inode, index: int, handle: int, version: int) -> None:
@@ -205,16 +248,30 @@ class Chunks:
         self.put(handle, ChunkRecord(inode.number, index, version, NO_CUT, 0, inode.volume))
         self._enter(inode, index, handle)
 
+    def share(self, inode: Inode, bases: list[tuple[int, int]], end: int, floor: int) -> None:
+        """Add an alias to a file for each (index, base). ``end``: the offset at which the shared
+        data ends. ``floor``: of the snapshot that has the bases. The caller stores the inode."""
+        aliases = [
+            (
+                Alias(inode.number, index, 0, NO_CUT, 0, inode.volume, base=base),
+                min(CHUNK_BYTES, end - index * CHUNK_BYTES),
+            )
+            for index, base in bases
+        ]
+        for handle, (index, _) in zip(self._aliases.add(aliases, floor), bases, strict=True):
+            self._enter(inode, index, handle)
+
     def put(self, handle: int, chunk: ChunkRecord) -> None:
-        """Write the record of a chunk."""
-        self._kv.put(keys.numbered(keys.CHUNK, handle), pack(chunk))
+        """Write the record of a chunk or an alias."""
+        table = keys.CHUNK if handle < FIRST_ALIAS else keys.ALIAS  # ``record_key``, without a call
+        self._kv.put(keys.numbered(table, handle), pack(chunk))
 
     def record_truncation(self, inode: int, size: int) -> int:
         """Record a pending truncation at file offset ``size``, which the next grant of that chunk
         applies. Return the chunk's handle; 0: there is nothing to truncate."""
         index, cut = divmod(size, CHUNK_BYTES)
         handle = self.handle_at(inode, index)
-        chunk = self.record(handle)
+        chunk = self.record(handle) if handle < FIRST_ALIAS else self._aliases.get(handle)
         if chunk is None or cut == 0:
             return 0
         if chunk.cut != NO_CUT:
@@ -249,7 +306,7 @@ class Chunks:
         """Move all chunks of ``source`` to ``target``, which has none. The caller stores both
         inodes."""
         for index, handle in list(self.of_file(source.number)):
-            chunk = self.record(handle)
+            chunk = self._stored(handle)
             assert chunk is not None, f"chunk {handle} of inode {source.number} has no record"
             self._remove(source, index, handle)
             self.put(handle, replace(chunk, inode=target.number))
@@ -294,7 +351,7 @@ class Chunks:
             is_deleted = self._inodes.get(part.inode) is None
             chunks = self.map.take(part, most)
             for index, handle in chunks:
-                if not is_deleted and handle > self.handle_at(part.inode, index):
+                if not (is_deleted or handle <= self.handle_at(part.inode, index) < FIRST_ALIAS):
                     self._put_tombstone(part.inode, index, handle)
             swept += self._unused(handle for _, handle in chunks)
             most -= len(chunks)
@@ -310,14 +367,20 @@ class Chunks:
     def sweep_snapshots(self, most: int) -> list[int]:
         """Delete up to ``most`` records that only removed snapshots needed, and return the handles
         of the chunks among them."""
-        released = (one for one in self._kv.sweep(most) if not self._is_mapped(one[0]))
-        return self._delete([one for one, length in released if not self._pins.hold(one, length)])
+        lengths = {one: length for one, length in self._kv.sweep(most) if not self.is_mapped(one)}
+        released = self._unshared(lengths) if self._aliases.may_exist else list(lengths)
+        unused = (
+            one
+            for one in released
+            if not self._pins.hold(one, self._shared_length(one) or lengths.get(one, CHUNK_BYTES))
+        )
+        return self._delete(list(unused))
 
     def sweep_pins(self, most: int) -> list[int]:
         """Like ``sweep_snapshots``, for the ended pins of backups."""
         return self._delete(self._pins.sweep(most))
 
-    def _is_mapped(self, handle: int) -> bool:
+    def is_mapped(self, handle: int) -> bool:
         """Whether a chunk is in a file, or is detached and not yet deleted by ``sweep``."""
         chunk = self._stored(handle)
         return (
@@ -327,10 +390,30 @@ class Chunks:
         )
 
     def _unused(self, handles: Iterable[int]) -> list[int]:
-        """Delete the records of chunks that have left their files, unless a snapshot or a backup
-        contains them. Return the deleted handles."""
+        """Delete the records of chunks that have left their files, unless a snapshot, an alias or a
+        backup has them. Return the deleted handles."""
         released = [handle for handle in handles if not self._kv.is_pinned(handle)]
+        if self._aliases.may_exist:
+            released = self._unshared(released)
         return self._delete([handle for handle in released if not self._hold_for_backup(handle)])
+
+    def _unshared(self, released: Iterable[int]) -> list[int]:
+        """Delete the aliases among handles that no file or snapshot maps any more. Return the
+        chunks among those handles, and among the bases, that at most a backup needs.
+
+        All aliases go first, because a base may be released together with them."""
+        chunks: dict[int, None] = {}
+        for handle in released:
+            if handle < FIRST_ALIAS:
+                chunks[handle] = None
+                continue
+            base = self._aliases.remove(handle)
+            if not (self.is_mapped(base) or self._kv.is_pinned(base)):
+                chunks[base] = None
+        return [handle for handle in chunks if not self._aliases.refer_to(handle)]
+
+    def _shared_length(self, handle: int) -> int | None:
+        return self._aliases.length_of(handle) if self._aliases.may_exist else None
 
     def _hold_for_backup(self, handle: int) -> bool:
         """The length follows from the stored inode, which the caller has yet to change."""
@@ -338,12 +421,15 @@ class Chunks:
             return False
         packed = self._kv.get(keys.numbered(keys.INODE, chunk.inode))
         rest = 0 if packed is None else decoded(packed).size - chunk.index * CHUNK_BYTES
-        return self._pins.hold(handle, rest if 0 < rest < CHUNK_BYTES else CHUNK_BYTES)
+        length = rest if 0 < rest < CHUNK_BYTES else CHUNK_BYTES
+        return self._pins.hold(handle, self._shared_length(handle) or length)
 
     def _delete(self, unused: list[int]) -> list[int]:
         for handle in unused:
             self._kv.delete(keys.numbered(keys.CHUNK, handle))
             self._writers.take_all(handle)
+            if self._aliases.may_exist:
+                self._aliases.unmark(handle)
         return unused
 
     def account(self, inode: Inode) -> None:
@@ -386,6 +472,8 @@ class Chunks:
         return attached, found[-1][0] if len(found) == most else 0
 
     def _stored(self, handle: int) -> ChunkRecord | None:
+        if handle >= FIRST_ALIAS:
+            return self._aliases.get(handle)
         packed = self._kv.get(keys.numbered(keys.CHUNK, handle))
         return None if packed is None else ChunkRecord(*unpack(packed))
 
@@ -413,11 +501,12 @@ class Chunks:
         return 0 if packed is None else int(unpack(packed))
 
     def _put_tombstone(self, inode: int, index: int, handle: int) -> None:
-        highest = max(handle, self._tombstone_at(inode, index))
-        self._kv.put(keys.paired(keys.DROPPED, inode, index), pack(highest))
+        if handle < FIRST_ALIAS:
+            highest = max(handle, self._tombstone_at(inode, index))
+            self._kv.put(keys.paired(keys.DROPPED, inode, index), pack(highest))
 
     def _drop_lower_tombstone(self, inode: int, index: int, handle: int) -> None:
-        if self._tombstone_at(inode, index) < handle:
+        if self._tombstone_at(inode, index) < handle < FIRST_ALIAS:
             self._kv.delete(keys.paired(keys.DROPPED, inode, index))
 
     def _drop_tombstones(self, inode: int, most: int) -> int:

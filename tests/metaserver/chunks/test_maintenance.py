@@ -165,12 +165,12 @@ def tried(under_replicated, servers=3):
 def test_chunks_with_fewest_replicas_are_tried_first_and_only_once():
     under_replicated = UnderReplicatedChunks()
     for handle, copies in ((10, 2), (11, 1), (12, 0), (13, 2), (11, 1)):
-        under_replicated.put(lack(handle, copies), inode=5)
+        under_replicated.put(lack(handle, copies))
     assert (
         len(under_replicated),
         under_replicated.unavailable,
         under_replicated.without_replicas,
-    ) == (4, 1, {12: 5})
+    ) == (4, 1, {12: None})
     assert tried(under_replicated, servers=2) == [11], "the others have a copy on each server"
     assert tried(under_replicated) == [10, 13]
     under_replicated.try_again(13)
