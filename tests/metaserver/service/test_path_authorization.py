@@ -290,6 +290,25 @@ async def test_a_directory_can_be_combined_with_the_other_limits(tree):
     assert await error(machine, read(tree.outside)) is MISSING
 
 
+@pytest.mark.parametrize("in_batch", [False, True])
+@pytest.mark.parametrize("obstacle", ["none", "path", "source", "target", "access"])
+async def test_sharing_data_needs_what_a_copy_needs(tree, obstacle, in_batch):
+    await tree.owner.change(meta.Publish(tree.file, 0, 6, None, 0), [b"secret"])
+    closed = {"path": tree.inner, "source": tree.file, "target": tree.outside}
+    if obstacle in closed:
+        await tree.chmod(closed[obstacle], 0o700)
+    made_then = await tree.owner.change(CreateSnapshot(tree.top, b"then"))
+    user = await (tree.limited_to(tree.beside) if obstacle == "access" else tree.machine())
+    request = meta.ShareData(tree.outside, inode_in(made_then.number, tree.file), 0, 0, 1)
+    if in_batch:
+        request = modlog.Reintegrate(
+            (await user.change(modlog.BeginLog(0))).log, 1, [made(request)]
+        )
+    await error(user, request)
+    found = await tree.owner.call(meta.GetAttributes(tree.outside))
+    assert found.attributes.size == (6 if obstacle == "none" else 0)
+
+
 async def test_snapshots_of_ancestors_are_outside(tree):
     machine = await tree.limited_to(tree.top)
     above = await tree.owner.change(CreateSnapshot(1, b"above"))

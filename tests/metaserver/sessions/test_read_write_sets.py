@@ -1,5 +1,6 @@
 """The declared read and write sets of changes, compared with their actual effects."""
 
+from functools import partial
 from itertools import product
 
 import msgspec
@@ -133,6 +134,9 @@ BUILDERS = {
         st.booleans(),
     ),
     meta.Punch: st.builds(meta.Punch, INODES, SIZES, SIZES, SIZES),
+    meta.ShareData: st.builds(
+        meta.ShareData, INODES, INODES.map(partial(inode_in, 1)), *[st.integers(0, 1)] * 3
+    ),
     meta.Publish: st.builds(
         meta.Publish, INODES, st.sampled_from([0, 0, *range(1, 12)]), SIZES, st.none(), st.just(0)
     ),
@@ -441,3 +445,10 @@ def test_invalid_name_adds_no_inode_to_the_write_set(cluster):
     assert write_set(cluster.state, meta.Unlink(-1, b"x")) == (-1,)
     assert write_set(cluster.state, meta.Unlink(1 << 63, b"x")) == (1 << 63,)
     assert write_set(cluster.state, meta.Rename(1, b"x", 1, b"x", 0)) == (1,)
+
+
+@pytest.mark.parametrize("source", [5, 6])
+def test_shared_data_changes_only_its_target(cluster, source):
+    share = meta.ShareData(7, inode_in(1, source), 0, 0, 1)
+    check_touched(cluster, [snapshots.CreateSnapshot(1, b"s"), share])
+    assert cluster.state.attributes(7).size == cluster.state.attributes(source).size

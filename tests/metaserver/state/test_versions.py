@@ -192,6 +192,8 @@ def test_replicated_limits_do_not_change():
         "CHUNK_BYTES": 64 << 20,
         "REPLICAS_MAX": 9,
         "CHUNKS_DROPPED_MAX": 1_000,
+        "SHARED_CHUNKS_MAX": 500,
+        "SHARED_INLINE_MAX_BYTES": 1 << 20,
         "LOCK_END": 1 << 63,
         "LOCKS_PER_INODE_MAX": 8_192,
         "LOCK_WAITS_PER_INODE_MAX": 1_024,
