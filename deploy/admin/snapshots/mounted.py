@@ -31,6 +31,7 @@ from .lists import Listing
 
 if TYPE_CHECKING:
     from ..leader.session import Session
+    from ..leader.target import Target
 
 T = TypeVar("T")
 
@@ -53,15 +54,20 @@ class SnapshotDirectory(NamedTuple):
 
     def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Run ``work`` in a session with the leader of the directory's cluster."""
-        from ..leader.member_clusters import applicant_with, member_target  # noqa: PLC0415
         from ..leader.session import in_session  # noqa: PLC0415 - slow to import: see ``create``
+
+        return in_session(self.target(), work)
+
+    def target(self) -> Target:
+        """The directory's cluster."""
+        from ..leader.member_clusters import applicant_with, member_target  # noqa: PLC0415
         from ..leader.target import Target  # noqa: PLC0415
 
         if self.member is not None:
             home = None if self.mount is None else Target(self.mount.point)
             applicant = applicant_with(None if home is None else home.connection_settings.identity)
-            return in_session(member_target(self.member.contact, applicant), work)
-        return in_session(Target(self.source), work)
+            return member_target(self.member.contact, applicant)
+        return Target(self.source)
 
     def within(self, name: str) -> Path:
         """Return the path at which the snapshot ``name`` of the directory can be read."""
@@ -116,7 +122,7 @@ def directory_of_source(source: str) -> SnapshotDirectory:
     return SnapshotDirectory(Path(source), source, ROOT)
 
 
-def _send_local_work(subject: SnapshotDirectory, point: str) -> None:
+def send_local_work(subject: SnapshotDirectory, point: str) -> None:
     """Reintegrate the synced work of a ``coda`` mount, or warn about what the snapshot will
     lack."""
     stats = stats_of(point)
@@ -152,7 +158,7 @@ def create(subject: SnapshotDirectory, name: str) -> None:
     """
     mount = subject.mount if subject.member is None else None  # it asks the mounted cluster
     if mount is not None:
-        _send_local_work(subject, mount_of(str(subject.path))[0])
+        send_local_work(subject, mount_of(str(subject.path))[0])
     request = requests.creation(subject.inode, name)
     if mount is not None and mount.owner == os.geteuid():
         with suppress(TideError):
