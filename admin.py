@@ -9,6 +9,7 @@ import logging
 from .deploy.admin.results import (
     Alert,
     ClientSession,
+    Clone,
     FileClient,
     Lock,
     MemberCluster,
@@ -37,6 +38,7 @@ __all__ = [
     "Alert",
     "AsyncAdmin",
     "ClientSession",
+    "Clone",
     "FileClient",
     "Lock",
     "MemberCluster",
@@ -55,6 +57,7 @@ __all__ = [
     "TrashListing",
     "TrashRestore",
     "Volume",
+    "clone",
     "connect",
     "connect_async",
     "copy_snapshot",
@@ -102,6 +105,7 @@ list_snapshots = with_source(Admin.list_snapshots)
 remove_snapshot = with_source(Admin.remove_snapshot)
 restore_snapshot = with_source(Admin.restore_snapshot)
 copy_snapshot = with_source(Admin.copy_snapshot)
+clone = with_source(Admin.clone)
 list_schedules = with_source(Admin.list_schedules)
 set_schedule = with_source(Admin.set_schedule)
 list_clients = with_source(Admin.list_clients)

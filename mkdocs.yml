@@ -31,6 +31,7 @@ nav:
       - guides/trash.md
       - guides/salvage.md
       - guides/snapshots.md
+      - guides/clone.md
       - guides/watch.md
       - guides/samba.md
       - guides/nfs-ganesha.md

@@ -45,6 +45,7 @@ SECTIONS = {
         "volume": "Manage volumes: subtrees with a quota, a replica count and a mode",
         "quota": "Limit the bytes and files of users and groups in a volume",
         "snapshot": "Create, schedule, restore and remove snapshots of directories",
+        "clone": "Create a writable copy of a directory tree, without copying its data",
         "trash": "List, restore and purge deleted files",
         "changes": "Show what has changed since a snapshot, for backups",
         "backup": "Back up the files or the metadata of a cluster, or restore them",

@@ -322,6 +322,17 @@ class SnapshotCopy:
 
 
 @dataclass(frozen=True)
+class Clone:
+    """A new clone at ``path``. ``files`` counts all names, including directories. ``omitted``: its
+    directories that are empty because the source has another volume or a referral there."""
+
+    path: str
+    files: int
+    size_bytes: int
+    omitted: list[str]
+
+
+@dataclass(frozen=True)
 class TrashEntry:
     """A deleted name. ``path`` is its original path, and ``in_trash`` the path at which it can be
     read. ``replaced``: a rename gave the name to another file. ``size_bytes`` is 0 for a

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
-from ....fs.access.keyring import Keyring, keyring_directory
+from ....fs.access.keyring import Keyring, keyring_directory, limits_in
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import GetAttributes
@@ -15,6 +15,8 @@ from ....fs.messages.own_snapshots import ListedSnapshot
 from ....fs.messages.volumes import Settings
 from ....fs.replicated_limits import SCHEDULED_MAX
 from ...admin import quotas, volumes
+from ...admin.clones.cloning import Cloning, Reports, acting_user
+from ...admin.clones.rules import Order
 from ...admin.leader.batching import RequestSender
 from ...admin.leader.paths import ROOT, inode_at
 from ...admin.leader.target import Target
@@ -25,6 +27,7 @@ from ...admin.restores import trash
 from ...admin.restores.trash_restore import Selection
 from ...admin.results import (
     ClientSession,
+    Clone,
     FileClient,
     Lock,
     Quota,
@@ -43,7 +46,7 @@ from ...admin.snapshots.lists import Listing
 from . import arguments as check
 from .arguments import PathArgument
 from .connection import Connection
-from .restores import Progress, SnapshotRestores, Source, restore_deleted
+from .restores import Progress, SnapshotRestores, Source, directory_below, restore_deleted
 from .server_files import TOP, ServerFiles, ServerPaths, in_thread
 
 
@@ -309,6 +312,41 @@ class AsyncAdmin:
             work = SnapshotRestores(tree, await top(to_volume), on_progress, as_user=False)
             source = Source(await top(volume), directory, name)
             return await work.copy(source, target, replace=replace)
+
+    @_operation
+    async def clone(
+        self,
+        path: PathArgument,
+        to: PathArgument,
+        *,
+        snapshot: str | None = None,
+        volume: str | None = None,
+        to_volume: str | None = None,
+        as_user: bool = False,
+        on_progress: Progress | None = None,
+    ) -> Clone:
+        """Create ``to`` as a writable copy of the directory ``path``, or of its ``snapshot``, that
+        shares its data. ``to`` begins at the root of ``to_volume`` (default: like ``path``), and
+        appears when it is complete.
+
+        FileExistsError if ``to`` exists. ``as_user``: the permissions of the calling user apply.
+        ``on_progress`` receives the numbers of names and bytes cloned so far.
+        """
+        snapshot = None if snapshot is None else check.text("snapshot", snapshot)
+        order = Order(check.plain_path("path", path), snapshot, check.plain_path("to", to))
+        to_volume = volume if to_volume is None else check.text("to_volume", to_volume)
+        limits = limits_in(self._route.target.connection_settings.identity)
+        user = acting_user(limits, as_user=check.flag("as_user", as_user))
+        if order.target == "/":
+            raise order.exists()
+        async with self._route.files() as tree:
+            leader = tree.vfs.core.meta
+            top = functools.partial(top_of, self._route.target, leader)
+            below = functools.partial(directory_below, leader, as_user=as_user)
+            source = await below(await top(volume), Path(order.source))
+            parent = await below(await top(to_volume), Path(order.target).parent)
+            reports = Reports(on_progress or (lambda names, size_bytes: None))
+            return await Cloning(leader, order, source, parent, user, reports).run()
 
     @_operation
     async def list_schedules(

@@ -64,6 +64,7 @@ class Admin:
     remove_snapshot = _blocking(AsyncAdmin.remove_snapshot)
     restore_snapshot = _blocking(AsyncAdmin.restore_snapshot)
     copy_snapshot = _blocking(AsyncAdmin.copy_snapshot)
+    clone = _blocking(AsyncAdmin.clone)
     list_schedules = _blocking(AsyncAdmin.list_schedules)
     set_schedule = _blocking(AsyncAdmin.set_schedule)
     list_clients = _blocking(AsyncAdmin.list_clients)

@@ -14,11 +14,13 @@ from msgspec.structs import replace as replaced
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
-from ....fs.messages.meta import Lookup
+from ....fs.messages.meta import SHARING_VERSION, Lookup
 from ....fs.messages.volumes import ListVolumes
 from ....fs.permissions import SEARCH
 from ....fs.snapshot_inodes import DIRECTORY, NAME, inode_in, is_in_snapshot
 from ...admin import results
+from ...admin.clones.cloning import fill_directory
+from ...admin.leader.batching import RequestSender
 from ...admin.restores import steps
 from ...admin.restores.file_operations import is_directory
 from ...admin.restores.snapshot_restore import Difference, SnapshotRestore, emptied, replaces
@@ -55,6 +57,7 @@ class SnapshotRestores:
         self._as_user = as_user
         self._paths = ServerPaths(self._leader, as_user=as_user)
         self._files = ServerFiles(self._paths, tree)
+        self._on_progress = on_progress or (lambda names, size_bytes: None)
         self._report = partial(_report, on_progress)
 
     async def restore(
@@ -86,6 +89,9 @@ class SnapshotRestores:
                 f"the target {to} is not empty: pass replace=True to make it equal to the snapshot",
                 code=Code.NOT_EMPTY,
             )
+        if not top.size and self._leader.cluster_version >= SHARING_VERSION:
+            snapshot = await self._paths.known(root)
+            return await fill_directory(self._leader, snapshot, top, to, self._on_progress)
         work = await self._work(root, to, top.caching.encode())
         found = await self._compare(work, partial(steps.checked_differences, work))
         await in_thread(lambda: steps.restore(work, found, None))
@@ -149,6 +155,13 @@ class SnapshotRestores:
         request = replaced(requests.creation(directory.inode, name), uid=user.uid)
         await requests.create(self._leader, holder, request)
         return steps.SavedState(holder, name)
+
+
+async def directory_below(leader: RequestSender, top: int, path: Path, *, as_user: bool) -> int:
+    """The inode of a live directory. ``as_user``: the caller must be permitted to reach it."""
+    paths = ServerPaths(leader, as_user=as_user)
+    await paths.add_top(TOP, top)
+    return (await _directory(paths, path)).inode
 
 
 async def _directory(paths: ServerPaths, path: Path) -> Attributes:

@@ -136,7 +136,7 @@ def test_a_copy_in_a_detached_volume_equals_the_snapshot(cluster, volume, point)
 
 def test_a_cancelled_copy_is_resumed(live, cluster, volume):  # noqa: F811
     top, target = volume(), volume()
-    for number in range(60):
+    for number in range(100):  # more than one batch
         (top / str(number)).write_text(str(number))
     cluster.create_snapshot(f"/{top.name}", "one")
     arguments = {"path": f"/{top.name}", "name": "one", "to_volume": target.name}
@@ -150,9 +150,9 @@ def test_a_cancelled_copy_is_resumed(live, cluster, volume):  # noqa: F811
 
     trio.run(interrupted)
     names = os.listdir(target)
-    assert 5 <= len(names) < 60
+    assert 5 <= len(names) < 100
     assert all((target / name).read_text() == name for name in names if name.isdigit())
-    assert cluster.copy_snapshot(**arguments, replace=True).files <= 56
+    assert cluster.copy_snapshot(**arguments, replace=True).files <= 101 - len(names)
     assert look(target) == look(top)
 
 

@@ -1,0 +1,1 @@
+"""Clones: trees that share the data of a snapshot."""

@@ -1,0 +1,239 @@
+"""Clones a directory, or fills an empty one from a snapshot, with requests to the leader."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import NamedTuple
+
+import trio
+from msgspec.structs import replace
+
+from ....client.servers.interface import MetaServers
+from ....fs import acl
+from ....fs.access.keyring import Limits
+from ....fs.attributes import Attributes, referral_epoch
+from ....fs.coverage import parent_of
+from ....fs.errors import Code, TideError
+from ....fs.messages.access import ANY_USER
+from ....fs.messages.meta import SHARING_VERSION, GetXattr, ListXattrs, Lookup, RemoveXattr
+from ....fs.messages.volumes import ListVolumes, Volume
+from ....fs.permissions import SEARCH, SUPERUSER, WRITE, User
+from ....fs.snapshot_inodes import DIRECTORY, inode_in, split
+from ...api.files.permissions import Permissions, current_user, is_superuser
+from ...api.files.results import stat_of
+from ...console import count
+from ...exits import Exit, Failure
+from ..leader.paths import attributes_of
+from ..results import Clone, SnapshotCopy
+from ..snapshots import requests
+from .batches import Batches, Step
+from .copier import TreeCopier, check_quota, private_steps
+from .rules import Order, may_clone
+from .staging import Staging
+from .trees import Tree
+
+
+class Reports(NamedTuple):
+    """``on_progress`` receives the numbers of names and bytes so far, and ``say`` a line about any
+    other long step. ``warn`` receives what the user must know."""
+
+    on_progress: Callable[[int, int], None]
+    say: Callable[[str], None] = lambda line: None
+    warn: Callable[[str], None] = lambda line: None
+
+
+def acting_user(limits: Limits, *, as_user: bool) -> User:
+    """The user whose files a clone may have: the caller, or the only user of this machine."""
+    if as_user and not is_superuser():
+        return current_user()
+    if limits.uid is None or limits.uid == ANY_USER:
+        return User(SUPERUSER, ())
+    return User(limits.uid, limits.groups)
+
+
+class Cloning:
+    """One clone of the directory ``source``, as a new entry of the directory ``parent``. The caller
+    has checked the paths to both. The tasks of ``meta`` must outlive a cancellation of ``run``."""
+
+    def __init__(
+        self,
+        meta: MetaServers,
+        order: Order,
+        source: int,
+        parent: int,
+        user: User,
+        reports: Reports,
+    ) -> None:
+        self._meta = meta
+        self._order = order
+        self._source = source
+        self._parent = parent
+        self._user = user
+        self._on_progress, self._say, self._warn = reports
+        name = os.fsencode(os.path.basename(order.target))
+        self._staging = Staging(meta, order, parent, name, user)
+
+    async def run(self) -> Clone:
+        """Create the whole clone, or remove what was created."""
+        order = self._order
+        await self._check()
+        top = None if order.snapshot is None else await self._named_snapshot(order.snapshot)
+        try:
+            await self._staging.begin(self._source if top is None else 0, self._say)
+            return await self._build(top or await self._temporary_snapshot())
+        except BaseException:
+            with trio.CancelScope(shield=True):
+                try:
+                    await self._staging.discard()
+                except (TideError, Failure) as error:
+                    self._warn(order.left_behind(error))
+            raise
+
+    async def _check(self) -> None:
+        order, meta = self._order, self._meta
+        if meta.cluster_version < SHARING_VERSION:
+            raise Failure(
+                Exit.MISSING_PREREQUISITE,
+                f"a clone needs cluster version {SHARING_VERSION}: upgrade all metaservers to"
+                " release 0.6 or later, or copy the files with `cp -a`",
+                code=Code.NOT_SUPPORTED,
+            )
+        source = await attributes_of(meta, self._source)
+        parent = await attributes_of(meta, self._parent)
+        for path, found in ((order.source, source), (os.path.dirname(order.target), parent)):
+            if referral_epoch(found):
+                message = f"{path} is a referral: clone in its member cluster, or copy the files"
+                raise Failure(Exit.FAILURE, message, code=Code.NOT_SUPPORTED)
+        if self._user.uid == os.geteuid() != SUPERUSER:
+            await self._check_permissions(source, parent)
+        if order.snapshot is None:
+            if not self._user.owns(source):
+                raise order.may_not_snapshot()
+            if self._source in (await _way_to_volume(meta, self._parent))[0]:
+                raise order.inside()
+
+    async def _check_permissions(self, source: Attributes, parent: Attributes) -> None:
+        async def getxattr(inode: int, name: bytes) -> bytes:
+            return (await self._meta.call(GetXattr(inode, name))).value
+
+        permissions = Permissions(getxattr, read_only=False)
+        if not await permissions.allows(SEARCH, source):
+            cause = f"you may not search {self._order.source}"
+        elif not await permissions.allows(WRITE | SEARCH, parent):
+            cause = f"you may not create {self._order.target}"
+        else:
+            return
+        message = f"{cause}: ask the owner of the directory for permission"
+        raise Failure(Exit.MISSING_PREREQUISITE, message, code=Code.ACCESS_DENIED)
+
+    async def _named_snapshot(self, name: str) -> Attributes:
+        existing = await requests.listing(self._meta, self._source)
+        [stored] = requests.stored_names(self._order.source, existing, [name])
+        return await self._snapshot(stored)
+
+    async def _temporary_snapshot(self) -> Attributes:
+        name = self._staging.snapshot
+        request = replace(requests.creation(self._source, name.decode()), uid=self._user.uid)
+        with trio.CancelScope(shield=True):  # a removal could overtake a cancelled creation
+            await requests.create(self._meta, self._order.source, request)
+        return await self._snapshot(name)
+
+    async def _snapshot(self, name: bytes) -> Attributes:
+        return (await self._meta.call(Lookup(inode_in(DIRECTORY, self._source), name))).attributes
+
+    async def _build(self, top: Attributes) -> Clone:
+        order, staging, tree = self._order, self._staging, Tree(self._meta, top)
+        is_privileged = self._user.uid == SUPERUSER
+        copier = TreeCopier(
+            self._meta,
+            tree,
+            staging.batches,
+            self._on_progress,
+            is_privileged=is_privileged,
+        )
+        try:
+            await self._read(tree)
+            if not staging.has_removed:  # otherwise those files may still count
+                check_quota(tree, (await _way_to_volume(self._meta, self._parent))[1], order.target)
+            await copier.fill(staging.inode)
+            last_steps = await copier.last_steps()
+            await staging.batches.flush()
+            omitted = await self._omitted(tree)
+            if order.snapshot is None:  # first, because nothing names it after the rename
+                await staging.remove_snapshot(self._source)
+            await staging.publish(last_steps)
+        except TideError as error:
+            if error.code is Code.OVER_QUOTA:
+                raise order.over_quota(str(error)) from None
+            if error.is_deleted and await _is_removed(self._meta, top):
+                raise order.snapshot_removed() from None
+            raise
+        self._on_progress(copier.names, copier.size_bytes)
+        return Clone(order.target, copier.names, copier.size_bytes, omitted)
+
+    async def _read(self, tree: Tree) -> None:
+        """A refusal shows no names that the user may not list."""
+
+        def is_allowed(one: Attributes) -> bool:
+            return may_clone(self._user, stat_of(one).st_mode, one.uid, one.gid)
+
+        await tree.read(is_allowed, lambda names: self._say(f"listed {count(names, 'file')} ..."))
+        if refused := [at for at, one in enumerate(tree.entries) if not is_allowed(one.attributes)]:
+            raise self._order.may_not_clone([*map(tree.path, refused)])
+
+    async def _omitted(self, tree: Tree) -> list[str]:
+        roots = {one.root for one in (await self._meta.call(ListVolumes())).volumes}
+        return [
+            os.path.join(self._order.target, tree.path(at))
+            for at, (_, _, one) in enumerate(tree.entries)
+            if at and (at in tree.closed or split(one.inode)[1] in roots)
+        ]
+
+
+async def fill_directory(
+    meta: MetaServers,
+    snapshot: Attributes,
+    directory: Attributes,
+    target: object,
+    on_progress: Callable[[int, int], None],
+) -> SnapshotCopy:
+    """Copy a snapshot into an empty directory, which the user has named ``target``. A file that
+    fits into one batch appears complete or not at all."""
+    tree, batches, top = Tree(meta, snapshot), Batches(meta, is_atomic=True), directory.inode
+    copier = TreeCopier(meta, tree, batches, on_progress)
+    await tree.read()
+    check_quota(tree, (await _way_to_volume(meta, top))[1], target)
+    own = [one for one in (await meta.call(ListXattrs(top))).names if one not in acl.NAMES]
+    try:
+        await batches.add(*private_steps(top), *(Step(RemoveXattr(top, one)) for one in own))
+        await copier.fill(top)
+        await batches.add(*await copier.last_steps(directory.caching))
+        await batches.flush()
+    except TideError as error:
+        remedy = "remove the cause, and repeat the call with replace=True"
+        message = f"{target}: {error}; the copy is incomplete: {remedy}"
+        raise Failure(Exit.FAILURE, message, code=error.code) from None
+    on_progress(copier.names, copier.size_bytes)
+    return SnapshotCopy(copier.names, copier.size_bytes)
+
+
+async def _way_to_volume(meta: MetaServers, directory: int) -> tuple[set[int], Volume]:
+    """A directory with those above it in its volume, and that volume."""
+    volumes = {one.root: one for one in (await meta.call(ListVolumes())).volumes}
+    way = {directory}
+    while directory not in volumes:
+        directory = await parent_of(meta, directory)
+        if not directory or directory in way:
+            message = "the directory of the target was moved or removed meanwhile: try again"
+            raise Failure(Exit.FAILURE, message, code=Code.NO_ENTRY)
+        way.add(directory)
+    return way, volumes[directory]
+
+
+async def _is_removed(meta: MetaServers, top: Attributes) -> bool:
+    try:
+        await attributes_of(meta, top.inode)
+    except TideError as error:
+        return error.is_deleted
+    return False

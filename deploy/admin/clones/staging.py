@@ -1,0 +1,171 @@
+"""The private directory in which a clone is built, beside its target.
+
+Its name depends only on the target and the user. A clone holds a lock on the directory, and all its
+batches belong to the session of that lock. So whoever gets the lock knows that no other clone can
+change the directory any more, and may remove it with the temporary snapshot that it names.
+"""
+
+import os
+import stat
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+
+import trio
+
+from ....client.servers.interface import MetaServers
+from ....client.servers.retry import time_limit
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.limits import LOCK_END
+from ....fs.messages import meta as messages
+from ....fs.messages.locks import LockKind, SetLock
+from ....fs.messages.own_snapshots import RemoveOwnSnapshot
+from ....fs.permissions import User
+from ..leader.batching import RequestSender
+from ..leader.group_view import LEADER_TIMEOUT_MS
+from ..leader.paths import attributes_of
+from .batches import Batches, Step
+from .copier import private_steps
+from .rules import UNFINISHED, Order, unfinished_name
+from .trees import Tree
+
+MARK = b"user.tidefs-clone"
+"""Proves that a clone has created the directory. The value is the inode of the directory that gets
+a temporary snapshot, or 0."""
+POLL_MS = 500
+
+
+class Staging:
+    """The unfinished clone that becomes the entry ``name`` of the directory ``parent``."""
+
+    def __init__(
+        self, meta: MetaServers, order: Order, parent: int, name: bytes, user: User
+    ) -> None:
+        self.batches = Batches(meta)
+        self.inode = 0
+        self.has_removed = False
+        """Whether an earlier clone had left a directory."""
+        self._meta = meta
+        self._order = order
+        self._user = user
+        self._final = parent, name
+        self._place = parent, unfinished_name(name, user.uid).encode()
+
+    @property
+    def snapshot(self) -> bytes:
+        """The name for the temporary snapshot."""
+        return _snapshot_name(self.inode)
+
+    async def begin(self, live_source: int, say: Callable[[str], None]) -> None:
+        """Create and lock the directory, once no other clone has it. Failure if the target
+        exists."""
+        while True:
+            if not await self._remove_unused():
+                say(self._order.waiting())
+                await trio.sleep(POLL_MS / 1000)
+            elif await entry_at(self._meta, *self._final) is not None:
+                raise self._order.exists()
+            elif await self._create(live_source) and await self._lock(self.inode):
+                return
+
+    async def publish(self, last_steps: list[Step]) -> None:
+        """Give the directory its permissions and its name, or neither."""
+        rename = messages.Rename(*self._place, *self._final, int(messages.RenameFlags.NOREPLACE))
+        unmark = messages.RemoveXattr(self.inode, MARK)
+        await self.batches.flush()
+        try:
+            await self.batches.transaction(Step(unmark), *last_steps, Step(rename, self.inode))
+        except TideError as error:
+            if error.code is not Code.EXISTS:
+                raise
+            raise self._order.exists() from None
+
+    async def discard(self) -> None:
+        """Remove the directory, unless it was published or another clone has taken over."""
+        if self.inode:
+            with _limited():
+                await self._meta.settled()  # a cancelled batch may still publish the tree
+            await self._remove_unused()
+
+    async def remove_snapshot(self, source: int, inode: int = 0) -> None:
+        """Remove the temporary snapshot of this clone, or of the unfinished clone ``inode``."""
+        name = _snapshot_name(inode or self.inode)
+        try:
+            await self._meta.call(RemoveOwnSnapshot(source, self._user.uid, name))
+        except TideError as error:
+            if error.code is not Code.STALE_HANDLE:  # a removed directory has no snapshots
+                raise
+
+    async def _create(self, live_source: int) -> bool:
+        """False: another clone was faster."""
+        self.batches = Batches(self._meta)
+        self.inode = inode = await self.batches.new_inode()
+        owner = self._user.uid, next(iter(self._user.groups), 0)
+        try:
+            await self.batches.transaction(
+                Step(messages.MakeDirectory(*self._place, stat.S_IRWXU, *owner), inode),
+                *private_steps(inode),
+                Step(messages.SetXattr(inode, MARK, b"%d" % live_source, 0)),
+            )
+        except TideError as error:
+            if error.code is not Code.EXISTS:
+                raise
+            return False
+        return True
+
+    async def _lock(self, inode: int) -> bool:
+        """Whether the session of the batches now has the directory, under its temporary name."""
+        request = SetLock(inode, LockKind.WHOLE, 0, True, 0, LOCK_END, False, os.getpid())
+        try:
+            with _limited():
+                await self._meta.call(request, session=self.batches.session)
+        except TideError as error:
+            if error.code not in (Code.WOULD_BLOCK, Code.STALE_HANDLE):
+                raise
+            return False
+        found = await entry_at(self._meta, *self._place)
+        return found is not None and found.inode == inode
+
+    async def _remove_unused(self) -> bool:
+        """Return whether the temporary name is free now."""
+        if (found := await entry_at(self._meta, *self._place)) is None:
+            return True
+        in_the_way = self._order.in_the_way(self._place[1].decode())
+        if found.kind is not Kind.DIRECTORY or found.uid != self._user.uid:
+            raise in_the_way
+        self.batches = Batches(self._meta)
+        if not await self._lock(found.inode):
+            return False
+        tree = Tree(self._meta, await attributes_of(self._meta, found.inode))
+        mark = (await tree.xattrs([tree.top])).get(found.inode, {}).get(MARK, b"")
+        if not mark.isdigit():
+            raise in_the_way
+        if int(mark):
+            await self.remove_snapshot(int(mark), found.inode)
+        await tree.read()
+        for parent, name, one in reversed(tree.entries[1:]):
+            kind = messages.RemoveDirectory if one.kind is Kind.DIRECTORY else messages.Unlink
+            await self.batches.add(Step(kind(tree.entries[parent].attributes.inode, name)))
+        await self.batches.add(Step(messages.RemoveDirectory(*self._place), found.inode))
+        await self.batches.flush()
+        self.has_removed = True
+        return True
+
+
+async def entry_at(leader: RequestSender, directory: int, name: bytes) -> Attributes | None:
+    """The inode of a name, if it exists."""
+    try:
+        return (await leader.call(messages.Lookup(directory, name))).attributes
+    except TideError as error:
+        if error.code is not Code.NO_ENTRY:
+            raise
+        return None
+
+
+def _limited() -> AbstractContextManager[object]:
+    """For the waits that the client does not limit itself."""
+    return time_limit(LEADER_TIMEOUT_MS, lambda: "the leader does not answer")
+
+
+def _snapshot_name(inode: int) -> bytes:
+    return f"{UNFINISHED}{inode}".encode()
