@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+import trio
 from msgspec.structs import replace
 
 from ....client.modlog.sender import BatchSender
@@ -93,6 +94,7 @@ class Batches:
         await self._send(steps, is_atomic=True)
 
     async def _send(self, steps: Sequence[Step], *, is_atomic: bool) -> None:
+        await trio.lowlevel.checkpoint()  # a cancelled ``call`` would still send the batch
         if not self._sender.log:
             await self._sender.begin()
         now_ns = time.time_ns()

@@ -87,12 +87,12 @@ def test_a_tree_of_401_files_costs_few_entries_and_no_data(make_cluster):
         cluster.create_volume("empty", detached=True)
         cluster.create_snapshot("/source", "one")
         for work in (
-            partial(cluster.clone, "/source", "/copy"),
             partial(cluster.copy_snapshot, "/source", "one", to_volume="empty"),
+            partial(cluster.clone, "/source", "/copy"),  # last: its snapshot is swept afterwards
         ):
             first = log_index(servers)
             assert work().files == 402
-            entries.append(log_index(servers) - first)
+            entries.append(log_index(servers) - first - 2)  # the session of log_index
     assert (max(entries) <= 30, stored(servers)) == (True, before), entries
     with tidefs.connect(servers.directory, volume="empty") as fs:
         assert fs.read_bytes("/399") == large[399 : 399 + 52_429]
