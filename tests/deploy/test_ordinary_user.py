@@ -73,6 +73,17 @@ def test_a_user_mounts_works_and_unmounts(driver, machine, point):
     machine.tidefs("umount", point)
 
 
+def test_the_owner_of_a_mount_clones_a_directory(machine, point):
+    machine.tidefs("mount", machine.directory / "clones", point)
+    machine.user("sh", "-e", "-c", WORK, "work", point)
+    assert "3 files" in machine.tidefs("clone", "mnt/d", "mnt/clone").stdout
+    machine.user("diff", "-r", point / "d", point / "clone")
+    machine.user("chmod", "200", point / "d/e/f")
+    assert "mnt/d/e/f" in machine.tidefs("clone", "mnt/d", "mnt/other", check=False).stderr
+    assert machine.user("ls", "-A", point).stdout.split() == ["big", "clone", "d", "g", "h"]
+    machine.tidefs("umount", point)
+
+
 @pytest.mark.parametrize(
     ("driver", "by"),
     [("kernel", "user"), pytest.param("pyfuse3", "user", marks=NEEDS_PYFUSE3), ("kernel", "root")],
