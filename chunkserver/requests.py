@@ -49,6 +49,7 @@ from ..fs.messages.chunk import (
     SetKeys,
     SetVersion,
     SetWriteFloor,
+    SyncAllChunks,
     SyncChunk,
     WriteChunk,
 )
@@ -146,6 +147,7 @@ class Service:
             ReadAll: partial(read_all, store),
             SetKeys: self._set_keys,
             SetWriteFloor: self._set_write_floor,
+            SyncAllChunks: lambda request: store.sync_all(),
             GetDisks: self._get_disks,
             ApplyToDisk: disks.apply,
         }

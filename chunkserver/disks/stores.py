@@ -218,6 +218,20 @@ class Stores:
         async with self.using(handle) as store:
             await store.sync(handle, since)
 
+    async def sync_all(self) -> None:
+        """Sync all earlier writes to all chunks. A chunk that cannot be synced is skipped, so that
+        it does not affect the others."""
+
+        async def sync_one(handle: int) -> None:
+            with suppress(TideError):
+                await self.sync(handle)
+
+        async with trio.open_nursery() as nursery:
+            for disk in self.disks:
+                for chunk in disk.store.table.active_chunks():
+                    if not chunk.idle:
+                        nursery.start_soon(sync_one, chunk.handle)
+
     async def set_version(
         self, handle: int, version_min: int, version: int, truncate_at: int
     ) -> None:

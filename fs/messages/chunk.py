@@ -398,6 +398,11 @@ class SetWriteFloor(Request[Done]):
     version: int
 
 
+@method(0x0232)
+class SyncAllChunks(Request[Done]):
+    """Sync all earlier writes to all chunks: see `metaserver/chunks/snapshot_sync.py`."""
+
+
 @method(0x0231)
 class Echo(Request[Done]):
     """Return the payload, which shows that the network carries large packets in both directions."""

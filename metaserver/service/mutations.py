@@ -18,12 +18,22 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import BUSY_DELAY_MS, ENTRY_PAYLOAD_MAX_BYTES, SESSION_SLOTS
 from ...fs.messages.base import Message
 from ...fs.messages.locks import SetLock
-from ...fs.messages.meta import Change, Commit, Create, CreateUnnamed, Entry, Node, Publish
+from ...fs.messages.meta import (
+    Change,
+    Commit,
+    Create,
+    CreateUnnamed,
+    Entry,
+    Node,
+    Publish,
+    ShareData,
+)
 from ...fs.messages.modlog import CREATING_CHANGES, Reintegrate, Reintegrated
 from ...fs.messages.snapshots import SetSchedule
 from ...fs.messages.volumes import RemoveVolume, SetVolume
 from ...fs.rpc.peer import Mutation
 from ..chunks.chunk_manager import ChunkManager
+from ..chunks.snapshot_sync import SnapshotSync
 from ..replication.driver import Driver
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..replication.proposals import Origin
@@ -36,7 +46,7 @@ from ..state.machine import State
 from ..state.operations.reintegrate import foreseen_errors
 from ..state.tables.quotas import QuotaError, ReservedError
 from .snapshot_schedule import SnapshotScheduler
-from .validation import check_files, for_log, validate
+from .validation import check_files, for_log, shares_data, validate
 from .volume_removal import VolumeRemover
 
 Done = Callable[[Message | TideError, bool], None]
@@ -46,6 +56,7 @@ _RETRIED = frozenset(
     {Code.BUSY, Code.UNAVAILABLE, Code.NOT_LEADER, Code.TIMED_OUT, Code.DISCONNECTED}
 )
 """The errors after which a client resends the same mutation."""
+_MAY_SHARE = ShareData, Reintegrate
 
 
 class _InFlight:
@@ -94,6 +105,7 @@ class Mutations:
         self._snapshot_scheduler = snapshot_scheduler
         self._budgets = budgets
         self._pollers = LockPollers(state, clock.now_ns)
+        self._snapshot_sync = SnapshotSync(state, chunks)
         self._in_flight: dict[tuple[int, int], _InFlight] = {}
         self._refused: dict[int, dict[int, _Refused]] = {}
         self._over_quota: dict[tuple[int, int], tuple[int, int]] = {}
@@ -188,7 +200,8 @@ class Mutations:
                 raise
         pending = self._coherence.begin(mutation.session, request)
         in_flight = _InFlight(mutation.sequence, pending, done)
-        if not self._coherence.is_free(pending):
+        needs_sync = type(request) in _MAY_SHARE and self._needs_sync(request)
+        if needs_sync or not self._coherence.is_free(pending):
             self._in_flight[slot] = in_flight
             return self._propose_later(mutation, request, payload, in_flight)
         try:
@@ -207,6 +220,8 @@ class Mutations:
         changed meanwhile. So is the session: its client may have learned that it has ended, and
         repeated the change in a new session."""
         try:
+            if self._needs_sync(request):
+                await self._snapshot_sync.perform()
             await self._coherence.wait_free(in_flight.pending)
             self._check_alive(mutation.session)
             self._precheck(mutation, request, payload)
@@ -219,6 +234,9 @@ class Mutations:
             self._remember(mutation, error)
             self._note_poll(mutation.session, request, error)
             in_flight.answer(error)
+
+    def _needs_sync(self, request: Change[Any]) -> bool:
+        return not self._snapshot_sync.is_done and shares_data(request)
 
     def _precheck(self, mutation: Mutation, request: Change[Any], payload: Buffer) -> None:
         """Raise the error of a change that must fail on the current state, so that it needs no

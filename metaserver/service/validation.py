@@ -62,7 +62,7 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
     instead, so that only that change is refused."""
     if isinstance(request, Replace):
         check_available(state.tables)  # even if the precheck was not conclusive
-    if state.totals.version < SHARED_DATA and _shares_data(request):
+    if state.totals.version < SHARED_DATA and shares_data(request):
         share.check_available(state.tables)
     if not isinstance(request, Reintegrate):
         return request
@@ -85,7 +85,8 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
     return replace(request, changes=[diverted(logged) for logged in request.changes])
 
 
-def _shares_data(request: Change[Any]) -> bool:
+def shares_data(request: Change[Any]) -> bool:
+    """Whether a change is a ``ShareData``, or a batch with one."""
     batch = request.changes if isinstance(request, Reintegrate) else ()
     return ShareData.METHOD in (request.METHOD, *(one.method for one in batch))
 

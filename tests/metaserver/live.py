@@ -234,7 +234,8 @@ class FakeChunkserver:
             incoming.reply(chunk.ChunkDigest(self.chunks[request.handle].digest))
             return
         else:
-            assert isinstance(request, chunk.FetchAhead | chunk.SetWriteFloor), request
+            others = chunk.FetchAhead, chunk.SetWriteFloor, chunk.SyncAllChunks
+            assert isinstance(request, others), request
         if type(request) in self.unheard:
             raise TideError(Code.DISCONNECTED, "told to be unheard")
         incoming.reply(Done())
