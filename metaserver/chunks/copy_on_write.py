@@ -88,7 +88,8 @@ class ChunkCloner:
             assert base is not None, "its alias exists"
             await self._grants.check_not_lost(alias.base, base)
             sources = [one.server for one in self._servers.intact(alias.base, base.version)]
-            if sources and not self._grants.is_unsettled(alias.base, base):
+            are_enough = len(sources) >= self._grants.minimum(handle)
+            if are_enough and not self._grants.is_unsettled(alias.base, base):
                 try:
                     return await self._replace(handle, alias.base, base.version, sources)
                 except TideError as error:

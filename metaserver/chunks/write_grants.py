@@ -95,8 +95,9 @@ class Grants:
         self._copy_on_write = copy_on_write
 
     def wanted(self, handle: int) -> int:
-        """The replica count of the chunk's volume."""
-        chunk, reservation = self._state.chunk(handle), self._reservations.of(handle)
+        """The replica count of the volume of a chunk or an alias."""
+        chunk = self._state.tables.chunks.record_or_alias(handle)
+        reservation = self._reservations.of(handle)
         if chunk is not None:
             return self._state.replica_count_of(chunk.volume)
         return self._state.replica_count_of(ROOT if reservation is None else reservation.volume)

@@ -87,6 +87,22 @@ def test_a_mount_with_a_cached_clone_changes_only_the_clone(mode):
     play(scene)
 
 
+def test_a_write_that_waits_for_a_second_replica_copies_nothing_meanwhile():
+    async def scene(stage):
+        user, server = await cloned(stage), stage.cluster.chunkservers[0]
+        server.stop(machine=False)
+        await trio.sleep(1)  # the leader notices
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(store, user, CLONE, 0, b"b")
+            with trio.move_on_after(2):
+                await stage.seen("CloneChunk")
+                pytest.fail("each retry copies the chunk, and deletes the copy")
+            server.start()
+        assert await content(stage, CLONE) == b"b" + DATA[1:]
+
+    play(scene, chunkservers=2, replicas=2)
+
+
 async def _truncate(stage, other):
     file = await other.open(CLONE)
     await file.truncate(HALF)
