@@ -64,6 +64,10 @@ class GroupWatch:
             )
         return is_new
 
+    def lose_entries_after(self, index: int) -> None:
+        """Record that a restored backup continues the log at ``index`` with other entries."""
+        self._applied = {at: one for at, one in self._applied.items() if at <= index}
+
     @property
     def elections(self) -> int:
         """The number of terms that have had a leader."""

@@ -37,6 +37,7 @@ from .mutations_locks import BROKEN_LOCKS, TWO
 from .mutations_mounts import BROKEN_MOUNTS
 from .mutations_progress import BROKEN_PROGRESS
 from .mutations_sessions import BROKEN_SESSIONS
+from .mutations_sharing import BROKEN_SHARING
 from .mutations_silence import BROKEN_SILENCE
 from .options import Timeout
 from .taste import Taste
@@ -201,5 +202,6 @@ MUTATIONS: dict[str, Mutation] = {
     **BROKEN_MOUNTS,
     **BROKEN_PROGRESS,
     **BROKEN_SESSIONS,
+    **BROKEN_SHARING,
     **BROKEN_SILENCE,
 }

@@ -35,6 +35,9 @@ MAPPINGS_IN = 0.1
 OUTAGES_IN = 0.1
 """The share of the remaining runs in which outages of clients follow each other."""
 
+CLONES_IN = 0.1
+"""The share of the runs after those that clone files."""
+
 STRANDED_IN = 0.5
 """The share of runs that end with calls that wait for chunkservers."""
 
@@ -80,6 +83,9 @@ LINEARIZABLE = tuple(
 )
 """The modes that never use a stale cache. (With whole-file caching, open and close are the
 operations.)"""
+
+PAGED = tuple(name for name, mode in MODES.items() if not mode.sessions)
+"""The modes in which copy_file_range(2) shares chunks."""
 
 
 class Timeout(NamedTuple):
@@ -145,6 +151,8 @@ class Options:
     """Applications that change the same files, each on a mount that can work offline."""
     volumes: bool = False
     """Each application works in its own volume, and a ``Housekeeper`` changes the volumes."""
+    clones: bool = False
+    """Applications clone files from their snapshots, and the run ends by deleting everything."""
     authors: int = 0
     """Applications that edit the same documents, each on a mount in mode ``coda``."""
     limited_access: bool = False
@@ -415,6 +423,27 @@ class Options:
             think_max_s=chance.choice((0.5, 1.0)),
             pause_max_s=chance.choice((1.0, 3.0)),
             faults=(OUTAGE, *chance.sample(others, chance.choice((0, 1, 2)))),
+        )
+
+    def with_clones(self, chance: random.Random, mode: str | None) -> "Options":
+        """A run in which applications clone files. A spare chunkserver allows drains, and volumes
+        have their replica counts changed. ``mode`` None: a random one."""
+        mode, clients = mode or chance.choice(PAGED), chance.choice((1, 2))
+        # The model of an application does not track what a dead client has buffered.
+        never = DEATHS if mode_named(mode).write_back else ()
+        return replace(
+            self,
+            **dict.fromkeys(WORKERS, 0) | {"applications": clients},
+            clones=True,
+            mode=mode,
+            members=chance.choice((1, 1, 3)),
+            chunkservers=self.replicas + 1,
+            clients=clients,
+            wandering=self.wandering and mode in LINEARIZABLE,
+            volumes=chance.random() < 0.5,
+            steps=chance.choice((40, 80)),
+            think_max_s=chance.choice((0.1, 0.3)),
+            faults=tuple(one for one in _draw_faults(chance, mounting=True) if one not in never),
         )
 
     def _with_deaths(self, chance: random.Random) -> "Options":

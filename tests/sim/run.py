@@ -23,6 +23,7 @@ from tidefs.client.modes import MODES
 from tidefs.fs.process.process import tune_memory
 from tidefs.tests.sim.campaign import Campaign
 from tidefs.tests.sim.mutations import MUTATIONS
+from tidefs.tests.sim.options import PAGED
 from tidefs.tests.sim.simulation import How, Outcome, simulate
 
 SEED_CPU_MAX_S = 120
@@ -38,6 +39,7 @@ SEED_CPU_MAX_S = 120
 @click.option(
     "--mode", type=click.Choice(sorted(MODES)), help="Only mounts of this mode, on the same files."
 )
+@click.option("--clones", is_flag=True, help="Only runs that clone files from snapshots.")
 @click.option("--faults", help="Only these, by name and comma; power: all machines at once.")
 @click.option("--set", "changes", help="Options as they should be: members=1,callers=3.")
 @click.option("--trace", type=click.Path(dir_okay=False), help="Write the trace of --seed here.")
@@ -55,6 +57,7 @@ def main(
     twice_every: int,
     keep_going: bool,
     mode: str | None,
+    clones: bool,
     faults: str | None,
     changes: str | None,
     trace: str | None,
@@ -70,7 +73,9 @@ def main(
         raise click.UsageError("--trace and --json exclude each other")
     if control and mutation is None:
         raise click.UsageError("--control needs --mutation")
-    how = How(mode=mode, faults=faults, changes=changes, mutation=mutation, control=control)
+    if clones and mode not in (None, *PAGED):
+        raise click.UsageError(f"--clones needs one of the modes {', '.join(PAGED)}")
+    how = How(mode, faults, changes, mutation, control, clones=clones)
     if worker:
         tune_memory()
         for line in sys.stdin:
@@ -84,6 +89,7 @@ def main(
         sys.exit(1 if outcome.violation else 0)
     chosen = range(first, first + seeds) if seed is None else range(seed, seed + 1)
     arguments = ["--mode", mode] if mode else []
+    arguments += ["--clones"] if clones else []
     arguments += ["--faults", faults] if faults else []
     arguments += ["--set", changes] if changes else []
     arguments += ["--mutation", mutation] if mutation else []

@@ -29,6 +29,7 @@ from .client_host import Application, ClientHost
 from .cluster import Cluster, Lies, Process
 from .compose import build_cluster, mount, open_session
 from .conditions import Conditions, ViolationError
+from .deletion import check_no_chunk_files, delete_everything
 from .disconnection import all_sent, check_agreement, check_no_conflicts, unsent
 from .final_checks import check_servers
 from .group_watch import GroupWatch
@@ -156,6 +157,8 @@ class Scenario:
         cluster.conditions.check_losses()
         self._check_history()
         await self._check(cluster)
+        if self._options.clones:
+            await self._check_deletion(cluster)
         stage = Stage(cluster, replace(self._options, mappers=0), Script(), nursery)
         if self._options.kernels:
             self._trace.note("check", "threads on modelled kernels share a directory")
@@ -182,7 +185,7 @@ class Scenario:
     def _make_applications(self, conditions: Conditions, clients: list[ClientHost]) -> None:
         for number in range(self._options.applications):
             wandering = self._options.wandering and len(clients) > 1
-            taste = Taste.draw(self._chance)
+            taste = (Taste.for_clones if self._options.clones else Taste.draw)(self._chance)
             if wandering and self._options.mode == "nfs":
                 taste.only_bytes()
             name = f"w{number}"
@@ -478,6 +481,16 @@ class Scenario:
             check_state(cluster)
         if timeout.cancelled_caught:
             raise ViolationError("the final checks do not come to an end")
+
+    async def _check_deletion(self, cluster: Cluster) -> None:
+        self._trace.note("check", "everything is deleted")
+        delete = partial(delete_everything, snapshots_first=self._chance.random() < 0.5)
+        with trio.move_on_after(LIVENESS_MAX_S) as timeout:
+            await self._visit(cluster, "deleter", delete)
+        if timeout.cancelled_caught:
+            raise ViolationError("the deletion of all files does not come to an end")
+        await check_no_chunk_files(cluster)
+        check_state(cluster)
 
     def _check_disconnection(self, cluster: Cluster) -> None:
         if not (self._options.travellers or self._options.authors):

@@ -20,6 +20,7 @@ from .inside import observed
 from .mutation import Mutation
 from .mutations import MUTATIONS
 from .options import (
+    CLONES_IN,
     ELECTION_PATIENCES_MS,
     MAIL_IN,
     MAPPINGS_IN,
@@ -89,6 +90,7 @@ class How(NamedTuple):
     mutation: str | None = None
     control: bool = False
     explains: bool = True
+    clones: bool = False
 
 
 def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
@@ -134,23 +136,29 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
     # A mutation's own options specify the locks or mounts that it needs.
     of_locks = None if how.mutation else random.Random(f"{seed} locks")
     of_mounts = None if how.mutation else random.Random(f"{seed} mounts")
-    if how.mode:
+    of_clones = random.Random(f"{seed} clones")
+    if how.clones:
+        options = Options.draw(chance, None).with_clones(of_clones, how.mode)
+    elif how.mode:
         options = Options.of_mode(how.mode, chance, random.Random(f"{seed} mounts"))
         options = options.with_offline_features(random.Random(f"{seed} offline"))
         options = replace(options, kernels=how.mode == "strict")
     else:
         options = Options.draw(chance, of_locks, of_mounts)
-    if options.applications and not (how.mutation or mode_named(options.mode).disconnects):
+    is_fixed = how.mutation or how.clones
+    if options.applications and not (is_fixed or mode_named(options.mode).disconnects):
         options = replace(options, volumes=random.Random(f"{seed} volumes").random() < VOLUMES_IN)
     of_mail = random.Random(f"{seed} mail")
-    if not (how.mode or how.mutation) and of_mail.random() < MAIL_IN:
+    if not (how.mode or is_fixed) and of_mail.random() < MAIL_IN:
         options = options.with_mail(of_mail)
-    elif not (how.mode or how.mutation):
+    elif not (how.mode or is_fixed):
         of_mappings = random.Random(f"{seed} mappings")
         if of_mappings.random() < MAPPINGS_IN:
             options = options.with_mappings(of_mappings)
         elif (of_outages := random.Random(f"{seed} outages")).random() < OUTAGES_IN:
             options = options.with_outages(of_outages)
+        elif of_clones.random() < CLONES_IN:
+            options = options.with_clones(of_clones, None)
     if not how.mutation:
         patience_ms = random.Random(f"{seed} patience").choice(ELECTION_PATIENCES_MS)
         has_links = random.Random(f"{seed} links").random() < RANDOM_LINKS_IN

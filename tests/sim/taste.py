@@ -12,6 +12,27 @@ OPERATIONS = (
     *("punch", "zero", "seek", "copy"),
 )
 ONLY_BYTES = OPERATIONS[OPERATIONS.index("open") :]
+WITH_CLONES = {
+    "clone": 6,
+    "snapshot": 1.5,
+    "drop_snapshot": 2,
+    "read_snapshot": 0.5,
+    "create": 1,
+    "open": 3,
+    "write": 7,
+    "read": 3,
+    "truncate": 3,
+    "fsync": 2,
+    "close": 4,
+    "unlink": 2,
+    "link": 0.3,
+    "rename": 0.3,
+    "forget": 0.3,
+    "punch": 0.7,
+    "zero": 0.3,
+    "seek": 0.3,
+    "copy": 0.3,
+}
 
 
 @dataclass
@@ -33,6 +54,12 @@ class Taste:
             write_max_bytes=chance.choice((200, INLINE_MAX_BYTES, 40_000, 300_000)),
             far_offsets=chance.random() < 0.2,
         )
+
+    @classmethod
+    def for_clones(cls, chance: random.Random) -> "Taste":
+        """A mix with many clones, whose sources are too large to be inline."""
+        weights = {name: one * chance.choice((0.5, 1, 2)) for name, one in WITH_CLONES.items()}
+        return cls(weights, chance.choice((40_000, 300_000)), far_offsets=chance.random() < 0.5)
 
     def only_bytes(self) -> None:
         """Disable namespace operations, for a mode whose clients cache names for a while."""

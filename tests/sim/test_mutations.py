@@ -94,6 +94,8 @@ CAUGHT_BY = {
     "takes-all-bytes-for-equal": (1, "see different things"),
     "open-files-overwrite": (1, r"version \d+ is lost"),
     "knows-no-file-sets": (1, "is mixed with the main file"),
+    "drops-references": (1, r"which inode \d+ shares, is gone|it is missing, but index"),
+    "keeps-references": (1, "it counts the alias .*, which does not share it"),
     "never-drains": (1, "has not connected .* it is reintegrating"),
     "never-revalidates": (1, "has not seen a colleague's changes .* it is weakly connected"),
     "fixed-handshake-timeout": (1, "has not mounted"),

@@ -4,12 +4,10 @@ No other application touches that directory, so the model predicts every result.
 executes and checks the operations.
 """
 
-from .work_on_bytes import WorkOnBytes
-from .work_on_names import WorkOnNames
-from .work_on_snapshots import WorkOnSnapshots
+from .work_on_clones import WorkOnClones
 
 
-class Worker(WorkOnSnapshots, WorkOnNames, WorkOnBytes):
+class Worker(WorkOnClones):
     """One application. ``tree`` is what its directory must look like."""
 
     async def work(self, steps: int) -> None:
