@@ -172,6 +172,7 @@ class Maintenance:
     async def _scan_all(self) -> None:
         """Scan all chunks. Chunks that change during the scan are examined again afterwards."""
         servers, known = self._chunks.servers, HandleSet()
+        changed_before = servers.changed.copy()
         servers.changed.clear()
         last, is_over = 0, False
         while not is_over:
@@ -181,6 +182,7 @@ class Maintenance:
                 self._examine(handle, chunk)
             is_over = not last
             await trio.lowlevel.checkpoint()
+        servers.changed.update(changed_before - known)  # deleted chunks must leave the queues
         for server in servers.all():
             self._sweeper.suspect_all(server.replicas.handles - known)
         if not self._chunks.truncations.all_examined.is_set():

@@ -139,6 +139,18 @@ async def test_volume_is_checked_when_its_replica_count_changes(autojump_clock, 
     assert leader.maintenance.summary.chunks == CHUNKS
 
 
+async def test_chunks_deleted_just_before_a_scan_are_not_under_replicated(autojump_clock, leader):
+    leader.lose(2)
+    await trio.sleep(MINUTE)
+    leader.cluster.do(SetAttributes(leader.inode, size=CHUNK_BYTES))
+    for handle in range(2, CHUNKS + 1):
+        leader.chunks.servers.drops(1, handle)
+        leader.chunks.servers.drops(3, handle)
+    leader.cluster.do(SetVolume(1, Settings(copies=2)))
+    await trio.sleep(MINUTE)
+    assert leader.maintenance.summary.chunks == 0
+
+
 async def test_all_chunks_are_scanned_periodically(autojump_clock, leader, monkeypatch):
     monkeypatch.setattr(maintenance, "FULL_SCAN_INTERVAL_MS", 20 * MINUTE * 1000)
     leader.chunks.servers.drops(2, 7)
