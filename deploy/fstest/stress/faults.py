@@ -142,6 +142,8 @@ class ServerChoices:
             ],
             "delay": [self._delay],
             "bitflip": [self._flip],
+            "replica-count": [self._lower_replicas],
+            "drain": [self._drain],
             "disk-full": [
                 *(partial(self._fill, role) for role in (*roles, *roles)),
                 self._fill_all,
@@ -234,6 +236,24 @@ class ServerChoices:
         fault = _fault(f"delay of {delay_ms} ms on the links of {' and '.join(slow)}")
         return self._shaped(fault, Part.LATENCY, product(slow, self._names()), delay_ms / 1000)
 
+    # --- replicas ------------------------------------------------------------------------------
+
+    async def _lower_replicas(self, rng: random.Random) -> Injection | None:
+        return await self._fewer_replicas(_fault("lower replica count"), [])
+
+    async def _drain(self, rng: random.Random) -> Injection | None:
+        victim = rng.choice(self._servers.of(CHUNKSERVER))
+        fault = _fault(f"drain of {victim.name}, with a lower replica count")
+        return await self._fewer_replicas(fault, [victim])
+
+    async def _fewer_replicas(self, fault: Fault, drained: list[Server]) -> Injection | None:
+        """Beside flipped bits, one replica less could leave a single intact one."""
+        spare = await self._health.spare()
+        if spare is None or not spare.chunkserver or self._servers.damaged is not None:
+            return None
+        effect = partial(effects.fewer_replicas, self._servers, self._health, drained)
+        return Injection(fault, Part.METASERVERS | Part.CHUNKSERVERS, effect)
+
     # --- disks ---------------------------------------------------------------------------------
 
     async def _flip(self, rng: random.Random) -> Injection | None:
@@ -293,6 +313,8 @@ FAULTS: dict[str, str] = {
     "partition": "cut links among servers and clients",
     "delay": "delay the messages on some links",
     "bitflip": "flip bits in the replicas of one chunkserver",
+    "replica-count": "lower the replica count by one, and raise it again",
+    "drain": "drain a chunkserver, at a lower replica count",
     "disk-full": "fill the disks of servers (root only)",
     "power-loss": "servers lose all unsynced data and restart (root only)",
 }
@@ -305,7 +327,7 @@ GROUPS = {
 
 NEED_RELAY = frozenset({"partition", "delay"})
 NEED_DISKS = frozenset({"disk-full", "power-loss"})
-_TEMPORARY_ONLY = frozenset({"kill-servers", "bitflip", *NEED_RELAY, *NEED_DISKS})
+_TEMPORARY_ONLY = NEED_RELAY | NEED_DISKS | {"kill-servers", "bitflip", "replica-count", "drain"}
 
 
 def obstacle(name: str, plan: Plan) -> str:

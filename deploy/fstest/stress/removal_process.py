@@ -20,12 +20,12 @@ from ...console import on_one_line
 from ...exits import Failure
 from . import channel
 from .channel import JANITOR, Done
+from .chunk_leaks import ALL_VOLUMES
 from .model import DIRECTORY_PREFIX, MOUNTS, Check, Setting, Verdict
 from .workloads.catalogue import load
 from .workloads.file_calls import remove_tree
 
 REMOVED = "the files of the test can be removed"
-ALL_VOLUMES = 0
 
 
 def remove(setting: Setting) -> Check:

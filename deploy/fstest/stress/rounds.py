@@ -19,9 +19,11 @@ from .child import Child, started
 from .fault_log import FaultLog
 from .model import DIRECTORY_PREFIX, MOUNTS, Check, Plan, Setting, Verdict
 from .outcome import Outcome
+from .removal_process import REMOVED
 from .report.progress import ProgressDisplay
 from .testbed import Testbed, open_testbed
 from .workload_process import COMPLETES
+from .workloads.catalogue import CLONES
 
 LOAD_MAX_S = 60.0
 LOAD_MIN_S = 10.0
@@ -65,6 +67,22 @@ class Rounds:
             await self._testbed.trim()
             number += 1
 
+    async def finish(self) -> None:
+        """Unmount, and look for the chunks that shared data has leaked in any round."""
+        # After a failure, the faults of a temporary cluster may not have been repaired.
+        if self._outcome.verdict is not Verdict.VIOLATED or not self._plan.is_temporary:
+            await self._testbed.unmount()
+        if self._seeks_leaks():
+            self._display.phase(len(self._outcome.rounds), "awaiting the deletion of all chunks")
+            self._outcome.add([await self._testbed.check_leaks()])
+
+    def _seeks_leaks(self) -> bool:
+        is_kept = any(
+            one.guarantee == REMOVED and one.verdict is not Verdict.PASSED
+            for one in self._outcome.checks
+        )
+        return CLONES in self._plan.workloads and not (is_kept or self._has_failed())
+
     def _is_over(self) -> bool:
         return self._has_failed() or self._deadline_s - now_s() < LOAD_MIN_S
 
@@ -101,7 +119,8 @@ class Rounds:
                     self._display.phase(setting.number, CHECKING_SERVERS)
                 self._outcome.add(await self._testbed.check())
                 self._note_omitted(self._testbed.omitted)
-            if self._testbed.is_repaired and not (self._plan.is_temporary and self._is_over()):
+            is_discarded = self._plan.is_temporary and self._is_over() and not self._seeks_leaks()
+            if self._testbed.is_repaired and not is_discarded:
                 self._display.phase(setting.number, "removing the files")
                 await self._run_alone("removal_process", setting, TREE_MAX_S)
         except BaseException:
@@ -240,10 +259,9 @@ async def run(plan: Plan, omitted: dict[str, str]) -> Outcome:
             open_testbed(plan, display.say, outcome.began_s) as testbed,
         ):
             try:
-                await Rounds(testbed, outcome, display).run()
-                # After a failure, the faults of a temporary cluster may not have been repaired.
-                if outcome.verdict is not Verdict.VIOLATED or not plan.is_temporary:
-                    await testbed.unmount()
+                rounds = Rounds(testbed, outcome, display)
+                await rounds.run()
+                await rounds.finish()
             finally:
                 outcome.ended_s = now_s()
                 outcome.add(testbed.check_processes())

@@ -16,6 +16,7 @@ from ....client.modes import mode_named
 from ....fs.errors import TideError
 from ....fs.flight_recorder import DIRECTORY_VARIABLE
 from ....fs.limits import GIB, MIB
+from ....fs.messages.hello import CHUNKSERVER
 from ....fs.ports.randomness import RealRandomness
 from ....fs.process.quantities import format_size
 from ...admin.leader.group_view import STATUS_TIMEOUT_MS
@@ -39,6 +40,7 @@ from .channel import JANITOR
 from .checkers.costs import Costs
 from .checkers.exposure import RECOVERY_S
 from .child import command
+from .chunk_leaks import check_no_chunks
 from .cluster_checks import ClusterChecks, repeated_if_unknown
 from .command_fault import CommandFault
 from .fault_log import FaultLog
@@ -394,6 +396,12 @@ class Testbed:
                 checks.append(check)
         self._is_checked = True
         return checks + self._crashes()
+
+    async def check_leaks(self) -> Check:
+        """Check a temporary cluster whose files are removed, after ``unmount``."""
+        assert self._servers is not None
+        data = {one.name: one.data for one in self._servers.of(CHUNKSERVER)}
+        return await check_no_chunks(self._health.target, data)
 
     async def trim(self) -> None:
         """Discard old logs and recordings, before a further round."""

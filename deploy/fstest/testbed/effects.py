@@ -11,6 +11,10 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from ....fs.errors import Code, TideError
+from ....fs.messages.chunkservers import DrainChunkservers
+from ....fs.messages.replica_count import SetReplicaCount
+from ...admin.leader.session import open_session
 from ...exits import Exit, Failure
 from ...local_cluster.cluster import open_cluster
 from ...local_cluster.cluster_directory import check_owner
@@ -83,6 +87,26 @@ async def taken_over(client: Client) -> AsyncIterator[None]:
     """Replace the process of a client."""
     await client.take_over()
     yield
+
+
+@asynccontextmanager
+async def fewer_replicas(
+    servers: Servers, health: Health, drained: Sequence[Server]
+) -> AsyncIterator[None]:
+    """Lower the replica count by one, which lets a cluster without a spare chunkserver drain one.
+    TideError."""
+    target, replicas = health.target, servers.cluster.file.replicas
+    numbers = [server.member.server for server in drained]
+    async with open_session(target, target.metaserver_addresses()) as session:
+        await session.call(SetReplicaCount(replicas - 1))
+        try:
+            await session.call(DrainChunkservers(numbers))
+        except TideError as error:
+            if error.code is not Code.IN_USE:  # on a busy machine, another server may seem down
+                raise
+        yield
+        await session.call(DrainChunkservers(numbers, undo=True))
+        await session.call(SetReplicaCount(replicas))
 
 
 @asynccontextmanager

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 import pytest
 from tidefs.deploy.exits import Exit
+from tidefs.fs.internal_errors import COPY_VARIABLE
 from tidefs.tests.capabilities import require
 from tidefs.tests.deploy.builds import copy_product
 from tidefs.tests.deploy.stress.browser import check_in_browser
@@ -64,7 +65,31 @@ BUGS = {
 }
 
 
-@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
+REFERENCE_BUGS = {
+    "a reference is dropped": Bug(
+        "metaserver/state/tables/aliases.py",
+        'self._kv.put(reference_key(handle, alias), b"")',
+        "pass",
+        *("clones", "none", "Input/output error|it does not count that"),
+    ),
+    "a reference survives its alias": Bug(
+        "metaserver/state/tables/aliases.py",
+        "self._kv.delete(reference_key(handle, alias))",
+        "pass",
+        *("clones", "none", "it counts the alias"),
+    ),
+}
+"""These may violate several guarantees at once, so the pattern is for the detail."""
+
+
+def stress_with(bug, directory, *options):
+    broken = copy_product(directory / "build" / "tidefs") / bug.file
+    broken.write_text(broken.read_text().replace(bug.right, bug.wrong))
+    chosen = "--workload", bug.workload, "--fault", bug.fault
+    return stress(directory, *chosen, *options, build=directory / "build")
+
+
+@pytest.mark.parametrize("bug", (BUGS | REFERENCE_BUGS).values(), ids=BUGS | REFERENCE_BUGS)
 def test_the_text_to_break_exists_once(bug):
     assert (ROOT / bug.file).read_text().count(bug.right) == 1
 
@@ -75,14 +100,21 @@ def test_the_text_to_break_exists_once(bug):
 def test_the_bug_is_found(bug, tmp_path):
     if bug.fault == "power-loss":
         require("loop")
-    broken = copy_product(tmp_path / "build" / "tidefs") / bug.file
-    broken.write_text(broken.read_text().replace(bug.right, bug.wrong))
-    options = "--workload", bug.workload, "--fault", bug.fault, "--duration", "5m"
     report = tmp_path / "report.html"
-    code, result = stress(tmp_path, *options, "--report", report, build=tmp_path / "build")
+    code, result = stress_with(bug, tmp_path, "--duration", "5m", "--report", report)
     assert code == Exit.FAILURE
     (violation,) = violations(result)
     assert re.search(bug.guarantee, violation["guarantee"])
     assert 1 <= len(violation["steps"]) <= 12
     for view in check_in_browser(report):
         assert all(step["operation"] in view["text"] for step in violation["steps"])
+
+
+@pytest.mark.full
+@pytest.mark.mount
+@pytest.mark.parametrize("bug", REFERENCE_BUGS.values(), ids=REFERENCE_BUGS)
+def test_a_wrong_reference_is_found(bug, tmp_path, monkeypatch):
+    monkeypatch.delenv(COPY_VARIABLE)  # a broken build may or may not reach an assertion first
+    code, result = stress_with(bug, tmp_path, "--duration", "20s", "--mounts", "2")
+    assert code == Exit.FAILURE
+    assert re.search(bug.guarantee, "\n".join(one["detail"] for one in violations(result)))

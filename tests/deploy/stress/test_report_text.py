@@ -37,15 +37,15 @@ def words(outcome):
 def test_a_passed_test_fits_on_a_screen():
     found = lines(healthy())
     assert len(found) <= 40
-    assert re.fullmatch(r"Passed: 23 checks .* [\d,]+ operations with 13 faults\.", found[-1])
-    assert "11 workloads calls fail only as the faults allow passed 1,100" in words(healthy())
+    assert re.fullmatch(r"Passed: 25 checks .* [\d,]+ operations with 13 faults\.", found[-1])
+    assert "12 workloads calls fail only as the faults allow passed 1,200" in words(healthy())
 
 
 def test_a_check_that_did_not_pass_has_its_own_row_and_its_reason():
     outcome = healthy(10)
     guarantee = outcome.checks[0].guarantee
     outcome.add([Check("fio", guarantee, Verdict.UNKNOWN, 0, "out of time")])
-    assert f"10 workloads {guarantee} passed 1,000" in words(outcome)
+    assert f"11 workloads {guarantee} passed 1,100" in words(outcome)
     assert f"fio {guarantee} unknown 100" in words(outcome)
     assert f"UNKNOWN fio: {guarantee} out of time" in words(outcome)
     assert lines(outcome)[-1] == "Unknown: 1 check could not finish; no violation was found."

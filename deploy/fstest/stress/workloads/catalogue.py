@@ -5,6 +5,7 @@ from importlib import import_module
 from typing import NamedTuple
 
 from .....fs.limits import CHUNK_BYTES
+from ..checkers.exposure import WHOLE_FILE_MODES
 from ..model import Plan
 from .base import Workload
 
@@ -14,6 +15,7 @@ HOLE_BYTES = {"data": CHUNK_BYTES}
 """The holes that a workload creates within chunks, which count against a quota."""
 MIXED = "mixed"
 """The workload that needs ``Setting.laptop``."""
+CLONES = "clones"
 WATCHERS = "watchers"
 REFERENCE = "reference"
 
@@ -44,6 +46,9 @@ WORKLOADS = {
     MIXED: Entry(
         "users, volumes, quotas, snapshots, the trash and offline periods", "mixed.workload:Mixed"
     ),
+    CLONES: Entry(
+        "copies from snapshots that share chunks, and changes of both sides", "clones:Clones"
+    ),
     REFERENCE: Entry(
         "random system calls, compared with a local disk", "reference.workload:Reference"
     ),
@@ -62,6 +67,10 @@ def obstacle(name: str, plan: Plan) -> str:
         return f"{program} is not installed"
     if name in (MIXED, WATCHERS) and plan.paths:
         return "it needs TideFS mounts of its own, not --path"
+    if name == CLONES and not plan.is_temporary:
+        return "it needs a temporary cluster"
+    if name == CLONES and plan.mode in WHOLE_FILE_MODES:
+        return f"copy_file_range(2) shares no chunks in mode {plan.mode}"
     return ""
 
 

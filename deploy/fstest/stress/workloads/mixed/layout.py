@@ -18,7 +18,6 @@ from ..... import probes
 from .....admin import quotas, volumes
 from .....admin.leader.session import Session, in_session
 from .....admin.leader.target import Target
-from .....admin.snapshots import mounted as snapshots
 from .....exits import Failure
 from .....user_ids import MADE_UP
 from ....testbed.time_source import now_s
@@ -27,6 +26,7 @@ from ...model import Mount, Setting, ViolationError
 from ...worker import POLL_S, Worker
 from ..catalogue import MIXED
 from ..file_calls import sync_directory
+from ..snapshot_calls import remove_snapshots
 from . import control
 
 T = TypeVar("T")
@@ -150,7 +150,7 @@ def remove(setting: Setting) -> None:
     own = {volume_name(setting, directory) for directory in (FILES, LIMITED)}
     try:
         if not on_leader(setting, lambda session: remove_volumes(session, own)):
-            _remove_snapshots(Path(setting.mounts[0].point, setting.directory, MIXED, FILES))
+            remove_snapshots(Path(setting.mounts[0].point, setting.directory, MIXED, FILES))
     except (TideError, Failure) as error:
         names = f"the volumes and snapshots in {setting.directory}"
         raise OSError(0, str(error), names) from None
@@ -176,11 +176,3 @@ async def remove_volumes(session: Session, names: set[str]) -> bool:
                 await session.call(RemoveSnapshot(volume.root, snapshot.name))
             await session.call(RemoveVolume(volume.root, True))
     return bool(found)
-
-
-def _remove_snapshots(directory: Path) -> None:
-    """A machine with limited access can find the directory only through a mount."""
-    if directory.is_dir():
-        subject = snapshots.directory_at(directory)
-        names = [os.fsdecode(one.name) for one in snapshots.listed(subject).snapshots]
-        snapshots.remove(subject, names)

@@ -1,25 +1,21 @@
 """Creates, reads and removes snapshots of FILES while its files change."""
 
-import errno
 from collections import deque
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from ......fs.errors import TideError
-from ......fs.messages.base import Request
 from ......fs.messages.own_snapshots import NONCE_BYTES, CreateOwnSnapshot, RemoveOwnSnapshot
 from ......fs.permissions import SUPERUSER
-from .....admin.snapshots import relay as snapshot_relay
-from .....exits import Failure
 from ....testbed.time_source import now_s
 from ...checkers import excused
 from ...checkers.call_errors import NO_ERRORS
 from ...checkers.delivery import UNSYNCED_S, faults_near
 from ...model import Check, Step, Verdict, ViolationError
-from ...worker import InterruptedByFaultError
 from ..catalogue import MIXED
+from ..snapshot_calls import relay
 from .actor import Actor, label_of
 from .layout import FILES
 from .own_files import OwnFile, OwnFiles
@@ -68,7 +64,7 @@ class Snapshots:
         self._due_s = now_s() + INTERVAL_S
         name = f"snapshot-{next(self._numbers)}"
         request = CreateOwnSnapshot(0, SUPERUSER, name.encode(), actor.rng.randbytes(NONCE_BYTES))
-        snapshot = Snapshot(name, _relay(actor, f"create {name}", request))
+        snapshot = Snapshot(name, relay(actor.worker, FILES, f"create {name}", request))
         self._all.append(snapshot)
         self._idle.append(snapshot)
 
@@ -92,7 +88,7 @@ class Snapshots:
             return
         if snapshot in self._all[1:-RETAINED] and snapshot.readings:
             request = RemoveOwnSnapshot(0, SUPERUSER, snapshot.name.encode())
-            _relay(actor, f"remove {snapshot.name}", request)
+            relay(actor.worker, FILES, f"remove {snapshot.name}", request)
             return
         try:
             self._read_some(actor, snapshot)
@@ -190,23 +186,3 @@ def _distance_s(file: OwnFile, creation: Step) -> float:
 def _read_step(snapshot: Snapshot, reading: Reading, path: str) -> Step:
     step, result = reading.step, label_of(reading.contents[path])
     return Step(step.mount, f"read {path} in {snapshot.name}", step.began_s, step.ended_s, result)
-
-
-def _relay(actor: Actor, what: str, request: Request[Any]) -> Step:
-    """Send a request through the mount. It can fail while servers are unavailable."""
-    worker = actor.worker
-    try:
-        with worker.operation(what) as step:
-            try:
-                snapshot_relay.change(worker.directory / FILES, request)
-            except Failure as failure:
-                cause = failure.__context__
-                code = cause.errno if isinstance(cause, OSError) else errno.EIO
-                raise OSError(code, str(failure)) from None
-    except TideError as error:
-        step.result = str(error)
-        if faults_near(worker.log.faults(), step.began_s, now_s()):
-            worker.ledger.use(excused.FAILED_PROGRAM, step.scope(FILES))
-            raise InterruptedByFaultError(step, restarted=False) from None
-        raise
-    return step
