@@ -26,7 +26,6 @@ from ...fs.messages.meta import (
     Entry,
     Node,
     Publish,
-    ShareData,
 )
 from ...fs.messages.modlog import CREATING_CHANGES, Reintegrate, Reintegrated
 from ...fs.messages.snapshots import SetSchedule
@@ -56,7 +55,6 @@ _RETRIED = frozenset(
     {Code.BUSY, Code.UNAVAILABLE, Code.NOT_LEADER, Code.TIMED_OUT, Code.DISCONNECTED}
 )
 """The errors after which a client resends the same mutation."""
-_MAY_SHARE = ShareData, Reintegrate
 
 
 class _InFlight:
@@ -106,6 +104,7 @@ class Mutations:
         self._budgets = budgets
         self._pollers = LockPollers(state, clock.now_ns)
         self._snapshot_sync = SnapshotSync(state, chunks)
+        self._snapshots = state.tables.history.list
         self._in_flight: dict[tuple[int, int], _InFlight] = {}
         self._refused: dict[int, dict[int, _Refused]] = {}
         self._over_quota: dict[tuple[int, int], tuple[int, int]] = {}
@@ -200,8 +199,9 @@ class Mutations:
                 raise
         pending = self._coherence.begin(mutation.session, request)
         in_flight = _InFlight(mutation.sequence, pending, done)
-        needs_sync = type(request) in _MAY_SHARE and self._needs_sync(request)
-        if needs_sync or not self._coherence.is_free(pending):
+        if (self._snapshots.live and self._needs_sync(request)) or not self._coherence.is_free(
+            pending
+        ):
             self._in_flight[slot] = in_flight
             return self._propose_later(mutation, request, payload, in_flight)
         try:
@@ -220,7 +220,7 @@ class Mutations:
         changed meanwhile. So is the session: its client may have learned that it has ended, and
         repeated the change in a new session."""
         try:
-            if self._needs_sync(request):
+            if self._snapshots.live and self._needs_sync(request):
                 await self._snapshot_sync.perform()
             await self._coherence.wait_free(in_flight.pending)
             self._check_alive(mutation.session)
@@ -236,7 +236,7 @@ class Mutations:
             in_flight.answer(error)
 
     def _needs_sync(self, request: Change[Any]) -> bool:
-        return not self._snapshot_sync.is_done and shares_data(request)
+        return shares_data(request) and not self._snapshot_sync.is_done
 
     def _precheck(self, mutation: Mutation, request: Change[Any], payload: Buffer) -> None:
         """Raise the error of a change that must fail on the current state, so that it needs no

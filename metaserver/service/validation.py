@@ -9,6 +9,7 @@ operation checks the limits that an application can exceed, such as the size of 
 
 from collections.abc import Callable
 from functools import cache
+from operator import attrgetter
 from typing import Any, TypeAlias
 
 from msgspec import inspect
@@ -42,6 +43,7 @@ NONCE_MAX_BYTES = 64
 SERVERS_MAX = 256
 """The most servers in one request, because the leader compares them pairwise."""
 
+_METHOD_OF = attrgetter("method")
 _IsNegative: TypeAlias = Callable[[Any], bool]
 
 
@@ -87,8 +89,9 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
 
 def shares_data(request: Change[Any]) -> bool:
     """Whether a change is a ``ShareData``, or a batch with one."""
-    batch = request.changes if isinstance(request, Reintegrate) else ()
-    return ShareData.METHOD in (request.METHOD, *(one.method for one in batch))
+    if isinstance(request, Reintegrate):
+        return ShareData.METHOD in map(_METHOD_OF, request.changes)
+    return isinstance(request, ShareData)
 
 
 def validate(request: Request[Any]) -> None:
