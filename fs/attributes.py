@@ -10,6 +10,12 @@ MODE_XATTR = b"user.tidefs.mode"
 ``Attributes``, and not stored with the other extended attributes."""
 OWN_MODE_XATTR = b"system.tidefs.mode"
 """Virtual: the mode that was set for the directory itself, or an empty value."""
+SHARING_XATTR = b"system.tidefs.sharing"
+"""Virtual: the mode that serves the inode, if copy_file_range(2) within that mode shares the data
+of snapshots. Otherwise the attribute is missing."""
+QUOTA_XATTR = b"system.tidefs.quota"
+"""Virtual: the bytes and the inodes that the volume's quota leaves, in decimal, with a space
+between them; -1: no limit. It is missing while the cluster cannot share data."""
 CAPABILITY = b"security.capability"
 BACKUP_XATTR = b"trusted.tidefs.backup"
 """Of the root: the time of the last complete file backup, in decimal nanoseconds."""

@@ -19,6 +19,7 @@ from typing import Any, TypeVar, cast
 import pyfuse3
 import trio
 
+from ...fs.attributes import SHARING_XATTR
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
@@ -264,6 +265,8 @@ class Operations(pyfuse3.Operations):
 
     @_translated
     async def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
+        if name == SHARING_XATTR:
+            raise TideError(Code.NO_ATTRIBUTE, "pyfuse3 does not pass on copy_file_range(2)")
         if name.startswith(FEED_XATTR):
             user = user_of(ctx.pid, ctx.uid, ctx.gid)
             return bytes(await settled(self._vfs.getxattr(self._inode(inode), name, user=user)))

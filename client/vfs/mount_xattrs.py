@@ -7,6 +7,8 @@ They are neither stored nor listed, so that no copy of a file includes them.
     user.tidefs.stats   the counters of the mount (JSON, see `counters.py`)
     user.tidefs.why     what the mount has cached of the file, and why it is valid (JSON)
 
+A restore reads SHARING_XATTR and QUOTA_XATTR (`fs/attributes.py`) to learn which space it needs.
+
 A directory also has its recursive size:
 
     user.tidefs.rbytes         occupied bytes, as du(1) adds them up
@@ -27,9 +29,10 @@ from typing import Any, Protocol
 import msgspec
 from msgspec.structs import asdict, replace
 
-from ...fs.attributes import MODE_XATTR
+from ...fs.attributes import MODE_XATTR, QUOTA_XATTR, SHARING_XATTR
 from ...fs.errors import Code, TideError
 from ...fs.messages.locks import LockKind
+from ...fs.messages.meta import SHARING_VERSION, GetSpace
 from ...fs.messages.tree_size import GetTreeSize, TreeTotals
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import is_in_snapshot, is_in_trash
@@ -172,6 +175,8 @@ class MountXattrs:
         self.values: dict[bytes, Callable[[int], MaybeAwaitable[bytes]]] = {
             FENCE_XATTR: self._fence,
             MODE_XATTR: lambda inode: mode.name.encode(),
+            QUOTA_XATTR: self._quota,
+            SHARING_XATTR: self._sharing,
             STATS_XATTR: lambda inode: _json(self._stats()),
             WHY_XATTR: lambda inode: _json(self._why(inode)),
         }
@@ -183,6 +188,17 @@ class MountXattrs:
             name = os.fsdecode(FENCE_XATTR)
             raise TideError(Code.NO_ATTRIBUTE, f"{name}: inode {inode} is not locked by this mount")
         return b"%d" % token
+
+    async def _quota(self, inode: int) -> bytes:
+        if self._meta.cluster_version < SHARING_VERSION:
+            raise TideError(Code.NO_ATTRIBUTE, "the leader may not state the free quota")
+        space = await self._meta.call(GetSpace(inode))
+        return b"%d %d" % (space.quota_free_bytes, space.free_inodes)
+
+    def _sharing(self, inode: int) -> bytes:
+        if self._mode.sessions or self._meta.cluster_version < SHARING_VERSION:
+            raise TideError(Code.NO_ATTRIBUTE, f"no copy of inode {inode} shares its data")
+        return self._mode.name.encode()
 
     def _stats(self) -> dict[str, Any]:
         overview = self._overview

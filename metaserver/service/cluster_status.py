@@ -50,12 +50,12 @@ def space(leader: Leader, request: GetSpace) -> Space:
     in_volume = held.of(Owner(volume.root, OwnerKind.VOLUME, 0))
     spare_bytes = trash.stored_bytes() + tables.pins.held_bytes + held.stored_bytes
     free_bytes = min(total_bytes, free_bytes + spare_bytes)
-    free_inodes, by_quota = -1, False
+    free_inodes, quota_free_bytes, by_quota = -1, -1, False
     if volume.bytes_max and not request.without_quotas:
         total_bytes = volume.bytes_max
-        left_bytes = max(0, total_bytes - volume.stored_bytes + in_volume.stored_bytes)
-        by_quota = left_bytes <= free_bytes
-        free_bytes = min(free_bytes, left_bytes)
+        quota_free_bytes = max(0, total_bytes - volume.stored_bytes + in_volume.stored_bytes)
+        by_quota = quota_free_bytes <= free_bytes
+        free_bytes = min(free_bytes, quota_free_bytes)
     if tables.quotas.limits_in(volume.root) and not request.without_quotas:
         inode = tables.inodes.require(number)
         if inode.kind is not Kind.FILE:
@@ -68,7 +68,9 @@ def space(leader: Leader, request: GetSpace) -> Space:
     if volume.inodes_max:
         free_inodes = max(0, volume.inodes_max - inodes)
     grows_soon = request.was_refused and _makes_space(leader)
-    return Space(total_bytes, free_bytes, inodes, free_inodes, by_quota, grows_soon)
+    return Space(
+        total_bytes, free_bytes, inodes, free_inodes, by_quota, grows_soon, quota_free_bytes
+    )
 
 
 def _makes_space(leader: Leader) -> bool:
