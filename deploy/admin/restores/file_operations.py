@@ -38,6 +38,8 @@ class FreeSpace(NamedTuple):
     inodes: int | None
     """None: there is no known limit."""
     by_quota: bool
+    quota_bytes: int | None = None
+    """What the volume's quota leaves, even if the disks are full. None: there is no known limit."""
 
 
 class Files(Protocol):
@@ -70,6 +72,11 @@ class Files(Protocol):
         ...
 
     def has_same_data(self, path: Path, other: Path, /) -> bool: ...
+    def can_share(self, source: Path, directory: Path, /) -> bool:
+        """Whether a copy of a file in a live directory would share its data, and need no space on
+        the chunkservers."""
+        ...
+
     def free_space(self, directory: Path, /) -> FreeSpace: ...
     def snapshots_of(self, directory: Path, /) -> list[str]: ...
 

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import BinaryIO
 
 from ....fs import linux
-from ....fs.attributes import OWN_MODE_XATTR
+from ....fs.attributes import OWN_MODE_XATTR, QUOTA_XATTR, SHARING_XATTR
+from ....fs.limits import CHUNK_BYTES, SHARED_CHUNKS_MAX
 from ....fs.permissions import User
 from ....fs.ports.free_inodes import free_inodes_of
 from ....fs.snapshot_inodes import NAME, TRASH_NAME
@@ -22,7 +23,8 @@ from ..mounts.call import check_connected, mount_of, sync
 from ..snapshots import mounted
 from .file_operations import FreeSpace, Status, status_of
 
-_PIECE_BYTES = 64 << 20
+_PIECE_BYTES = SHARED_CHUNKS_MAX * CHUNK_BYTES
+"""What one request can share. The kernel and the mount shorten a copy that is too long."""
 _COPY_BY_READING = (errno.EXDEV, errno.ENOTSUP, errno.ENOSYS, errno.EINVAL)
 """The errors of copy_file_range(2) between file systems that cannot copy."""
 
@@ -75,9 +77,18 @@ class MountFiles:
     def has_same_data(self, path: Path, other: Path) -> bool:
         return filecmp.cmp(path, other, shallow=False)
 
+    def can_share(self, source: Path, directory: Path) -> bool:
+        mode = _stated(directory, SHARING_XATTR)
+        return mode is not None and mode == _stated(source, SHARING_XATTR)
+
     def free_space(self, directory: Path) -> FreeSpace:
         space = os.statvfs(directory)
-        return FreeSpace(space.f_bavail * space.f_frsize, free_inodes_of(space), by_quota=False)
+        free_bytes = space.f_bavail * space.f_frsize
+        if (quota := _stated(directory, QUOTA_XATTR)) is None:
+            return FreeSpace(free_bytes, free_inodes_of(space), by_quota=False)
+        # Without a quota, statfs(2) reports no free inodes if the chunkservers are full.
+        quota_bytes, inodes = (None if one < 0 else one for one in map(int, quota.split()))
+        return FreeSpace(free_bytes, inodes, by_quota=False, quota_bytes=quota_bytes)
 
     def snapshots_of(self, directory: Path) -> list[str]:
         hidden = directory / os.fsdecode(NAME)
@@ -151,6 +162,16 @@ def sync_directory(directory: Path) -> None:
     """Sync a directory, so that the mount flushes its write-back log."""
     with suppress(PermissionError):
         sync(directory)
+
+
+def _stated(path: Path, name: bytes) -> bytes | None:
+    """A virtual attribute; None if the mount does not state it."""
+    try:
+        return os.getxattr(path, name, follow_symlinks=False)
+    except OSError as error:
+        if error.errno not in (errno.ENODATA, errno.ENOTSUP):
+            raise
+        return None
 
 
 def _copy_data(old: BinaryIO, new: BinaryIO) -> None:

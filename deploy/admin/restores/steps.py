@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import NamedTuple
 
+from ....fs.attributes import SECTOR_BYTES
 from ....fs.errors import Code, TideError
 from ....fs.permissions import READ, SEARCH, SUPERUSER, WRITE
 from ....fs.process.quantities import format_size
@@ -37,6 +38,8 @@ class RestoreChecks:
         self._with_volumes: list[str] = []
         self._forbidden: list[str] = []
         self._new_bytes = 0
+        self._copied_bytes = 0
+        """The new bytes that are not shared with the snapshot."""
         self._new_inodes = 0
         self._replaces = False
         """Whether any file is replaced, which briefly needs an additional inode."""
@@ -82,6 +85,8 @@ class RestoreChecks:
 
     def _examine(self, differences: list[Difference]) -> None:
         counted: set[int] = set()
+        above: dict[Path, Path] = {}
+        """For each directory that the restore creates: the nearest live one, whose mode it has."""
         for one in differences:
             path, then, now, others = one
             target, is_file = self._target / path, stat.S_ISREG(then.st_mode)
@@ -94,9 +99,15 @@ class RestoreChecks:
                 continue
             if one.has_live_directory and not self._examine_removal(target):
                 self._with_volumes.append(str(target))
+            live = above.get(target.parent, target.parent)
+            if one.is_directory:
+                above[target] = live
             if then.st_ino not in counted:
                 counted.add(then.st_ino)
-                self._new_bytes += then.st_blocks * 512 if is_file else 0
+                stored_bytes = then.st_blocks * SECTOR_BYTES if is_file else 0
+                self._new_bytes += stored_bytes
+                if stored_bytes and not self._files.can_share(self._source / path, live):
+                    self._copied_bytes += stored_bytes
                 self._new_inodes += now is None
                 self._replaces |= now is not None
 
@@ -136,18 +147,23 @@ class RestoreChecks:
         return self._files.allows(directory, WRITE | SEARCH) and not status.st_mode & stat.S_ISVTX
 
     def _check_space(self) -> None:
-        """Check the free space and inodes. Files are copied before anything is removed."""
+        """Check the free space and inodes. Files are copied before anything is removed. Quotas
+        count shared data in full."""
         space, inodes = self._files.free_space(self._directory), self._new_inodes + self._replaces
-        if self._new_bytes > space.free_bytes:
-            needed, free = format_size(self._new_bytes), format_size(space.free_bytes)
+        by_quota, limit = space.by_quota, "its quota or the disks leave"
+        if space.quota_bytes is not None and self._new_bytes > space.quota_bytes:
+            needed, free = format_size(self._new_bytes), format_size(space.quota_bytes)
+            by_quota, limit = True, "its quota leaves"
+        elif self._copied_bytes > space.free_bytes:
+            needed, free = format_size(self._copied_bytes), format_size(space.free_bytes)
         elif space.inodes is not None and inodes > space.inodes:
             needed, free = count(inodes, "more file"), f"{space.inodes:,}"
         else:
             return
         raise _refusal(
             Exit.MISSING_PREREQUISITE,
-            Code.OVER_QUOTA if space.by_quota else Code.NO_SPACE,
-            f"{self._target} needs space for {needed}, and its quota or the disks leave {free}",
+            Code.OVER_QUOTA if by_quota else Code.NO_SPACE,
+            f"{self._target} needs space for {needed}, and {limit} {free}",
             f"delete files, have the quota raised, or copy single files out of {self._source}",
         )
 

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 import trio
 
-from ....client.fuse.translation import STATFS_UNIT_BYTES, statfs_figures
 from ....client.servers.trash_fill import fill_directory
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
@@ -42,7 +41,9 @@ from ..files.results import stat_of
 if TYPE_CHECKING:
     from ..files import async_file, staging
     from ..files.tree import Tree
+    from . import sharing
 else:
+    sharing = on_demand(".sharing", __package__)
     async_file = on_demand("..files.async_file", __package__)
     staging = on_demand("..files.staging", __package__)
 
@@ -272,17 +273,39 @@ class ServerFiles:
 
     @_blocking
     async def has_same_data(self, path: Path, other: Path) -> bool:
-        async with await self._open(path) as first, await self._open(other) as second:
-            while piece := await first.read(API_REQUEST_MAX_BYTES):
-                if piece != await second.read(API_REQUEST_MAX_BYTES):
-                    return False
-            return not await second.read(1)
+        """Reads no chunk that the files share."""
+        assert self._tree is not None
+        pair = await self._paths.known(path), await self._paths.known(other)
+        if pair[0].size != pair[1].size:
+            return False
+        async with (
+            await self._open(path, pair[0]) as first,
+            await self._open(other, pair[1]) as second,
+        ):
+            for start, end in await sharing.unshared_ranges(self._tree.vfs.core.backend, *pair):
+                for offset in range(start, end, API_REQUEST_MAX_BYTES):
+                    piece = offset, min(API_REQUEST_MAX_BYTES, end - offset)
+                    if await first.read_at(*piece) != await second.read_at(*piece):
+                        return False
+        return True
+
+    def can_share(self, source: Path, directory: Path) -> bool:
+        found = self._paths.peek(source)
+        return self._can_share(found or self._known(source))
+
+    @_blocking
+    async def _known(self, path: Path) -> Attributes:
+        return await self._paths.known(path)
+
+    def _can_share(self, source: Attributes) -> bool:
+        return self._tree is not None and sharing.can_share(self._tree.vfs.core.meta, source.inode)
 
     @_blocking
     async def free_space(self, directory: Path) -> FreeSpace:
         space = await self._call(meta.GetSpace((await self._paths.known(directory)).inode))
-        _, blocks, _, inodes = statfs_figures(space)
-        return FreeSpace(blocks * STATFS_UNIT_BYTES, inodes, space.by_quota)
+        inodes = None if space.free_inodes < 0 else space.free_inodes
+        quota_bytes = None if space.quota_free_bytes < 0 else space.quota_free_bytes
+        return FreeSpace(space.free_bytes, inodes, space.by_quota, quota_bytes)
 
     @_blocking
     async def snapshots_of(self, directory: Path) -> list[str]:
@@ -339,7 +362,7 @@ class ServerFiles:
 
     @_blocking
     async def create_copy(self, path: Path, source: Path, like: Status, *, durable: bool) -> None:
-        """The data is always synced: no write-back log orders it before the rename."""
+        """Copied data is always synced: no write-back log orders it before the rename."""
         old, owner = await self._paths.known(source), self._owner(like)
         entry = await self._paths.new_entry(path)
         if old.kind is Kind.SYMLINK:
@@ -352,10 +375,18 @@ class ServerFiles:
         await self._paths.change(path, request)
         if old.kind is not Kind.FILE or not old.size:
             return
+        new = await self._paths.known(path)
         if self._fill is not None:
-            await self._fill(old, await self._paths.known(path))
+            await self._fill(old, new)
+        elif self._can_share(old):
+            if self._checks is not None:
+                await self._checks.check(READ, old)
+            self._paths.remember(path, await sharing.share(self._paths.leader, old, new.inode))
         else:
-            async with await self._open(source) as data, await self._open(path, os.O_RDWR) as copy:
+            async with (
+                await self._open(source, old) as data,
+                await self._open(path, new, os.O_RDWR) as copy,
+            ):
                 await async_file.copy_contents(data, copy)
                 await copy.fsync()
 
@@ -399,9 +430,10 @@ class ServerFiles:
             await self._checks.check_xattr(wanted, found, name)
         return found
 
-    async def _open(self, path: Path, flags: int = os.O_RDONLY) -> async_file.AsyncFile:
-        tree, found = self._tree, await self._paths.known(path)
-        assert tree is not None
+    async def _open(
+        self, path: Path, found: Attributes, flags: int = os.O_RDONLY
+    ) -> async_file.AsyncFile:
+        assert self._tree is not None
         if self._checks is not None and flags == os.O_RDONLY:
             await self._checks.check(READ, found)
-        return await async_file.open_inode(tree, found.inode, flags, str(path))
+        return await async_file.open_inode(self._tree, found.inode, flags, str(path))

@@ -7,6 +7,7 @@ from ....client.servers.future import settled
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.permissions import READ, WRITE
+from ....fs.snapshot_inodes import is_in_snapshot, is_in_trash
 from .async_file import AsyncFile, checked_offset
 from .paths import AnyPath, Follow, Place
 from .permissions import creation_mode, current_caller, is_superuser
@@ -95,6 +96,17 @@ async def open_place(tree: Tree, place: Place, flags: int, name: str) -> AsyncFi
     """Open an existing file in its consistency mode."""
     found = await checked_file(place, flags)
     return await _open_inode(tree, place, found.inode, flags, name)
+
+
+async def open_original(tree: Tree, path: AnyPath) -> AsyncFile:
+    """Open the source of a copy. Only files of one client can share data, so a file in a snapshot
+    gets the client of staged files. It never changes, so its mode does not matter."""
+    place, name = await tree.walk(path), os.fsdecode(path)
+    inode = (await checked_file(place, os.O_RDONLY)).inode
+    if not is_in_snapshot(inode) or is_in_trash(inode):
+        return await _open_inode(tree, place, inode, os.O_RDONLY, name)
+    opened = await settled(place.cluster.vfs.open(inode, os.O_RDONLY))
+    return AsyncFile(tree, place.cluster, place.cluster.vfs, opened.handle, os.O_RDONLY, name)
 
 
 async def _open_inode(tree: Tree, place: Place, inode: int, flags: int, name: str) -> AsyncFile:

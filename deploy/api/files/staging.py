@@ -29,7 +29,7 @@ from ....fs.messages.replace import Replace
 from .async_file import AsyncFile, copy_contents
 from .clusters import Cluster
 from .errors import ConflictError, MovedError, is_error, os_errors
-from .opening import FILE_PERMISSIONS, checked_file, open_path, place_to_create
+from .opening import FILE_PERMISSIONS, checked_file, open_original, place_to_create
 from .paths import AnyPath, Place
 from .permissions import creation_mode, current_caller, inherited_mode, is_in_group, is_superuser
 from .pieces import view_of
@@ -332,9 +332,10 @@ async def copy(
     if_absent: bool = False,
     permissions: int | None = None,
 ) -> Stat:
-    """Copy the contents of a file as ``put`` writes them. Large files are copied by the servers."""
+    """Copy the contents of a file as ``put`` writes them. Large files are copied by the servers,
+    and the data of a file in a snapshot is shared."""
     async with (
-        await open_path(tree, source, os.O_RDONLY) as original,
+        await open_original(tree, source) as original,
         aclosing(
             await stage(tree, destination, if_absent=if_absent, permissions=permissions)
         ) as file,

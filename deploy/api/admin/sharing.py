@@ -1,0 +1,59 @@
+"""Gives a new file the data of a file in a snapshot, and finds the data that two files share."""
+
+from ....client.file_io.backend import Backend
+from ....client.servers.interface import MetaServers
+from ....client.wholefile.delta.matching import find_remote
+from ....fs.attributes import Attributes
+from ....fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES, SHARED_CHUNKS_MAX
+from ....fs.messages.meta import SHARING_VERSION, GetExtents, ShareData
+from ....fs.snapshot_inodes import is_in_snapshot, is_in_trash
+from ...admin.leader.batching import RequestSender
+
+
+def can_share(meta: MetaServers, inode: int) -> bool:
+    """Whether the files of a cluster can share the data of one of its inodes."""
+    is_frozen = is_in_snapshot(inode) and not is_in_trash(inode)
+    return is_frozen and meta.cluster_version >= SHARING_VERSION
+
+
+async def share(leader: RequestSender, source: Attributes, inode: int) -> Attributes:
+    """Give an empty file the data and the size of ``source``. Returns its new attributes."""
+    starts = await _request_starts(leader, source)
+    for first, stop in zip(starts, [*starts[1:], -(-source.size // CHUNK_BYTES)], strict=True):
+        reply = await leader.call(ShareData(inode, source.inode, first, first, stop - first))
+    return reply.attributes
+
+
+async def _request_starts(leader: RequestSender, source: Attributes) -> list[int]:
+    """The chunk indexes that divide a file into ranges of at most SHARED_CHUNKS_MAX stored chunks.
+    Holes cost no request."""
+    starts, stored, offset = [0], 0, 0
+    while source.stored_bytes > SHARED_CHUNKS_MAX * CHUNK_BYTES and offset < source.size:
+        extents = await leader.call(GetExtents(source.inode, offset))
+        for start, end in extents.ranges:
+            for index in range(start // CHUNK_BYTES, -(-end // CHUNK_BYTES)):
+                if stored and not stored % SHARED_CHUNKS_MAX:
+                    starts.append(index)
+                stored += 1
+        offset = extents.until
+    return starts
+
+
+async def unshared_ranges(
+    backend: Backend, first: Attributes, second: Attributes
+) -> list[tuple[int, int]]:
+    """The ranges (start, end) in which two files of one size may differ."""
+    if first.size <= INLINE_MAX_BYTES:
+        return [(0, first.size)]
+    ours, theirs = [(await find_remote(backend, one.inode)).chunks for one in (first, second)]
+
+    def is_shared(index: int) -> bool:
+        """A layout lacks the replicas of a chunk whose pending truncation could not be applied."""
+        one, other = ours.get(index), theirs.get(index)
+        if one is None or other is None:
+            return False
+        return one.handle == other.handle and bool(one.replicas and other.replicas)
+
+    inline = set() if ours and theirs else {0}
+    indexes = sorted(index for index in {*ours, *theirs, *inline} if not is_shared(index))
+    return [(index * CHUNK_BYTES, min(first.size, (index + 1) * CHUNK_BYTES)) for index in indexes]
