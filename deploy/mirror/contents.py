@@ -1,4 +1,5 @@
-"""Compares the data of two files in different clusters, and sends the ranges that differ."""
+"""Compares the data of two files in different clusters, and sends the ranges that differ. Data that
+the target has in a snapshot is shared."""
 
 import os
 from collections.abc import Iterable, Iterator
@@ -18,6 +19,7 @@ from ...fs.process.quantities import format_size
 from ...fs.snapshot_inodes import split
 from ..admin.leader.paths import attributes_of
 from ..admin.progress import ProgressLines
+from ..api.admin.sharing import can_share, share
 from ..api.files.async_file import copy_contents, open_inode, punch_hole
 from ..console import count
 from .sites import Site
@@ -68,8 +70,9 @@ class Basis(NamedTuple):
 
 
 class _File(NamedTuple):
-    """``chunks``: the handle and the length by index. Snapshots never change a chunk, so files in
-    two snapshots have equal data where both numbers are equal."""
+    """``chunks``: the handle and the length by index. The handle of shared data is that of its
+    base chunk. Neither that nor a chunk in a snapshot changes, so files in two snapshots of one
+    cluster have equal data where both numbers are equal."""
 
     site: Site
     attributes: Attributes
@@ -155,6 +158,9 @@ class Contents:
         version of it, or be empty."""
         if not (then.size or now.size):
             return
+        if self._source is self._target and can_share(self._target.meta, then.inode):
+            await self._return_to(then, now)
+            return
         wanted = await _file(self._source, then)
         earlier = basis and await attributes_of(self._source, basis.in_source)
         if not wanted.chunks:
@@ -167,10 +173,21 @@ class Contents:
             if basis.became(now):
                 equal &= found.shared_with(await _file(self._target, basis.in_target))
             else:
-                found = await self._copy_within_target(basis.in_target, now)
+                await self._copy_within_target(basis.in_target, now)
+                found = await _file(self._target, await attributes_of(self._target, now.inode))
         await self._patch(wanted, found, sorted((wanted.indexes | found.indexes) - equal))
 
+    async def _return_to(self, then: Attributes, now: Attributes) -> None:
+        """Replace all data: a patch would need space, even if it only cleared a range."""
+        if now.size:
+            await self._target.call(Publish(now.inode, 0, 0, then.mtime_ns, 0))
+        if then.size:
+            await share(self._target, then, now.inode)
+
     async def _publish(self, then: Attributes, now: Attributes, equal: Basis | None) -> None:
+        if equal and not now.size and can_share(self._target.meta, equal.in_target.inode):
+            await share(self._target, equal.in_target, now.inode)
+            return
         if equal is None:
             await self._meter.admit(then.stored_bytes)
             _, data = await self._source.meta.exchange(GetContent(then.inode, 0))
@@ -180,14 +197,16 @@ class Contents:
         request = Publish(now.inode, 0, then.size, then.mtime_ns, now.data_version)
         await self._target.call(request, [data])
 
-    async def _copy_within_target(self, basis: Attributes, now: Attributes) -> _File:
+    async def _copy_within_target(self, basis: Attributes, now: Attributes) -> None:
+        if can_share(self._target.meta, basis.inode):
+            await share(self._target, basis, now.inode)
+            return
         async with (
             await open_inode(self._target.tree, basis.inode) as original,
             await open_inode(self._target.tree, now.inode, os.O_RDWR) as copy,
         ):
             await copy_contents(original, copy)
             await copy.fsync()
-        return await _file(self._target, await attributes_of(self._target, now.inode))
 
     async def _patch(self, wanted: _File, found: _File, indexes: list[int]) -> None:
         size = wanted.attributes.size

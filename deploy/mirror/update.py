@@ -2,8 +2,8 @@
 path needs.
 
 The paths are those that have changed since the common snapshot in either cluster, so an interrupted
-update needs no log. A renamed file is copied from the common snapshot within the target, so renames
-need no order, and no table maps inode numbers.
+update needs no log. A renamed file shares the data that the target has in the common snapshot, so
+renames need no order, and no table maps inode numbers.
 """
 
 from collections.abc import Callable

@@ -15,10 +15,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ...fs.attributes import MIRROR_ROUND_XATTR, MIRROR_XATTR
+from ...fs.errors import Code, TideError
 from ...fs.messages.meta import CheckHistory, Position, SetXattr
 from ...fs.messages.snapshots import Snapshot
 from ...fs.messages.volumes import Role, Volume
 from ..admin.leader.paths import attributes_of
+from ..api.admin.sharing import can_share
 from ..console import echo
 from ..exits import Exit, Failure
 from ..recovery.file_backup import remove_xattr, timestamp
@@ -176,8 +178,20 @@ class VolumeMirror:
         await self.claim()
         await self._retain_foreign_data()
         await self._clear_settings()
-        if snapshot is not None:
-            last, before = self.live.at(snapshot), await self._working_snapshot()
+        if snapshot is None:
+            return
+        last = self.live.at(snapshot)
+        try:
+            before = await self._working_snapshot()
+        except TideError as error:
+            # A snapshot first applies the pending truncations, which needs space. Without one, each
+            # file gets the chunks of ``last``, which no earlier grant can write.
+            is_shared = can_share(last.site.meta, last.inode(last.root))
+            if error.code is not Code.NO_SPACE or not is_shared:
+                raise
+            self._say("the target is too full for a snapshot: returning all files to the round")
+            await update(last, self.live, None, None, self.meter)
+        else:
             await update(last, self.live, before, Common(last, last), self.meter)
 
     async def remove_working_snapshots(self) -> None:
