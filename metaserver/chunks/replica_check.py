@@ -51,24 +51,24 @@ async def check_replicas(
 async def _rewritten_files(
     state: State, chunks: ChunkManager, records: list[tuple[int, ChunkRecord]]
 ) -> tuple[int, ...]:
-    """During the recovery hold, the inodes of the chunks that have a version from the lost history,
+    """During the recovery hold, the files with chunks that have a version from the lost history,
     either on a replica or, once adopted, in the state, unless that version only served a copy."""
     recoveries = state.tables.recoveries
     if not (lost := recoveries.lost_versions):
         return ()
-    inodes = {chunk.inode for handle, chunk in records if recoveries.was_rewritten(handle)}
+    handles = {handle for handle, _ in records if recoveries.was_rewritten(handle)}
 
-    async def examine(handle: int, inode: int, version: int) -> None:
+    async def examine(handle: int, version: int) -> None:
         origins = await chunks.grants.replicas.origins(handle)
         if not any(one.written < lost.start and version <= one.version for one in origins):
-            inodes.add(inode)
+            handles.add(handle)
 
     async with trio.open_nursery() as nursery:
         for handle, chunk in records:
             held = (one.replicas[handle].version for one in chunks.servers.holders(handle))
             if versions := [one for one in (chunk.version, *held) if one in lost]:
-                nursery.start_soon(examine, handle, chunk.inode, max(versions))
-    return tuple(sorted(inodes - {0}))
+                nursery.start_soon(examine, handle, max(versions))
+    return tuple(filter(None, await files_with_any(state, handles)))
 
 
 def _without_file(
