@@ -20,35 +20,48 @@ SNAPSHOTS_SHOWN = 5
 _RELEASE = "`tidefs trash empty PATH`, `tidefs snapshot remove PATH NAME`, `tidefs backup create`"
 
 
-class Names(NamedTuple):
-    """The paths of a file in the live tree and in snapshots. ``inode`` 0: there is no file."""
+class File(NamedTuple):
+    """The paths of a file in the live tree and in snapshots."""
 
     inode: int
     paths: Sequence[str]
     in_snapshots: Sequence[str]
 
-    def snapshots(self) -> str:
-        """A sentence about the snapshots that contain the file, with a leading separator."""
-        if not self.in_snapshots:
-            return ""
-        more = len(self.in_snapshots) - SNAPSHOTS_SHOWN
-        listed = ", ".join(self.in_snapshots[:SNAPSHOTS_SHOWN])
-        listed += f", and {more:,} more" if more > 0 else ""
-        return f". Snapshots contain the file, and may be affected too: {listed}"
 
-    def remedy_for_loss(self) -> str:
-        """The remedy for lost data."""
-        if self.paths:
-            remedy = (
-                "Restore the file from a backup, write it again, or delete it. The finding remains"
-                " while a metadata backup, the trash or a snapshot holds the chunk"
-            )
-        else:
-            remedy = (
-                f"Its file (inode {self.inode}) is deleted, and the finding remains until the file"
-                " is closed and neither a backup, the trash nor a snapshot holds it"
-            )
-        return f"{remedy} ({_RELEASE}){self.snapshots()}"
+def _snapshots(files: Sequence[File]) -> str:
+    """A sentence about the snapshots that contain the files, with a leading separator."""
+    listed = []
+    for one in files:
+        listed += one.in_snapshots[:SNAPSHOTS_SHOWN]
+        if (more := len(one.in_snapshots) - SNAPSHOTS_SHOWN) > 0:
+            listed.append(f"and {more:,} more")
+    if not listed:
+        return ""
+    return (
+        f". Snapshots contain {_the(files)}, and may be affected too, as would be a restore from"
+        f" them: {', '.join(listed)}"
+    )
+
+
+def _remedy_for_loss(files: Sequence[File]) -> str:
+    sentences = []
+    if named := [one for one in files if one.paths]:
+        which = "the file" if len(named) == 1 else "each file"
+        sentences.append(
+            f"Restore {which} from a backup, write it again from empty, or delete it. The finding"
+            " remains while a metadata backup, the trash or a snapshot holds the chunk"
+        )
+    if deleted := [str(one.inode) for one in files if not one.paths]:
+        which = "inode {} is" if len(deleted) == 1 else "inodes {} are"
+        sentences.append(
+            f"Of the files with this chunk, {which.format(', '.join(deleted))} deleted: the finding"
+            " remains until each is closed and neither a backup, the trash nor a snapshot holds it"
+        )
+    return f"{'. '.join(sentences)} ({_RELEASE}){_snapshots(files)}"
+
+
+def _the(files: Sequence[File]) -> str:
+    return "the file" if len(files) == 1 else "the files"
 
 
 def chunkserver(server: int) -> str:
@@ -56,10 +69,11 @@ def chunkserver(server: int) -> str:
     return f"chunkserver {server_name(ServerId(server))}"
 
 
-def chunk(handle: int, paths: Sequence[str]) -> str:
-    """The name of a chunk."""
+def chunk(handle: int, files: Sequence[File]) -> str:
+    """The name of a chunk, with the paths of the files that have or share it."""
+    paths = ", ".join(sorted(" = ".join(one.paths) for one in files if one.paths))
     name = f"chunk {handle:016x}"
-    return f"{name} of {' = '.join(paths)}" if paths else name
+    return f"{name} of {paths}" if paths else name
 
 
 def of_state(one: StateFinding) -> Finding:
@@ -76,9 +90,9 @@ def of_follower(name: str, one: StateFinding) -> Finding:
     return Finding(STATE, f"{one.thing} on {name}", one.reason, remedy)
 
 
-def of_replicas(one: ChunkReplicas, names: Names) -> Finding:
+def of_replicas(one: ChunkReplicas, files: Sequence[File]) -> Finding:
     """Build the finding for a chunk with missing, useless or excess replicas."""
-    name = chunk(one.handle, names.paths)
+    name = chunk(one.handle, files)
     servers = ", ".join(map(chunkserver, one.useless))
     if not one.inode:
         reason = f"no file has this chunk, and {servers} still {_has(one.useless)} it"
@@ -87,13 +101,13 @@ def of_replicas(one: ChunkReplicas, names: Names) -> Finding:
         reason = "its data is lost: no chunkserver has a replica"
         remedy = (
             "If a removed disk is still readable, `tidefs disk adopt` may bring the data back: try"
-            f" that first. {names.remedy_for_loss()}"
+            f" that first. {_remedy_for_loss(files)}"
         )
     elif not (one.good or one.away):
         reason = f"no intact replica is left, only damaged or stale ones on {servers}"
         remedy = (
             "`--repair` reassembles a replica from them. If that fails, the data is lost."
-            f" {names.remedy_for_loss()}"
+            f" {_remedy_for_loss(files)}"
         )
     elif is_under_replicated(one):
         reason = f"it has {one.good + one.away} of {count(one.wanted, 'replica')}"
@@ -110,18 +124,19 @@ def of_replicas(one: ChunkReplicas, names: Names) -> Finding:
     return Finding(COPIES, name, reason, remedy)
 
 
-def of_divergence(one: Divergence, names: Names) -> Finding:
+def of_divergence(one: Divergence, files: Sequence[File]) -> Finding:
     """Build the finding for a chunk whose replicas match their checksums, but not each other."""
     groups = (" and ".join(map(chunkserver, servers)) for servers in one.alike)
     reason = f"its data on {' differs from that on '.join(groups)}"
     remedy = (
         "If one of these servers has an old image of a disk, stop that server, delete the file"
-        " `generation` from each of its disks, and start it. Otherwise restore the file"
+        " `generation` from each of its disks, and start it. Otherwise restore"
+        f" {_the(files)} from a backup{_snapshots(files)}"
     )
-    return Finding(COPIES, chunk(one.handle, names.paths), reason, remedy)
+    return Finding(COPIES, chunk(one.handle, files), reason, remedy)
 
 
-def of_rewritten(names: Names) -> Finding:
+def of_rewritten(file: File) -> Finding:
     """Build the finding for a file with a chunk that is newer than the recovered metadata."""
     reason = (
         "a chunk is newer than the recovered metadata, so the file may have new data with its old"
@@ -130,20 +145,20 @@ def of_rewritten(names: Names) -> Finding:
     remedy = (
         "Check its content, or restore it from a backup; `tidefs backup accept` ends this report"
     )
-    thing = " = ".join(names.paths) or f"deleted inode {names.inode}"
-    return Finding(COPIES, thing, reason, remedy + names.snapshots())
+    thing = " = ".join(file.paths) or f"deleted inode {file.inode}"
+    return Finding(COPIES, thing, reason, remedy + _snapshots([file]))
 
 
 def _has(servers: Sequence[int]) -> str:
     return "has" if len(servers) == 1 else "have"
 
 
-def of_bytes(replica: Replica, blocks: int, names: Names, *, is_lost: bool) -> Finding:
+def of_bytes(replica: Replica, blocks: int, files: Sequence[File], *, is_lost: bool) -> Finding:
     """Build the finding for the damaged blocks of one replica. ``is_lost``: one of the blocks is
     damaged in all replicas."""
     verb = "does not match its checksum" if blocks == 1 else "do not match their checksums"
     reason = f"{count(blocks, 'block')} of the replica on {chunkserver(replica.server)} {verb}"
     if is_lost:
         reason += ", and all replicas have the same damaged block: its data is lost"
-    remedy = names.remedy_for_loss() if is_lost else WAIT
-    return Finding(BYTES, chunk(replica.handle, names.paths), reason, remedy, count=blocks)
+    remedy = _remedy_for_loss(files) if is_lost else WAIT + _snapshots(files)
+    return Finding(BYTES, chunk(replica.handle, files), reason, remedy, count=blocks)

@@ -1,7 +1,6 @@
 """Runs the phases of ``tidefs fsck``, and assembles the report."""
 
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import trio
@@ -10,38 +9,17 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.check import CheckCopies, ChunkReplicas, Divergence
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus, ServerStatus
-from ...fs.messages.snapshots import ListSnapshots
 from ..admin.leader.group_view import GroupObserver, MemberView
 from ..admin.leader.leader_client import LeaderClient
-from ..admin.leader.paths import Directories, directory_path, paths_of, shown
+from ..admin.leader.paths import paths_of
 from ..console import count
 from . import messages
 from .checksum_check import ChecksumCheck, Replica, why_not_read
+from .chunk_files import files_of, snapshot_paths
 from .comparison import find_divergences
 from .replica_check import RECHECK_S, ReplicaCheck
 from .report import Finding, Report, Skipped
 from .state import StateCheck
-
-SEARCH_TIMEOUT_S = 30.0
-"""A snapshot without back references needs a scan of all directory entries."""
-
-
-async def snapshot_paths(leader: LeaderClient, inodes: Collection[int]) -> dict[int, list[str]]:
-    """The paths of these inodes in all snapshots, as far as they are found within the timeout."""
-    found: dict[int, list[str]] = {}
-    if not inodes:
-        return found
-    with trio.move_on_after(SEARCH_TIMEOUT_S), suppress(TideError):
-        for snapshot in (await leader.call(ListSnapshots())).snapshots:
-            with suppress(TideError):  # the snapshot was removed meanwhile
-                directories = Directories(leader, snapshot.directory, snapshot.number)
-                if names := await directories.names_of(inodes):
-                    above = (await directory_path(leader, snapshot.directory)).rstrip("/")
-                    top = f"{above}/.snapshots/{shown(snapshot.name)}"
-                    for inode, paths in names.items():
-                        found.setdefault(inode, []).append(top + shown(min(paths)))
-    return found
-
 
 STUCK_S = 90.0
 """After this long without progress, the remaining errors count as unrepairable."""
@@ -237,34 +215,40 @@ class Run:
 
     async def _describe(self) -> None:
         reading = self._checksums
-        inodes = {one.inode for one in self._wrong.values()} | {*reading.inodes.values()}
-        inodes |= {one.inode for one in self._diverged}
-        paths = await paths_of(self._leader, (inodes | self._replicas.rewritten) - {0})
-        still_wrong = self._replicas.suspects
-        harmed = {one.inode for one in still_wrong.values() if not (one.good or one.away)}
-        harmed |= {reading.inodes.get(handle, 0) for handle in self._lost}
-        in_snapshots = await snapshot_paths(self._leader, (harmed | self._replicas.rewritten) - {0})
+        still_wrong, rewritten = self._replicas.suspects, self._replicas.rewritten
+        known = {one.handle: one.inode for one in self._wrong.values()}
+        known |= {one.handle: one.inode for one in self._diverged} | reading.inodes
+        files = await files_of(self._leader, known)
+        harmed = {one.handle for one in still_wrong.values() if not (one.good or one.away)}
+        harmed |= {one.handle for one in self._diverged} | {one.handle for one in self._damaged}
+        paths = await paths_of(self._leader, rewritten.union(*files.values()))
+        in_snapshots = await snapshot_paths(
+            self._leader, rewritten.union(*(files.get(handle, ()) for handle in harmed))
+        )
 
-        def names(inode: int) -> messages.Names:
-            return messages.Names(inode, paths.get(inode, ()), in_snapshots.get(inode, ()))
+        def file(inode: int) -> messages.File:
+            return messages.File(inode, paths.get(inode, ()), in_snapshots.get(inode, ()))
 
-        for inode in sorted(self._replicas.rewritten):
-            self._add(messages.of_rewritten(names(inode)), is_repaired=False)
+        def names(handle: int) -> list[messages.File]:
+            return [*map(file, files.get(handle, ()))]
+
+        for inode in sorted(rewritten):
+            self._add(messages.of_rewritten(file(inode)), is_repaired=False)
         for diverged in self._diverged:
-            self._add(messages.of_divergence(diverged, names(diverged.inode)), is_repaired=False)
+            self._add(messages.of_divergence(diverged, names(diverged.handle)), is_repaired=False)
         for handle, one in self._wrong.items():
             is_repaired = self._options.repair and handle not in still_wrong
             is_repaired &= handle not in self._replicas.unavailable
-            finding = messages.of_replicas(still_wrong.get(handle, one), names(one.inode))
+            finding = messages.of_replicas(still_wrong.get(handle, one), names(handle))
             self._add(finding, is_repaired)
         for replica, offsets in reading.damaged.items():
-            its = names(reading.inodes.get(replica.handle, 0))
+            its = names(replica.handle)
             finding = messages.of_bytes(
                 replica, len(offsets), its, is_lost=replica.handle in self._lost
             )
             self._add(finding, self._options.repair and replica not in self._damaged)
         for replica, offsets in reading.earlier.items():
-            its = names(reading.inodes.get(replica.handle, 0))
+            its = names(replica.handle)
             if offsets:
                 finding = messages.of_bytes(replica, len(offsets), its, is_lost=False)
                 self._add(finding, is_repaired=replica.server in reading.complete)
