@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from ...fs.attributes import MIRROR_STATE_XATTR, Kind
 from ...fs.coverage import has_files
 from ...fs.errors import Code, TideError
+from ...fs.limits import INLINE_MAX_BYTES
 from ...fs.messages import meta
 from ...fs.messages.locks import ListLocks
 from ...fs.messages.roles import NoteCopies, SetRole
@@ -126,6 +127,8 @@ class State(Struct):
     lacks_path: bool = False
     """The promotion could not attach the volume."""
     detached: list[DetachedVolume] = field(default_factory=list)
+    omits_rounds: bool = False
+    """Only in the file: ``own_in_target`` does not repeat ``rounds``."""
 
     @property
     def has_own_round(self) -> bool:
@@ -163,10 +166,23 @@ class States:
 
     async def read(self, volume: Volume) -> State | None:
         """The state of a volume; None if it has never been a target."""
-        return await self._read(b"%d.json" % volume.root, State, f"volume {volume.name}")
+        state = await self._read(b"%d.json" % volume.root, State, f"volume {volume.name}")
+        if state is not None and state.omits_rounds:
+            listed = {one.name for one in (*state.own_in_target, *state.retained)}
+            state.own_in_target[:0] = [one for one in state.rounds if one.name not in listed]
+            state.omits_rounds = False
+        return state
 
     async def write(self, volume: Volume, state: State) -> None:
-        """Replace a state atomically and durably, under the lock."""
+        """Replace a state atomically and durably, under the lock. A promotion shortens a long
+        one, because only inline data can be written while the chunkservers are full."""
+        if (
+            state.phase is not Phase.MIRRORING
+            and len(msgspec.json.encode(state)) > INLINE_MAX_BYTES
+        ):
+            rounds = {one.name for one in state.rounds}
+            others = [one for one in state.own_in_target if one.name not in rounds]
+            state = replace(state, own_in_target=others, omits_rounds=True)
         await self._write(b"%d.json" % volume.root, state)
 
     async def intents(self) -> dict[str, Intent]:

@@ -1,8 +1,13 @@
 """Copies within the target, and promotions, share the chunks of the last round."""
 
+import json
 import os
 
 import pytest
+import tidefs
+import trio
+from tidefs.deploy.mirror.sites import open_site
+from tidefs.deploy.mirror.state import States
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.deploy.full_disks import chunk_files, fill_chunkservers
 from tidefs.tests.deploy.mirror.pairs import MIB, Pair, command, look, overwrite
@@ -55,3 +60,24 @@ def test_a_full_standby_is_promoted(make_cluster, stage, is_extended):
         with pair.theirs() as fs:
             assert look(fs, "") == complete
         command("fsck", target.directory)
+
+
+@pytest.mark.timeout(300)
+def test_a_full_standby_with_many_rounds_is_promoted(make_cluster, stage):
+    async def own_snapshots():
+        async with open_site(str(target.directory)) as site:
+            states = await States(site).refresh()
+            return [one.name for one in (await states.read(states.volumes["root"])).own_in_target]
+
+    with fill_chunkservers(LiveCluster(stage / "target")) as (target, fill):
+        pair = Pair(make_cluster(), target)
+        pair.run()
+        with tidefs.connect(target.directory, volume="tidefs-mirror") as fs:
+            state = json.loads(fs.read_bytes("/1.json"))
+            [last] = state["rounds"]
+            earlier = [last | {"name": f"{last['name'][:-6]}{at:06}"} for at in range(180)]
+            state["rounds"] = state["own_in_target"] = [*earlier, last]
+            fs.put("/1.json", json.dumps(state).encode())
+        fill()
+        pair.promote()
+        assert trio.run(own_snapshots) == [one["name"] for one in state["rounds"]]
