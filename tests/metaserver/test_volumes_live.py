@@ -63,7 +63,9 @@ async def test_space_is_that_of_the_volume(server):
     client = await server.client()
     work = await volume(client, "work", bytes_max=3 * MIB, inodes_max=10, copies=1)
     inode, _ = await write_file(client, servers, work)
-    assert await client.call(meta.GetSpace(inode)) == meta.Space(3 * MIB, 2 * MIB, 2, 8, True)
+    assert await client.call(meta.GetSpace(inode)) == meta.Space(
+        3 * MIB, 2 * MIB, 2, 8, True, quota_free_bytes=2 * MIB
+    )
     assert await client.call(meta.GetSpace()) == meta.Space(20 * GIB, 10 * GIB, 1)
     await client.change(SetVolume(work, Settings(bytes_max=1 * MIB)))
     assert (await client.call(meta.GetSpace(work))).free_bytes == 0
