@@ -19,6 +19,7 @@ from ....fs.messages import meta as messages
 from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr, ShareData
 from ....fs.messages.volumes import Volume
 from ....fs.process.quantities import format_size
+from ...api.admin.sharing import request_ranges
 from ...console import count
 from ...exits import Exit, Failure
 from .batches import Batches, Step
@@ -106,23 +107,11 @@ class TreeCopier:
         return [Step(first, new), *data, *self._attributes(new, old, xattrs)]
 
     async def _data(self, new: int, old: Attributes) -> list[Step]:
-        """Each step shares at most SHARED_CHUNKS_MAX stored chunks, and any number of holes."""
-        end, stored = _chunks(old.size), _chunks(old.stored_bytes)
-        if stored <= SHARED_CHUNKS_MAX:
-            inline_bytes = old.stored_bytes if old.stored_bytes <= INLINE_MAX_BYTES else 0
-            return [Step(ShareData(new, old.inode, 0, 0, end), 0, stored, inline_bytes)]
-        starts, seen, offset = [0], 0, 0
-        while offset < old.size:
-            found = await self._meta.call(messages.GetExtents(old.inode, offset))
-            for start, stop in found.ranges:
-                for index in range(start // CHUNK_BYTES, _chunks(stop)):
-                    if seen and not seen % SHARED_CHUNKS_MAX:
-                        starts.append(index)
-                    seen += 1
-            offset = found.until
+        stored = min(SHARED_CHUNKS_MAX, -(-old.stored_bytes // CHUNK_BYTES))
+        inline_bytes = old.stored_bytes if old.stored_bytes <= INLINE_MAX_BYTES else 0
         return [
-            Step(ShareData(new, old.inode, first, first, stop - first), 0, SHARED_CHUNKS_MAX)
-            for first, stop in zip(starts, [*starts[1:], end], strict=True)
+            Step(ShareData(new, old.inode, first, first, chunks), 0, stored, inline_bytes)
+            for first, chunks in await request_ranges(self._meta, old)
         ]
 
     def _attributes(self, new: int, old: Attributes, xattrs: Mapping[bytes, bytes]) -> list[Step]:
@@ -165,7 +154,3 @@ def check_quota(tree: Tree, volume: Volume, target: object) -> None:
 def _mode_and_times(new: int, old: Attributes) -> Step:
     mode = None if old.kind is Kind.SYMLINK else old.mode
     return Step(SetAttributes(new, mode, atime_ns=old.atime_ns, mtime_ns=old.mtime_ns))
-
-
-def _chunks(size_bytes: int) -> int:
-    return -(-size_bytes // CHUNK_BYTES)

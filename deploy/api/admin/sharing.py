@@ -18,14 +18,13 @@ def can_share(meta: MetaServers, inode: int) -> bool:
 
 async def share(leader: RequestSender, source: Attributes, inode: int) -> Attributes:
     """Give an empty file the data and the size of ``source``. Returns its new attributes."""
-    starts = await _request_starts(leader, source)
-    for first, stop in zip(starts, [*starts[1:], -(-source.size // CHUNK_BYTES)], strict=True):
-        reply = await leader.call(ShareData(inode, source.inode, first, first, stop - first))
+    for first, count in await request_ranges(leader, source):
+        reply = await leader.call(ShareData(inode, source.inode, first, first, count))
     return reply.attributes
 
 
-async def _request_starts(leader: RequestSender, source: Attributes) -> list[int]:
-    """The chunk indexes that divide a file into ranges of at most SHARED_CHUNKS_MAX stored chunks.
+async def request_ranges(leader: RequestSender, source: Attributes) -> list[tuple[int, int]]:
+    """Divide a file into ranges (first chunk, count) of at most SHARED_CHUNKS_MAX stored chunks.
     Holes cost no request."""
     starts, stored, offset = [0], 0, 0
     while source.stored_bytes > SHARED_CHUNKS_MAX * CHUNK_BYTES and offset < source.size:
@@ -36,7 +35,8 @@ async def _request_starts(leader: RequestSender, source: Attributes) -> list[int
                     starts.append(index)
                 stored += 1
         offset = extents.until
-    return starts
+    stops = [*starts[1:], -(-source.size // CHUNK_BYTES)]
+    return [(first, stop - first) for first, stop in zip(starts, stops, strict=True)]
 
 
 async def unshared_ranges(
