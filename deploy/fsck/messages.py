@@ -30,7 +30,7 @@ class File(NamedTuple):
 
 def _snapshots(files: Sequence[File]) -> str:
     """A sentence about the snapshots that contain the files, with a leading separator."""
-    listed = []
+    listed: list[str] = []
     for one in files:
         listed += one.in_snapshots[:SNAPSHOTS_SHOWN]
         if (more := len(one.in_snapshots) - SNAPSHOTS_SHOWN) > 0:
