@@ -19,7 +19,7 @@ from ...fs.process.quantities import format_size
 from ...fs.snapshot_inodes import split
 from ..admin.leader.paths import attributes_of
 from ..admin.progress import ProgressLines
-from ..api.admin.sharing import can_share, share
+from ..admin.restores.sharing import can_share, share
 from ..api.files.async_file import copy_contents, open_inode, punch_hole
 from ..console import count
 from .sites import Site

@@ -20,7 +20,7 @@ from ...fs.messages.meta import CheckHistory, Position, SetXattr
 from ...fs.messages.snapshots import Snapshot
 from ...fs.messages.volumes import Role, Volume
 from ..admin.leader.paths import attributes_of
-from ..api.admin.sharing import can_share
+from ..admin.restores.sharing import can_share
 from ..console import echo
 from ..exits import Exit, Failure
 from ..recovery.file_backup import remove_xattr, timestamp

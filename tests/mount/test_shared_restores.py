@@ -13,8 +13,8 @@ import pytest
 import tidefs
 from tidefs import admin
 from tidefs.client.servers.counters import Counters
+from tidefs.deploy.admin.restores import sharing
 from tidefs.deploy.admin.restores.mount_files import MOUNT
-from tidefs.deploy.api.admin import sharing
 from tidefs.fs.limits import CHUNK_BYTES, MIB
 from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import LiveCluster

@@ -19,9 +19,9 @@ from ....fs.messages import meta as messages
 from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr, ShareData
 from ....fs.messages.volumes import Volume
 from ....fs.process.quantities import format_size
-from ...api.admin.sharing import request_ranges
 from ...console import count
 from ...exits import Exit, Failure
+from ..restores.sharing import request_ranges
 from .batches import Batches, Step
 from .trees import Entry, Tree, parts
 

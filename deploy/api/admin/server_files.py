@@ -39,11 +39,11 @@ from ..files.permissions import Permissions, is_superuser
 from ..files.results import stat_of
 
 if TYPE_CHECKING:
+    from ...admin.restores import sharing
     from ..files import async_file, staging
     from ..files.tree import Tree
-    from . import sharing
 else:
-    sharing = on_demand(".sharing", __package__)
+    sharing = on_demand("...admin.restores.sharing", __package__)
     async_file = on_demand("..files.async_file", __package__)
     staging = on_demand("..files.staging", __package__)
 

@@ -7,7 +7,7 @@ from ....fs.attributes import Attributes
 from ....fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES, SHARED_CHUNKS_MAX
 from ....fs.messages.meta import SHARING_VERSION, GetExtents, ShareData
 from ....fs.snapshot_inodes import is_in_snapshot, is_in_trash
-from ...admin.leader.batching import RequestSender
+from ..leader.batching import RequestSender
 
 
 def can_share(meta: MetaServers, inode: int) -> bool:
