@@ -138,11 +138,27 @@ async def prospects_of(
         if is_marked and await xattr_of(target.site, volume.root, MIRROR_XATTR):
             findings = {Finding.STATE_LOST: "is a standby whose state was removed"}
             found.append(Prospect(name, orphan=volume, findings=findings))
-    standbys = [one for one in mirrors if one.state.phase is not Phase.PROMOTED]
-    copied = {(one.volume.name, *one.state.origin.identity) for one in standbys}
-    for intent in intents.values():
+    return found + await _without_copies(target, mirrors, intents)
+
+
+async def _without_copies(
+    target: States, mirrors: list[VolumeMirror], intents: dict[str, Intent]
+) -> list[Prospect]:
+    """The volumes of the sources that have no standby. If the mirror of a volume's successor has
+    taken its standby over, the former source may be lost, so that no round could end its intent.
+    That volume counts only once its own mirror is refused."""
+    copied, succeeded = set(), set()
+    for one in mirrors:
+        name, origin = one.volume.name, one.state.origin
+        if one.state.phase is not Phase.PROMOTED:
+            copied.add((name, *origin.identity))
+        lineage = (await target.copy_of(one.volume, one.state)).lineage
+        succeeded |= {(name, *other) for other in lineage if other[0] != origin.cluster}
+    found = []
+    for intent in (one for one in intents.values() if not one.is_promoted):
         for name, root in sorted(intent.volumes.items()):
-            if intent.is_promoted or (name, intent.cluster, root) in copied:
+            volume = name, intent.cluster, root
+            if volume in copied or (volume in succeeded and name not in intent.refusals):
                 continue
             if intent.wants(name):
                 reason = f" ({intent.refusals[name]})" if name in intent.refusals else ""

@@ -73,8 +73,34 @@ ASSERTIONS = {
 }
 AFTER_DAMAGE = {Finding.UNVERIFIED, Finding.NO_FURTHER_ROUNDS}
 """These need a restored source or a damaged copy, which no history has."""
-RICH_SEEDS = 33, 39, 57, 59, 110, 28, 16
-"""Together they reach everything. After a change of the product, further seeds may be needed."""
+RICH_SEEDS = 13, 33, 57, 28, 110, 59, 16
+"""With RARE_SCRIPTS, they reach everything. A change of the product may need further seeds."""
+
+
+async def promotion_after_a_lone_demotion(history):
+    source, target, _ = history.clusters
+    await history.round(source, target)
+    await history.users.work(source)
+    await history.demote(source, None)
+    await history.promote(target)
+    assert history.copy(target, "v").is_standby
+
+
+async def round_to_the_standby_of_a_former_source(history):
+    first, second, third = history.clusters
+    await history.round(first, second)
+    await history.round(first, third)
+    await history.disaster(first)
+    await history.promote(second)
+    assert "--overwrite" in (await history.round(second, third)).output
+    assert (await history.round(second, third, "--overwrite")).code == 0
+    assert history.oracle.is_healthy_standby(third)
+    await history.promote(third)
+    assert "MIRROR_UNPROTECTED" not in history.oracle.surveys[third].alerts
+
+
+RARE_SCRIPTS = promotion_after_a_lone_demotion, round_to_the_standby_of_a_former_source
+"""The steps that few random histories have in this order."""
 
 
 @contextmanager
@@ -101,6 +127,8 @@ def counted_decisions():
 def test_the_histories_reach_each_step_assertion_verdict_and_finding():
     wanted = {*EVENTS, *ASSERTIONS, *Verdict, *Finding} - AFTER_DAMAGE
     with counted_decisions() as counts:
+        for script in RARE_SCRIPTS:
+            counts.update(play(1, script))
         for seed in dict.fromkeys([*RICH_SEEDS, *range(HISTORIES)]):
             counts.update(play(seed))
             if not (missing := {one for one in wanted if not counts[one]}):
