@@ -11,6 +11,8 @@ from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from functools import partial
 
+from msgspec.structs import replace
+
 from ...fs.chunk_blocks import BLOCK_BYTES
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
@@ -249,6 +251,8 @@ class Reader:
                 break
             if location is None:
                 found += _zeros(stop - start)
+            elif location.prefix_replicas:
+                found += await self._from_prefix(location, start % CHUNK_BYTES, stop - start)
             elif not location.replicas:
                 detail = f"no replica of chunk {location.handle:#x} is reachable"
                 raise TideError(Code.UNAVAILABLE, detail)
@@ -257,6 +261,13 @@ class Reader:
                 found += await self._backend.chunks.read(location, offset, stop - start)
             start = stop
         return found
+
+    async def _from_prefix(self, location: ChunkLocation, offset: int, length: int) -> list[Buffer]:
+        """Read a chunk whose replicas still have truncated bytes after its prefix."""
+        valid = max(0, min(length, location.prefix_bytes - offset))
+        source = replace(location, replicas=list(location.prefix_replicas))
+        found = await self._backend.chunks.read(source, offset, valid) if valid else []
+        return [*found, *_zeros(length - valid)]
 
 
 def _overlaps(fetch: Fetch, start: int, end: int) -> bool:

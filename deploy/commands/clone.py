@@ -7,6 +7,7 @@ import click
 
 from ...fs.access.keyring import limits_in
 from ...fs.process.quantities import format_size
+from ...fs.snapshot_inodes import NAME
 from ..admin import volumes
 from ..admin.clones import through_mount
 from ..admin.clones.cloning import Cloning, Reports, acting_user
@@ -22,7 +23,7 @@ from ..admin.snapshots.uncovered import warn_of_omissions
 from ..admin.tasks import interruptible
 from ..api.admin.arguments import plain_path
 from ..api.admin.restores import directory_below
-from ..console import count, echo, on_one_line
+from ..console import count, echo, on_one_line, shell_word
 from ..exits import Exit, Failure
 
 
@@ -46,7 +47,7 @@ def clone(source: str, target: str, volume: str | None) -> None:
     path, snapshot = split_source(source)
     if not (path and target):
         raise Failure(Exit.USAGE, "DIR or TARGET is empty: give a path such as ./project")
-    subject = mounted.directory_at(Path(path))
+    subject = _live_directory(Path(path))
     check_connected(subject.path)
     target = str(Path(target)) if volume is None else plain_path("TARGET", target)
     order = Order(path, snapshot, target)
@@ -86,6 +87,16 @@ def split_source(text: str) -> tuple[str, str | None]:
                     raise Failure(Exit.USAGE, f"{text} names no snapshot: add one, or omit the @")
                 return text[:at], text[at + 1 :]
     return text, None
+
+
+def _live_directory(path: Path) -> SnapshotDirectory:
+    try:
+        return mounted.directory_at(path)
+    except Failure:
+        if os.fsencode(path.parent.name) != NAME or not path.is_dir():
+            raise
+        meant = shell_word(f"{path.parent.parent}/@{path.name}")
+        raise Failure(Exit.FAILURE, f"{path} is a snapshot: name it as {meant}") from None
 
 
 def _parent(order: Order, source: SnapshotDirectory) -> SnapshotDirectory:

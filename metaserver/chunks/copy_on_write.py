@@ -230,4 +230,7 @@ class PendingTruncations:
         except TideError as error:
             if error.code is not Code.LAYOUT_CHANGED:  # otherwise the chunk has left its file
                 why = f"inode {chunk.inode} must be truncated on its replicas before a snapshot"
-                raise error.copy(f"{why}: {error.detail}") from None
+                remedy = (
+                    "free space" if error.code is Code.NO_SPACE else "start the chunkservers"
+                ) + f", or delete that file, which `find MOUNT -inum {chunk.inode}` names"
+                raise error.copy(f"{why} of its volume ({remedy}): {error.detail}") from None

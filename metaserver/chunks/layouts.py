@@ -132,7 +132,7 @@ class Layouts:
 
     async def _make_readable(self, handle: int, data: int) -> None:
         """Apply a pending truncation, or settle the chunk that has the ``data``. If that fails, the
-        chunk gets no replicas in the layout."""
+        layout has at most a prefix of the chunk."""
         with contextlib.suppress(TideError):
             if self._state.pending_truncation_of(handle) != NO_CUT:
                 await self._chunks.grants.obtain(handle)
@@ -167,7 +167,9 @@ class Layouts:
             if has_old_bytes or chunk.in_doubt or is_interrupted:
                 # Truncated or in-doubt data must not be read before a grant has settled it.
                 unready.append(chunk.alias or chunk.handle)
-                locations.append(_location(chunk, chunk.version, []))
+                is_settled = not (chunk.in_doubt or is_interrupted)
+                location = _location(chunk, chunk.version, [])
+                locations.append(self._with_prefix(location, chunk) if is_settled else location)
                 continue
             good = self._chunks.servers.good(chunk.handle, chunk.version)
             if not good and not self._chunks.settled:
@@ -177,6 +179,12 @@ class Layouts:
             servers = [server.address for server in good]
             locations.append(_location(chunk, chunk.version, servers))
         return _Draft(locations, unready)
+
+    def _with_prefix(self, location: ChunkLocation, chunk: FileChunk) -> ChunkLocation:
+        """A read must not depend on free space, which the truncation of a shared chunk needs."""
+        good = self._chunks.servers.good(chunk.handle, chunk.version)
+        servers = tuple(server.address for server in good)
+        return replace(location, prefix_bytes=chunk.cut, prefix_replicas=servers)
 
     # --- write layouts -----------------------------------------------------------------------
 

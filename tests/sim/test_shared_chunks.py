@@ -99,6 +99,31 @@ def test_sharing_needs_no_space_but_a_write_does():
     play(scene)
 
 
+@pytest.mark.parametrize("mode", [*MODES, "uncached", "afs", "coda"])
+@pytest.mark.parametrize("path", [SOURCE, CLONE])
+def test_a_regrown_file_is_readable_on_full_disks(mode, path):
+    async def scene(stage):
+        user = await cloned(stage)
+        disk = stage.cluster.chunkservers[0].disk
+        disk.capacity_bytes -= disk.space().free_bytes - 12 * KIB  # as a real disk's ballast
+        file = await user.open(path)
+        for size in 20 * KIB + 1, len(DATA):
+            await file.truncate(size)
+            await file.fsync()
+        await file.close()
+        for reader in user, await stage.mount("c1", mode):
+            with trio.fail_after(5):
+                assert (await reader.read_all(path))[1] == DATA[: 20 * KIB + 1].ljust(
+                    len(DATA), b"\0"
+                )
+        with pytest.raises(TideError, match=r"free space, or delete that file"):
+            await user.vfs.core.meta.call(CreateSnapshot(ROOT, b"t"))
+        await user.unlink(path)
+        await user.vfs.core.meta.call(CreateSnapshot(ROOT, b"t"))
+
+    play(scene)
+
+
 @pytest.mark.parametrize("in_snapshot", [False, True])
 def test_a_truncated_clone_grows_with_zeros(in_snapshot):
     async def scene(stage):

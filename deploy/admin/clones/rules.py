@@ -63,11 +63,13 @@ class Order(NamedTuple):
         """``paths`` begin at the source."""
         names = some([os.path.join(self.source, one).removesuffix("/") or "/" for one in paths])
         snapshot = os.path.join(self.source, os.fsdecode(NAME), self.snapshot or "SNAPSHOT")
+        first = "" if self.snapshot else "create a snapshot with `tidefs snapshot create`, and "
         return Failure(
             Exit.MISSING_PREREQUISITE,
             "a clone preserves owners, and these files belong to other users or groups, are"
             f" unreadable, or are devices: {names}. Nothing was cloned: ask root to clone it, or"
-            f" copy what you may read with `cp -r {shell_word(snapshot)}`, which shares data too",
+            f" {first}copy what you may read with"
+            f" `cp -r {shell_word(snapshot)} {shell_word(self.target)}`, which shares data too",
             code=Code.NOT_PERMITTED,
         )
 

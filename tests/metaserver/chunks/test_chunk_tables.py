@@ -256,7 +256,7 @@ def test_unusable_replica_is_replaced_if_no_other_server_is_available():
 
 def known_of(servers, record=None, *, reserved=False, granted=(), wanted=3):
     return ChunkView(
-        servers, lambda h: record, lambda h: reserved, lambda h: granted, lambda r: wanted
+        servers, lambda h: record, lambda h: reserved, lambda h: granted, lambda h, r: wanted
     )
 
 

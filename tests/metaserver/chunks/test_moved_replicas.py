@@ -13,7 +13,7 @@ from tidefs.metaserver.chunks.locations import Chunkservers
 @pytest.mark.parametrize("has_copy", [True, False])
 def test_nothing_is_surplus_until_the_former_owner_has_reported(clean, has_copy):
     servers, chunk = Chunkservers(10**9), SimpleNamespace(version=5)
-    view = ChunkView(servers, lambda _: chunk, lambda _: False, lambda _: (), lambda _: 1)
+    view = ChunkView(servers, lambda _: chunk, lambda _: False, lambda _: (), lambda *_: 1)
 
     def register(number):
         servers.register(ServerAddress(number, "", []), 0, 100, 100 // number, 0)
