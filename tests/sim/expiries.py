@@ -36,8 +36,8 @@ Subject = int | EntryKey | Standing
 
 @dataclass
 class Session:
-    """``expired_s``: when its lease ended. ``ended_s``: when it ended without being reclaimed.
-    ``revoked_s``: by file, when it lost its locks to another client."""
+    """``began_s``: when it was requested. ``expired_s``: when its lease ended. ``ended_s``: when it
+    ended without being reclaimed. ``revoked_s``: by file, when another client took its locks."""
 
     host: str
     began_s: float
@@ -87,9 +87,14 @@ class Expiries:
         self._changes: defaultdict[Subject, list[tuple[float, str]]] = defaultdict(list)
         self._entries: defaultdict[int, set[EntryKey]] = defaultdict(set)
         self._last_entries: dict[int, EntryKey] = {}
+        self._requested_s: dict[bytes, float] = {}
 
-    def started(self, session: int, host: str) -> None:
-        self.sessions[session] = Session(host, trio.current_time())
+    def requested(self, nonce: bytes) -> None:
+        """A later leader may apply the entry after its client has died."""
+        self._requested_s.setdefault(nonce, trio.current_time())
+
+    def started(self, session: int, host: str, nonce: bytes = b"") -> None:
+        self.sessions[session] = Session(host, self._requested_s.get(nonce, trio.current_time()))
 
     def happened(self, effect: Effect) -> None:
         """Record an effect of a log entry."""

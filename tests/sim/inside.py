@@ -26,6 +26,7 @@ from tidefs.metaserver.state.entries import (
     Reap,
     RevokeLocks,
     SilenceSession,
+    StartSession,
 )
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.tables.dentries import Names
@@ -50,7 +51,7 @@ ABOUT_LOCKS = frozenset(
 @contextmanager
 def observed(watch: GroupWatch) -> Iterator[None]:
     """Within this context, report each applied entry and each leader to ``watch``."""
-    apply, ready, begin = State.apply, Member.ready, Driver.__init__
+    apply, ready, begin, propose = State.apply, Member.ready, Driver.__init__, Driver.propose
     changed: list[Subject] = []
 
     def seen_apply(self: State, entry: Entry) -> Any:
@@ -80,6 +81,12 @@ def observed(watch: GroupWatch) -> Iterator[None]:
         begin(self, *arguments, **named)
         watch.drivers[HOST.get()] = self
 
+    def seen_propose(self: Driver, request: Any, *arguments: Any, **named: Any) -> None:
+        if isinstance(request, StartSession):
+            watch.expiries.requested(request.nonce)
+        propose(self, request, *arguments, **named)
+
+    Driver.propose = seen_propose  # type: ignore[method-assign]
     State.apply, Member.ready = seen_apply, seen_ready  # type: ignore[method-assign]
     Driver.__init__ = seen_begin  # type: ignore[method-assign, assignment]
     try:
@@ -87,7 +94,7 @@ def observed(watch: GroupWatch) -> Iterator[None]:
             yield
     finally:
         State.apply, Member.ready = apply, ready  # type: ignore[method-assign]
-        Driver.__init__ = begin  # type: ignore[method-assign]
+        Driver.__init__, Driver.propose = begin, propose  # type: ignore[method-assign]
 
 
 @contextmanager
@@ -130,7 +137,8 @@ def _changes_noted(changed: list[Subject], expiries: Expiries) -> Iterator[None]
 def _tell_of_sessions(expiries: Expiries, state: State, applied: Applied) -> None:
     for effect in applied.effects:
         if isinstance(effect, SessionStarted):
-            expiries.started(effect.session, state.session(effect.session).host)
+            record = state.session(effect.session)
+            expiries.started(effect.session, record.host, record.nonce)
         expiries.happened(effect)
 
 
