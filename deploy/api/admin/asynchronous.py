@@ -5,18 +5,17 @@ import math
 import os
 from collections.abc import Callable, Coroutine, Iterable
 from pathlib import Path
-from typing import Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from ....fs.access.keyring import Keyring, keyring_directory, limits_in
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
+from ....fs.imports import on_demand
 from ....fs.messages.meta import GetAttributes
 from ....fs.messages.own_snapshots import ListedSnapshot
 from ....fs.messages.volumes import Settings
 from ....fs.replicated_limits import SCHEDULED_MAX
 from ...admin import quotas, volumes
-from ...admin.clones.cloning import Cloning, Reports, acting_user
-from ...admin.clones.rules import Order
 from ...admin.leader.batching import RequestSender
 from ...admin.leader.paths import ROOT, inode_at
 from ...admin.leader.target import Target
@@ -48,6 +47,12 @@ from .arguments import PathArgument
 from .connection import Connection
 from .restores import Progress, SnapshotRestores, Source, directory_below, restore_deleted
 from .server_files import TOP, ServerFiles, ServerPaths, in_thread
+
+if TYPE_CHECKING:
+    from ...admin.clones import cloning, rules
+else:
+    cloning = on_demand("...admin.clones.cloning", __package__)
+    rules = on_demand("...admin.clones.rules", __package__)
 
 
 async def top_of(target: Target, leader: RequestSender, volume: str | None) -> int:
@@ -333,10 +338,10 @@ class AsyncAdmin:
         ``on_progress`` receives the numbers of names and bytes cloned so far.
         """
         snapshot = None if snapshot is None else check.text("snapshot", snapshot)
-        order = Order(check.plain_path("path", path), snapshot, check.plain_path("to", to))
+        order = rules.Order(check.plain_path("path", path), snapshot, check.plain_path("to", to))
         to_volume = volume if to_volume is None else check.text("to_volume", to_volume)
         limits = limits_in(self._route.target.connection_settings.identity)
-        user = acting_user(limits, as_user=check.flag("as_user", as_user))
+        user = cloning.acting_user(limits, as_user=check.flag("as_user", as_user))
         if order.target == "/":
             raise order.exists()
         async with self._route.files() as tree:
@@ -345,8 +350,8 @@ class AsyncAdmin:
             below = functools.partial(directory_below, leader, as_user=as_user)
             source = await below(await top(volume), Path(order.source))
             parent = await below(await top(to_volume), Path(order.target).parent)
-            reports = Reports(on_progress or (lambda names, size_bytes: None))
-            return await Cloning(leader, order, source, parent, user, reports).run()
+            reports = cloning.Reports(on_progress or (lambda names, size_bytes: None))
+            return await cloning.Cloning(leader, order, source, parent, user, reports).run()
 
     @_operation
     async def list_schedules(

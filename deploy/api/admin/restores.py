@@ -14,12 +14,12 @@ from msgspec.structs import replace as replaced
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
+from ....fs.imports import on_demand
 from ....fs.messages.meta import SHARING_VERSION, Lookup
 from ....fs.messages.volumes import ListVolumes
 from ....fs.permissions import SEARCH
 from ....fs.snapshot_inodes import DIRECTORY, NAME, inode_in, is_in_snapshot
 from ...admin import results
-from ...admin.clones.cloning import fill_directory
 from ...admin.leader.batching import RequestSender
 from ...admin.restores import steps
 from ...admin.restores.file_operations import is_directory
@@ -32,7 +32,10 @@ from ..files.errors import os_errors
 from .server_files import TOP, ServerFiles, ServerPaths, in_thread
 
 if TYPE_CHECKING:
+    from ...admin.clones import cloning
     from ..files.tree import Tree
+else:
+    cloning = on_demand("...admin.clones.cloning", __package__)
 
 
 Progress: TypeAlias = Callable[[int, int], None]
@@ -91,7 +94,7 @@ class SnapshotRestores:
             )
         if not top.size and self._leader.cluster_version >= SHARING_VERSION:
             snapshot = await self._paths.known(root)
-            return await fill_directory(self._leader, snapshot, top, to, self._on_progress)
+            return await cloning.fill_directory(self._leader, snapshot, top, to, self._on_progress)
         work = await self._work(root, to, top.caching.encode())
         found = await self._compare(work, partial(steps.checked_differences, work))
         await in_thread(lambda: steps.restore(work, found, None))
