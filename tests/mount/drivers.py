@@ -36,7 +36,7 @@ PYFUSE3_CANNOT = {
     " and `tidefs status` warn of that",
     "fallocate": "fallocate fails with EOPNOTSUPP",
     "lseek": "the whole file is reported as data",
-    "copy_file_range": "the kernel copies the data; chunks are not cloned",
+    "copy_file_range": "the kernel copies the data; chunks are neither cloned nor shared",
     "tmpfile": "O_TMPFILE fails with EOPNOTSUPP",
     "access lists": "the kernel applies the umask even if there is a default ACL",
     "append": "O_APPEND is fixed at open(2)",
