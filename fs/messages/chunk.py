@@ -51,6 +51,16 @@ class Written(Message):
     serial: int
 
 
+class SyncedEnd(NamedTuple):
+    """The first ``length`` bytes of a chunk are the synced end of its file, which was last written
+    at ``mtime_ns``. ``token`` names the open tail under which the writer has stated that
+    (`docs/design/synced-appends.md`). Of two ends, the greater tuple is the later one."""
+
+    token: int
+    length: int
+    mtime_ns: int
+
+
 @method(0x0202)
 class WriteChunk(Request[Written]):
     """Write to a chunk. Payload: the data for ``offset``, then the data for each (offset, length)
@@ -79,6 +89,9 @@ class WriteChunk(Request[Written]):
     identity: Since2[int] = 0
     """Unless 0, each replica retains a receipt, and refuses reads of the data (OUT_OF_ORDER) until
     the rest of the chain has it."""
+    end: Since2[SyncedEnd | None] = None
+    """Only with ``sync``. Each replica stores the end durably before it replies, but never before
+    the data is durable, and only while the chunk still has ``version``."""
 
 
 class Receipt(NamedTuple):
@@ -321,6 +334,22 @@ class DigestChunk(Request[ChunkDigest]):
     version: int
 
 
+class ChunkEnd(Message):
+    """The latest synced end of a replica; None if it has none."""
+
+    end: SyncedEnd | None
+
+
+@method(0x0229)
+class GetSyncedEnd(Request[ChunkEnd]):
+    """Sync a replica, and request its synced end. A copy of a replica has the same end, and a
+    truncation below the end removes it. NO_CHUNK; STALE_VERSION: the replica is older than
+    ``version``."""
+
+    handle: int
+    version: int
+
+
 class Origin(Message):
     """A chunk has had no write grant after version ``written``, up to ``version``."""
 
@@ -433,6 +462,8 @@ class Register(Request[Registered]):
     labels: tuple[str, ...] = ()
     generation: Since2[int | None] = None
     """See `chunkserver/generation.py`. None: the release has no generations."""
+    stores_ends: Since2[bool] = False
+    """Whether the release stores and copies synced ends."""
 
 
 class ChunkReport(Message):
