@@ -156,6 +156,13 @@ GUARDS_MAX = 2_048
 REINTEGRATED_AT_ONCE_MAX = 256
 """The maximum number of changes in one batch from a write-back log or an offline log. A batch takes
 a few milliseconds of CPU on the leader."""
+TAIL_MAX_BYTES = 16 << 20
+"""How far a file may grow under one open tail, and thus how far its recovery can exceed a quota."""
+OPEN_TAILS_PER_SESSION_MAX = 64
+OPEN_TAILS_MAX = 4_096
+"""Further files log their size with each fsync(2)."""
+KEPT_TAILS_MAX = 1_024
+"""The number of recovered sizes that are retained for writers that return."""
 OVERWRITTEN_MAX = 64
 """The maximum number of files that a client may overwrite and sync in place before it reports the
 changes to the leader."""

@@ -12,7 +12,7 @@ properties of ``File`` do not create them. No method awaits, so each finds and l
 consistent.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from functools import cached_property
 
 import msgspec
@@ -432,8 +432,12 @@ class File:
         return self.writes.changes.pinned_ranges(start, end) if self.has_changes else IntervalSet()
 
     def changed_data(self, start: int = 0) -> list[tuple[int, bytes]]:
-        """A copy of the changed bytes from ``start`` on, each piece with its offset."""
-        return [(at, bytes(self.data.get(at, end))) for at, end in self.pinned_ranges(start)]
+        """A copy of the changed bytes from ``start`` on, each piece with its offset. It omits
+        what is synced under an open tail, because the file gets that in any case."""
+        ranges: Iterable[Range] = self.pinned_ranges(start)
+        if self._writes is not None and self._writes.tail is not None:
+            ranges = self._writes.tail.unsynced(ranges)
+        return [(at, bytes(self.data.get(at, end))) for at, end in ranges]
 
     def overwrites(self, size: int) -> bool:
         """Whether data below this size is changed."""

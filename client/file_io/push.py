@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
 from itertools import islice
 from typing import TypeVar
@@ -29,6 +30,7 @@ from ...fs.limits import (
     INLINE_MAX_BYTES,
 )
 from ...fs.messages.base import Message, Request
+from ...fs.messages.chunk import SyncedEnd
 from ...fs.messages.locations import ChunkLocation
 from ...fs.messages.locks import GetSessionLocks
 from ...fs.messages.meta import (
@@ -41,6 +43,7 @@ from ...fs.messages.meta import (
 )
 from ..cache.blocks import Loan
 from ..cache.intervals import IntervalSet, Range
+from ..modlog.tail import Tail
 from ..servers.chunkserver import Rest
 from ..servers.future import Future
 from ..servers.interface import MetaServers
@@ -77,6 +80,7 @@ class HeldGrants:
     def abandoned(self, file: File) -> None:
         """Have the chunks of a file settled, because some replicas may have discarded changes."""
         if file.inode in self._files:
+            self._backend.write_back.tails.retire(file.inode)  # no grant cuts an open tail
             self._failed.add(file.inode)
             self._backend.nursery.start_soon(self._report_failed)
 
@@ -89,6 +93,7 @@ class HeldGrants:
                 while idle := list(islice(filter(self._is_idle, self._files), GRANTS_RETURNED_MAX)):
                     for inode in idle:
                         self._files[inode].layout.forget_granted()
+                        self._backend.write_back.tails.retire(inode)
                     await self._send(idle, failed=False)
                     for inode in idle:
                         del self._files[inode]
@@ -543,9 +548,17 @@ def _has_chunks(file: File) -> bool:
     return file.inline is False or file.writes.inline_base is not None
 
 
-def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[bool] | None:
-    """Push and sync the deferred data of a file, without committing it. The future tells whether
-    all data is then on stable storage. Returns None if that needs several requests or must wait.
+class Synced(Enum):
+    """What a synced push has put on stable storage."""
+
+    NOT_ALL = auto()
+    DATA = auto()
+    DATA_AND_SIZE = auto()
+
+
+def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[Synced] | None:
+    """Push and sync the deferred data of a file, without committing it. Returns None if that needs
+    several requests or must wait.
 
     The push continues if the caller is cancelled.
     """
@@ -573,12 +586,13 @@ def _is_ready(backend: Backend, file: File) -> bool:
 class _SyncedPush:
     """One push with a sync. Like a flush, it holds the file's lock and excludes other pushes."""
 
-    __slots__ = ("_backend", "_file", "_loan", "_pusher", "_ranges", "_slot", "outcome")
+    __slots__ = ("_backend", "_file", "_loan", "_pusher", "_ranges", "_slot", "_tail", "outcome")
 
     def __init__(
         self, backend: Backend, pusher: Pusher, file: File, slot: Slot, ranges: list[Range]
     ) -> None:
-        self.outcome: Future[bool] = Future()
+        self.outcome: Future[Synced] = Future()
+        self._tail: Tail | None = None
         self._backend = backend
         self._pusher = pusher
         self._file = file
@@ -594,18 +608,39 @@ class _SyncedPush:
         for start, end in ranges:
             file.writes.changes.take(start, end)
         offset, also = write_offsets(ranges)
+        location, buffers = self._slot.location, self._loan.buffers
+        tail = self._backend.write_back.tails.open.get(file.inode)
+        end = None if tail is None else self._offer(tail)
         if self._backend.chunks.start_write(
-            self._slot.location, offset, self._loan.buffers, file.locks.fence, also, self._answered
+            location, offset, buffers, file.locks.fence, also, self._answered, end
         ):
             return True
         self._end(arrived=False)
         return False
 
+    def _offer(self, tail: Tail) -> SyncedEnd | None:
+        """The end to send with the data. All earlier data is synced: see ``_is_ready``."""
+        location, logged = self._slot.location, self._backend.write_back.extension(tail.inode)
+        if logged is None:
+            return None
+        base_version, after = logged
+        if not tail.covers(location.handle, location.version, base_version, after.size):
+            return None
+        self._tail = tail
+        self._file.writes.set_tail(tail)
+        return tail.offer(self._ranges, after)
+
     def _answered(self, rest: Rest | None) -> None:
         if rest is None:
             self._end(arrived=True)
         else:
+            self._give_up_tail()  # a repetition may be another request, without the end
             self._backend.nursery.start_soon(self._finish, rest)
+
+    def _give_up_tail(self) -> None:
+        if self._tail is not None:
+            self._backend.write_back.tails.retire(self._tail.inode)
+            self._tail = None
 
     async def _finish(self, rest: Rest) -> None:
         """Finish the write in a task. An error is left to the flush, which hits it again if it
@@ -632,4 +667,10 @@ class _SyncedPush:
             (changes.arrived if arrived else changes.failed)(start, end)
         file.writes.resume_pushes()
         file.writes.lock.release()
-        self.outcome.resolve(arrived and not changes.dirty.bytes)
+        is_all = arrived and not changes.dirty.bytes
+        if not arrived:
+            self._give_up_tail()
+        if self._tail is not None and self._tail.acknowledged(is_complete=is_all):
+            self.outcome.resolve(Synced.DATA_AND_SIZE)
+        else:
+            self.outcome.resolve(Synced.DATA if is_all else Synced.NOT_ALL)

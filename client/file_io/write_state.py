@@ -13,6 +13,7 @@ from ...fs.errors import TideError
 from ...fs.messages.locations import ChunkLocation
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
+from ..modlog.tail import Tail
 from ..servers.interface import LockOwner
 from .dirty_ranges import Account, Changes, Unsynced
 from .write_once import WriteOnce
@@ -138,6 +139,8 @@ class WriteState:
     """The write(2) in progress, if it must not be applied twice."""
     is_tail_cut = False
     """Whether a grant has discarded other clients' data past the end since the last Commit."""
+    tail: Tail | None = None
+    """The tail under which uncommitted data was last synced."""
     _pushes: trio.lowlevel.ParkingLot | None = None
 
     def __init__(self, account: Account) -> None:
@@ -156,6 +159,8 @@ class WriteState:
     def wrote(self, start: int, end: int, now_ns: int) -> None:
         """Record an application's write."""
         self.changes.write(start, end)
+        if self.tail is not None:
+            self.tail.written(start, end)
         if self.unsynced.retained:
             self.unsynced.release(start, end)
         if self.promoted.bytes:
@@ -225,6 +230,9 @@ class WriteState:
 
     def set_once(self, once: WriteOnce | None) -> None:
         self.once = once
+
+    def set_tail(self, tail: Tail) -> None:
+        self.tail = tail
 
     def tail_was_cut(self) -> None:
         self.is_tail_cut = True

@@ -477,6 +477,8 @@ class WriteBackLog:
         self.bytes = 0
         self.taken = 0
         """How many changes have left the log."""
+        self._requests = 0
+        """The number of changes that are not buffered writes to chunks."""
         self._ancestors: dict[int, int] = {}
         """The directories above deleted names, each with its number of records."""
 
@@ -501,6 +503,7 @@ class WriteBackLog:
         self._records.append(record)
         self._mergeable = record if type(record.request) is SetAttributes else None
         self.count += 1
+        self._requests += record.request is not None
         self.bytes += len(record.payload)
         for ancestor in record.ancestors:
             self._ancestors[ancestor.inode] = self._ancestors.get(ancestor.inode, 0) + 1
@@ -641,6 +644,16 @@ class WriteBackLog:
             return False
         return record.before.size == record.after[0].size
 
+    def extension(self, inode: int) -> tuple[int, Attributes] | None:
+        """The data version before the logged writes of a file, and its attributes after them, if
+        they extend the file and the log has nothing but buffered writes. An fsync(2) must send any
+        other change, because it may be the creation of the file's name."""
+        record = self._written.get(inode)
+        if record is None or record.before is None or self._requests:
+            return None
+        before, after, earlier_writes = record.before, record.after[0], self.kept[inode] - 1
+        return (before.data_version - earlier_writes, after) if after.size > before.size else None
+
     def grow(self, record: Record, more_bytes: int) -> None:
         """Account for more buffered data in a record."""
         record.buffered_bytes += more_bytes
@@ -701,6 +714,7 @@ class WriteBackLog:
             assert first is record, "changes leave in their order"
             self.taken += 1
             self.count -= 1
+            self._requests -= record.request is not None
             self.bytes -= len(record.payload) + record.buffered_bytes
             if record.request is None:
                 _count_down(self.kept, record.after)

@@ -25,6 +25,7 @@ from ...fs.messages.leases import Claim, Claimed
 from ...fs.messages.meta import DirectoryEntry, GetAttributes, GetContent, GetXattr, ReadDirectory
 from ...fs.messages.modlog import TRANSACTIONS_VERSION, Guard
 from ...fs.messages.names import GetNames
+from ...fs.messages.tails import GetKeptTail, KeptTail
 from ...fs.replicated_limits import GUARDS_MAX
 from ..cache.dentries import CachedNames, Places
 from ..leases import LeaseTable
@@ -38,6 +39,7 @@ from .lock_files import Claims
 from .log import Detached, EntryKey, Record, Staged, WriteBackLog
 from .rule import Rule
 from .stale_locks import StaleLocks
+from .tails import Tails
 
 R = TypeVar("R", bound=Message)
 
@@ -56,6 +58,7 @@ class Replay:
         meta: MetaServers,
         log: WriteBackLog,
         leases: LeaseTable,
+        tails: Tails,
         host: str,
         places: Callable[[frozenset[EntryKey]], Places],
         cached_names: Callable[[int], CachedNames],
@@ -70,6 +73,7 @@ class Replay:
         self._meta = meta
         self._log = log
         self._leases = leases
+        self._tails = tails
         self._places = cache(places)  # it scans the dentry cache
         self._batch_max = REINTEGRATED_AT_ONCE_MAX
         self._leased = 0
@@ -122,6 +126,8 @@ class Replay:
         versions = self.rule.versions
         if self._meta.cluster_version < TRANSACTIONS_VERSION:
             versions.outdate()
+        if self._tails.late:
+            await self._learn_tails(batch, session)
         if self._needs_lease(batch[0]):
             await self._lease(batch[0].file.inode)
         failures: list[TideError] = []
@@ -141,6 +147,19 @@ class Replay:
                 nursery.start_soon(observe, inode)
         if failures:
             raise failures[0]
+
+    async def _learn_tails(self, batch: Sequence[Record], session: int) -> None:
+        """Learn what the leader has recovered of these files, before their versions are compared.
+        The recovery would otherwise count as the change of another client."""
+        for inode in (inode for record in batch for inode in self.rule.inodes_of(record)):
+            if (tail := self._tails.late.get(inode)) is not None and tail.kept is None:
+                try:
+                    tail.closed(await self._call(GetKeptTail(inode, tail.token), session))
+                except TideError as error:
+                    if error.code not in _GONE and not is_volume_closed(error):
+                        raise
+                    tail.closed(KeptTail())
+                self.rule.versions.rebase(inode, tail.rebased)
 
     def _is_gone(self, inode: int, error: TideError) -> bool:
         """Whether an error shows that an inode is out of reach. If so, that is recorded."""

@@ -38,6 +38,7 @@ from .sender import BatchSender
 from .single_flight import end_if_stopped
 from .stage import Staging
 from .stale_locks import StaleLocks
+from .tails import Tails
 
 if TYPE_CHECKING:
     from . import replay as replaying
@@ -152,6 +153,7 @@ class Transmission:
         closes: LoggedCloses,
         sender: BatchSender,
         in_place: InPlaceSyncs,
+        tails: Tails,
         users: WriteBackUsers,
         mispredicted: Mispredicted,
         uses_space: Callable[[], None],
@@ -175,6 +177,7 @@ class Transmission:
         self._closes = closes
         self._sender = sender
         self._in_place = in_place
+        self._tails = tails
         self._users = users
         self._mispredicted = mispredicted
         self._uses_space = uses_space
@@ -356,6 +359,7 @@ class Transmission:
                 self._meta,
                 self._log,
                 self._leases,
+                self._tails,
                 users.host,
                 users.places,
                 users.cached_names,
@@ -430,6 +434,8 @@ class Transmission:
         if any(one.outcome is Outcome.COPIED for one in notices) and records[0].claims_name:
             self._users.yielded(records[0])
         self._log.done(records)
+        if self._tails.open or self._tails.late:
+            self._update_tails(batch, refused)
         for at, one in batch.staged.items():
             one.done(None if at in refused else records[at].after[0])
         batch.staged.clear()
@@ -452,6 +458,16 @@ class Transmission:
             one for one in records if differ.isdisjoint(seen.inode for seen in one.after)
         )
 
+    def _update_tails(self, batch: _Batch, refused: Container[int]) -> None:
+        """Buffered writes that leave the log without their Commit may have a synced end."""
+        for at, record in enumerate(batch.records):
+            if record.request is not None:
+                continue
+            if at in batch.staged and at not in refused and batch.decision is None:
+                self._tails.committed(record)
+            else:
+                self._tails.retire(record.after[0].inode)
+
     def _drop_lost(self, replay: Replay, records: Sequence[Record]) -> None:
         """Remove the lost changes at the front of the log."""
         # Each verdict is computed after the previous change has been dropped.
@@ -470,6 +486,8 @@ class Transmission:
 
     def _lose(self, replay: Replay, record: Record, cause: TideError | None) -> None:
         """Report a change that has left the log without being applied."""
+        if record.request is None:
+            self._tails.retire(record.after[0].inode)
         self._notify(replay.rule.dropped(record, cause))
         if cause is not None:
             self._users.lost(record, cause)
@@ -481,6 +499,8 @@ class Transmission:
             replay.mispredicted |= differ
             differ = {one for one in replay.mispredicted if not self._log.touches(one)}
             replay.mispredicted -= differ
+        if self._tails.late:
+            self._tails.after_batch()
         if differ:
             self._mispredicted(sorted(differ), None)
         closed = self._closes.end_batch(

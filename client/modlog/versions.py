@@ -52,6 +52,11 @@ class Versions:
         self._latest[inode] = now
         self._observed.add(inode)
 
+    def rebase(self, inode: int, rebased: Callable[[Attributes], Attributes]) -> None:
+        """Expect a change that the servers have made on behalf of this client."""
+        if (expected := self._latest.get(inode)) is not None:
+            self._latest[inode] = rebased(expected)
+
     def observe_move(self, inode: int, error: TideError) -> None:
         self.observe(inode, None)
         self.moved[inode] = error

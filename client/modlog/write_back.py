@@ -82,6 +82,7 @@ from ...fs.messages.modlog import (
     BeginLog,
     Reintegrate,
 )
+from ...fs.messages.tails import CloseTail
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
 from ..leases import LeaseTable
@@ -96,6 +97,7 @@ from .openings import opens_directory
 from .predict import PREDICTORS, ExclusiveView, Prediction
 from .sender import BatchSender
 from .single_flight import SingleFlight, end_if_stopped
+from .tails import Tails
 from .transmission import Mispredicted, Transmission, WriteBackUsers
 
 log = logging.getLogger(__name__)
@@ -103,7 +105,7 @@ log = logging.getLogger(__name__)
 R = TypeVar("R", bound=Message)
 _INODE_FIELDS = ("inode", "parent")
 """The fields of queries that name inodes. (Changes wait for all of the log.)"""
-_NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure, ReturnGrants)
+_NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure, ReturnGrants, CloseTail)
 _SPACE_OF_CLUSTER = GetSpace(without_quotas=True)
 _ABOUT_SPACE = (GetSpace(), _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
 """Sent while the log is being sent."""
@@ -168,6 +170,7 @@ class WriteBack:
         self.is_new = changes.is_new
         self.note_append, self.note_own_acl = changes.note_append, changes.note_own_acl
         self._in_place = InPlaceSyncs()
+        self.tails = Tails(meta, changes, nursery, is_enabled=not only_whole_files)
         self._budgets = Budgets(clock)
         self._sender = BatchSender(meta)
         self._begun_in = 0
@@ -178,8 +181,8 @@ class WriteBack:
         self._is_new_log = False
         """Whether the same changes were in a previous log, which the servers forgot."""
         self._transmission = transmission = Transmission(
-            *(meta, leases, changes, closes, self._sender, self._in_place, users, mispredicted),
-            self._refresh_free_space,
+            *(meta, leases, changes, closes, self._sender, self._in_place, self.tails, users),
+            *(mispredicted, self._refresh_free_space),
             only_whole_files=only_whole_files,
         )
         self.staging, self.void = transmission.staging, transmission.void
@@ -417,6 +420,11 @@ class WriteBack:
             and self._accepts()
         )
 
+    def extension(self, inode: int) -> tuple[int, Attributes] | None:
+        """See ``WriteBackLog.extension``. None also if the log is not certain to be applied."""
+        is_exact = self._transmission.replay is None and self._view.attributes(inode) is not None
+        return self._log.extension(inode) if is_exact and not self.parked else None
+
     def _accepts(self) -> bool:
         """Whether the log accepts changes. It does not without a connection, because a recall would
         not arrive, nor after the session lease, nor if the servers would not wait for this session
@@ -482,7 +490,9 @@ class WriteBack:
         self._sender.log = log_id
 
     def precedes(self, request: Request[Any]) -> bool:
-        """Whether the log must be sent before this request."""
+        """Whether the log must be sent, or a tail closed, before this request."""
+        if self.tails.retired and self.tails.precede(request):
+            return True
         is_stale = self._stale_locks.unseen and self._stale_locks.concern(request)
         if is_stale or (self._merged and self._names_merged(request)):
             return True
@@ -516,11 +526,17 @@ class WriteBack:
         """Send the log. Raises TideError if the request depends on a change that was not applied as
         predicted (`aftermath.py`) or on a stale lock (`lock_files.py`), and if it would give parked
         data a name."""
+        while self.tails.retired and self.tails.precede(request):
+            await self.tails.close_retired()
+            if not self.precedes(request):  # sending the log may wait for this very request
+                return
         transmission = self._transmission
         earlier = transmission.aftermath
         await self.flush()
         while transmission.replay is not None:  # its losses are being saved
             await self._batches.start(self._send)
+        if self.tails.retired:
+            await self.tails.close_retired()
         if self._merged and self._names_merged(request):
             # After ESTALE, the kernel resolves the path again (``retry_estale`` in fs/namei.c).
             raise TideError(Code.MERGED)
@@ -706,6 +722,7 @@ class WriteBack:
         """Record that the session and its budgets have ended, so that other clients may have
         changed the inodes in the log."""
         self._budgets.void()
+        self.tails.expired()
         if self._log.count:
             self._log.is_late = True
             self._transmission.begin_replay()

@@ -49,6 +49,7 @@ from ...fs.messages.chunk import (
     LocateChunk,
     ReadChunk,
     SyncChunk,
+    SyncedEnd,
     WriteChunk,
     Written,
 )
@@ -413,24 +414,28 @@ class ChunkClient:
         fence: int,
         also: Sequence[tuple[int, int]],
         done: Callable[[Rest | None], None],
+        end: SyncedEnd | None = None,
     ) -> bool:
         """Like ``write`` with ``sync``, but sends the request before returning, without a task.
         Returns False, having sent nothing, if it would have to wait.
 
-        ``done`` is called once: with None if all replicas have synced the data. Otherwise the first
+        ``done`` is called once: with None if all replicas have synced the data and ``end``.
+        Otherwise the first
         attempt has failed, and the argument must be called and awaited; it ends as ``write`` does.
         """
         serial = self._serials.next(location)
         if serial and len(location.replicas) > 1 and sum(map(len, buffers)) <= DIRECT_MAX_BYTES:
             peers = self._connections.all_now(location.replicas)
             if peers is not None:
-                request, mutation = self._begin_write(location, offset, fence, True, also, serial)
+                request, mutation = self._begin_write(
+                    location, offset, fence, True, also, serial, end
+                )
                 self._start_direct(location, peers, request, buffers, mutation, done)
                 return True
         peer = self._connections.now(location.replicas[0]) if location.replicas else None
         if peer is None:
             return False
-        request, mutation = self._begin_write(location, offset, fence, True, also, 0)
+        request, mutation = self._begin_write(location, offset, fence, True, also, 0, end)
 
         def completed(outcome: Written | TideError, _: memoryview) -> None:
             if isinstance(outcome, TideError):
@@ -518,6 +523,7 @@ class ChunkClient:
         sync: bool,
         also: Sequence[tuple[int, int]],
         serial: int,
+        end: SyncedEnd | None = None,
     ) -> tuple[WriteChunk, Mutation]:
         """Build a write request. With ``serial`` 0, the write is for the primary."""
         request = WriteChunk(
@@ -531,6 +537,7 @@ class ChunkClient:
             sync,
             tuple(also),
             self._capabilities.get((location.handle, True), b""),
+            end=end,
         )
         self.sequence += 1
         self._changing(location.handle)

@@ -208,7 +208,13 @@ class Core:
             self.kernel,
         )
         self.lost_changes = LostChanges(
-            changes, self.files, self.metadata, self.writer, self.locks, environment.salvage
+            changes,
+            self.write_back.tails,
+            self.files,
+            self.metadata,
+            self.writer,
+            self.locks,
+            environment.salvage,
         )
         self.recalls = Recalls(
             clock,

@@ -7,6 +7,7 @@ from ..file_io.file_table import FileTable
 from ..file_io.writeback_errors import as_write_error
 from ..file_io.writer import Writer
 from ..modlog.log import Record, WriteBackLog
+from ..modlog.tails import Tails
 from ..salvage import Salvage
 from .metadata import Metadata
 from .session_locks import SessionLocks
@@ -20,6 +21,7 @@ class LostChanges:
     def __init__(
         self,
         changes: WriteBackLog,
+        tails: Tails,
         files: FileTable,
         metadata: Metadata,
         writer: Writer,
@@ -27,6 +29,7 @@ class LostChanges:
         salvage: Salvage,
     ) -> None:
         self._changes = changes
+        self._tails = tails
         self._files = files
         self._metadata = metadata
         self._writer = writer
@@ -34,11 +37,14 @@ class LostChanges:
         self._salvage = salvage
 
     def report(self, record: Record, cause: TideError) -> None:
-        """Nobody misses a change if this mount has deleted and closed its file."""
+        """Nobody misses a change if this mount has deleted and closed its file, or if the leader
+        recovers all of its data."""
         after = record.after[0]
         file = self._files.peek(after.inode)
         is_open = file is not None and file.openings > 0
-        is_missed = bool(is_open or after.links or record.deletes_in)
+        is_missed = bool(is_open or after.links or record.deletes_in) and not self._is_synced(
+            record
+        )
         error = as_write_error(cause.copy(f"{record}: {cause.detail}"))
         if record.request is None and record.detached is None:
             self._writer.lose(record.file, cause, reported=True, saves=is_missed)
@@ -54,6 +60,11 @@ class LostChanges:
                 self._metadata.report_loss([one.inode for one in record.after], error)
             if cause.code is not Code.FENCED:
                 self._locks.forfeit(record.owners)
+
+    def _is_synced(self, record: Record) -> bool:
+        tails, inode = self._tails, record.after[0].inode
+        tail = tails.late.get(inode) or tails.open.get(inode)
+        return record.request is None and tail is not None and tail.is_complete
 
     def diverted(self, inode: int) -> None:
         """Fail the writers of a file whose changes go to a conflict copy. Their further writes

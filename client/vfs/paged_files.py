@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable
+from contextlib import suppress
 from functools import partial
 
 import trio
@@ -20,7 +21,7 @@ from ...fs.messages.meta import GetSpace, SetAttributes, Space
 from ..file_io.clone import Cloner
 from ..file_io.file import File
 from ..file_io.holes import Holes
-from ..file_io.push import start_synced_push
+from ..file_io.push import Synced, start_synced_push
 from ..salvage import is_volume_closed
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -248,23 +249,30 @@ class PagedFiles:
         return self._flush(opened, sync=True)
 
     def _after_push(
-        self, opened: OpenFile, data_only: bool, is_synced: bool
+        self, opened: OpenFile, data_only: bool, synced: Synced
     ) -> MaybeAwaitable[None]:
         """Continue an fsync after a synced push. If the data is on stable storage, at most its
         Commit remains."""
-        if not is_synced:
+        file, write_back = opened.file, self._write_back
+        if synced is Synced.NOT_ALL or opened.lost:
             return self._flush(opened, sync=True)
-        if data_only and self._write_back.is_prepared(opened.file.inode):
+        if synced is Synced.DATA_AND_SIZE or (data_only and write_back.is_prepared(file.inode)):
             return None
-        if not self._write_back.is_any:
-            return self._after_batch(opened, True)
-        committed = self._write_back.start_flush()
-        return committed.add_step(partial(self._after_batch, opened), partial(self._failed, opened))
+        if not write_back.is_any:
+            return self._after_batch(opened, False, True)
+        extends = file.size > file.server_size
+        return write_back.start_flush().add_step(
+            partial(self._after_batch, opened, extends), partial(self._failed, opened)
+        )
 
-    def _after_batch(self, opened: OpenFile, is_sent: bool) -> MaybeAwaitable[None]:
-        if is_sent and opened.file.is_synced and not (opened.lost or opened.file.lost):
-            return None
-        return self._flush(opened, sync=True)
+    def _after_batch(self, opened: OpenFile, extends: bool, is_sent: bool) -> MaybeAwaitable[None]:
+        file, tails = opened.file, self._write_back.tails
+        if not (is_sent and file.is_synced) or opened.lost or file.lost:
+            return self._flush(opened, sync=True)
+        if extends and tails.is_due(file.inode):
+            slot = file.layout.writable(file.size // CHUNK_BYTES)
+            return None if slot is None else tails.open_for(file.inode, slot.location)
+        return None
 
     def _failed(self, opened: OpenFile, error: TideError) -> None:
         opened.file.writes.set_reported()
@@ -483,6 +491,8 @@ class PagedFiles:
                 await file.parked.over.wait()
             await attempt(self._writer.flush(file))
         await attempt(self._write_back.flush())
+        with suppress(TideError):  # the leader recovers them
+            await self._write_back.tails.close_all()
         return failures
 
 

@@ -153,7 +153,8 @@ class ParkedData:
         if not (now.links or file.openings):
             raise TideError(Code.STALE_HANDLE, f"inode {file.inode} was deleted")
         if file.writes.held_in != session:
-            if was_rewritten(base, now):
+            tail = file.writes.tail
+            if was_rewritten(base if tail is None else tail.rebased(base), now):
                 detail = f"inode {file.inode} was changed by another client meanwhile"
                 raise TideError(Code.STALE_VERSION, detail)
             self._writer.pusher.redo_all(file)

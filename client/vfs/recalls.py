@@ -47,6 +47,7 @@ class _Recall(msgspec.Struct, eq=False):
     inodes: list[int]
     arrived_ns: int
     has_unsent: bool = False
+    has_tails: bool = False
     busy: list[File] = msgspec.field(default_factory=list)
     """The files with reads in progress, or with opens that the leader does not know."""
     invalidating: Awaitable[None] | None = None
@@ -227,6 +228,7 @@ class Recalls:
             recall.replayed = self._write_back.late_lease_among(recall.inodes)
             recall.inodes = [one for one in recall.inodes if not self._write_back.touches(one)]
         recall.has_unsent = BUDGETS in recall.inodes and self._write_back.give_up_budgets()
+        recall.has_tails = self._write_back.tails.recalled(recall.inodes)
         now_ns = self._clock.monotonic_ns()
         for inode in recall.inodes:
             self._attributes.turns.returned(inode, now_ns)
@@ -252,7 +254,8 @@ class Recalls:
         )
 
     def _changes_to_send(self, recall: _Recall) -> Work | None:
-        is_idle = not (recall.has_unsent or recall.busy) and recall.replayed is None
+        has_work = recall.has_unsent or recall.has_tails or recall.busy
+        is_idle = not has_work and recall.replayed is None
         if is_idle and not self._open_files.is_announcing(recall.inodes):
             return None
         return partial(self._send, recall)
@@ -276,6 +279,9 @@ class Recalls:
                 with _logged_errors(inode):
                     await self._writer.write_back(file)
             self._table.returned(inode, state.generation, state.connection)
+        if recall.has_tails:  # the leader would otherwise fence the chunk and read its end
+            with _logged_errors(inodes[0]):
+                await self._write_back.tails.close_retired()
         await self._open_files.announce(file.inode for file in recall.busy)
         await self._open_files.wait_announced(inodes)
         if recall.replayed is not None:

@@ -21,14 +21,17 @@ from ...fs.limits import CHUNK_BYTES
 from ...fs.messages.base import Message, Request
 from ...fs.messages.chunk import (
     ChunkDigest,
+    ChunkEnd,
     CopyChunk,
     DeleteChunks,
     DigestChunk,
     FetchAhead,
     GetOrigin,
+    GetSyncedEnd,
     NoteOrigin,
     Origin,
     SetVersion,
+    SyncedEnd,
 )
 from ...fs.rpc.peer import Peer
 from ..replication.driver import Driver
@@ -96,6 +99,7 @@ class ChunkserverConnections:
 # --- replicas ------------------------------------------------------------------------------------
 
 REQUEST_TIMEOUT_MS = 3_000
+SYNC_TIMEOUT_MS = 10_000
 COPY_TIMEOUT_MS = 60_000
 REFUSALS = frozenset({Code.NO_CHUNK, Code.STALE_VERSION})
 """The errors that prove that a server has not accepted a version."""
@@ -112,7 +116,13 @@ class VersionOutcome(NamedTuple):
 class Replicas:
     """Operations on the replicas of chunks, across all chunkservers."""
 
-    def __init__(self, servers: Chunkservers, connections: ChunkserverConnections) -> None:
+    def __init__(
+        self,
+        servers: Chunkservers,
+        connections: ChunkserverConnections,
+        has_open_tail: Callable[[int], bool],
+    ) -> None:
+        self._has_open_tail = has_open_tail
         self._servers = servers
         self._connections = connections
         self._unanswered: dict[int, int] = {}
@@ -197,6 +207,9 @@ class Replicas:
     ) -> list[int]:
         """Copy a locked chunk at a version that its sources have. Return the targets that
         succeeded."""
+        if self._has_open_tail(handle):  # the copy may become the only replica that has the size
+            capable = {one.server for one in self._servers.up() if one.stores_ends}
+            targets = [one for one in targets if one in capable]
         request = CopyChunk(handle, version, self._servers.addresses(sources))
         copied: list[int] = []
         outcomes = await self._connections.call_all(targets, request, COPY_TIMEOUT_MS)
@@ -263,6 +276,14 @@ class Replicas:
         request = DigestChunk(handle, version)
         outcomes = await self._connections.call_all(servers, request, REQUEST_TIMEOUT_MS)
         return {one: reply for one in servers if isinstance(reply := outcomes[one], ChunkDigest)}
+
+    async def synced_ends(
+        self, handle: int, version: int, servers: Sequence[int]
+    ) -> list[SyncedEnd | None]:
+        """The synced ends of the servers that answer."""
+        request = GetSyncedEnd(handle, version)
+        outcomes = await self._connections.call_all(servers, request, SYNC_TIMEOUT_MS)
+        return [one.end for one in outcomes.values() if isinstance(one, ChunkEnd)]
 
     def note_origin(self, handle: int, origin: Origin) -> None:
         """Send an origin to the replicas of its version, without waiting for the replies."""

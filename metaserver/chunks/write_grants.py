@@ -69,7 +69,7 @@ class Grants:
         self._state = state
         self._driver = driver
         self._servers = servers
-        self.replicas = Replicas(servers, connections)
+        self.replicas = Replicas(servers, connections, self._has_open_tail)
         self._reservations = reservations
         self._versions = versions
         self._randomness = randomness
@@ -414,6 +414,10 @@ class Grants:
         if chunk is not None and chunk.cut == NO_CUT and self._state.has_end_of_file(handle):
             await self._driver.perform(CutTail(handle))
 
+    def _has_open_tail(self, handle: int) -> bool:
+        chunk = self._state.chunk(handle)
+        return chunk is not None and chunk.inode in self._state.tables.tails.open
+
     async def search(self, handle: int) -> bool:
         """Query all servers for a chunk that none has reported. Return whether the result is
         conclusive: the chunk is then either found or lost.
@@ -595,15 +599,21 @@ class Grants:
         """
         async with self.exclusively(handle):
             chunk = self._state.chunk(handle)
-            if chunk is None or not self.is_unsettled(handle, chunk) or self.is_lost(handle):
-                return
-            version, servers = await self.equalize(handle, chunk.version)
-            are_best = self._servers.intact(handle, version) or self._is_damaged(handle)
-            if not (servers and (are_best or len(servers) >= self.minimum(handle))):
-                raise TideError(Code.UNAVAILABLE, f"{name_of(handle)} has no intact replica")
-            for server in servers:
-                self._servers.holds(server, handle, Replica(version, clean=True))
-            await self._log(SetVersion(handle, chunk.version, version, NO_CUT))
+            if chunk is not None and self.is_unsettled(handle, chunk) and not self.is_lost(handle):
+                await self.settle_locked(handle)
+
+    async def settle_locked(self, handle: int) -> tuple[ChunkVersion, list[int]]:
+        """Settle a locked chunk that exists. Return the logged version and its servers."""
+        chunk = self._state.chunk(handle)
+        assert chunk is not None
+        version, servers = await self.equalize(handle, chunk.version)
+        are_best = self._servers.intact(handle, version) or self._is_damaged(handle)
+        if not (servers and (are_best or len(servers) >= self.minimum(handle))):
+            raise TideError(Code.UNAVAILABLE, f"{name_of(handle)} has no intact replica")
+        for server in servers:
+            self._servers.holds(server, handle, Replica(version, clean=True))
+        await self._log(SetVersion(handle, chunk.version, version, NO_CUT))
+        return version, servers
 
     def _is_damaged(self, handle: int) -> bool:
         """Whether all servers are up, and every current replica is damaged."""

@@ -24,6 +24,7 @@ from ..sessions.coherence import Coherence
 from ..sessions.failed_writers import FailedWriters
 from ..sessions.recalls import Recalls
 from ..sessions.session_manager import SessionConnections, SessionManager
+from ..sessions.tail_gate import TailGate
 from ..state.effects import (
     AccessChanged,
     ChunksDoubted,
@@ -44,6 +45,7 @@ from ..state.effects import (
     SilenceEnded,
 )
 from ..state.entries import FormatCluster
+from ..state.tables.tails import TailRecord
 from .feeds import FeedKeeper
 from .incidents import IncidentLog
 from .maintenance_windows import MaintenanceWindows
@@ -57,6 +59,7 @@ from .reachability import Reachability
 from .snapshot_schedule import SnapshotScheduler
 from .snapshots import SnapshotCreator
 from .state_check import Corrections
+from .tail_recovery import TailRecovery
 from .trash_purger import TrashPurger
 from .volume_removal import VolumeRemover
 
@@ -92,9 +95,13 @@ class Leader:
             leads=lambda: driver.term == term and driver.leads(),
         )
         self.recalls = Recalls(state, self.sessions, arbiter, self.connections, clock, view.recalls)
-        self.coherence = Coherence(state, leases, grace_period, arbiter, self.recalls)
+        gate = TailGate(state.tables)
+        self.coherence = Coherence(
+            state, leases, grace_period, arbiter, self.recalls, gate, self._recover_tails
+        )
         self.writers = FailedWriters(state, driver, leases, self.coherence)
         self.chunks = ChunkManager(config, state, driver, clock, ports.randomness, term)
+        self.tails = TailRecovery(driver, gate, self.sessions, self.coherence, self.chunks)
         self.windows = MaintenanceWindows(state, driver, clock, self.chunks)
         self.capabilities = Capabilities(
             state, self.chunks.connections, ports.clock, ports.randomness
@@ -156,7 +163,8 @@ class Leader:
     async def run(self) -> None:
         """Run the background tasks until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.sessions.run, self.writers.before_expiry)
+            nursery.start_soon(self.sessions.run, self._before_expiry)
+            nursery.start_soon(self.tails.run)
             nursery.start_soon(self.writers.run)
             nursery.start_soon(self.budgets.run)
             nursery.start_soon(self.chunks.run)
@@ -170,6 +178,13 @@ class Leader:
             nursery.start_soon(self.coordinator.run)
             nursery.start_soon(self.participant.run)
             self.feeds.maintain_in(nursery)
+
+    async def _recover_tails(self, tails: list[TailRecord]) -> None:
+        await self.tails.attempt(tails)
+
+    async def _before_expiry(self, session: int) -> None:
+        await self.tails.before_expiry(session)
+        await self.writers.before_expiry(session)
 
     def resume(
         self, session: int, open_inodes: Iterable[int], reserved: Iterable[tuple[int, int, int]]
@@ -245,6 +260,7 @@ class Leader:
         self.connections.end(session)
         self.mutations.end_session(session)
         self.recalls.end(session)
+        self.tails.after_session_end()
         self.coherence.session_reclaimed()
 
 

@@ -29,6 +29,7 @@ from ...fs.messages.meta import (
 )
 from ...fs.messages.modlog import CREATING_CHANGES, Reintegrate, Reintegrated
 from ...fs.messages.snapshots import SetSchedule
+from ...fs.messages.tails import OpenTail
 from ...fs.messages.volumes import RemoveVolume, SetVolume
 from ...fs.rpc.peer import Mutation
 from ..chunks.chunk_manager import ChunkManager
@@ -244,6 +245,8 @@ class Mutations:
         for step in _steps(request):
             if isinstance(step, Commit):
                 self._chunks.check_commit(mutation.session, step)
+        if type(request) is OpenTail:
+            self._chunks.check_stores_ends(request.servers)
         needs_leases = isinstance(request, Reintegrate) and request.needs_leases
         if needs_leases and mutation.session not in self._sessions.leases.unbroken:
             raise TideError(Code.STALE_VERSION, "a lease that the batch needs has ended")

@@ -29,9 +29,10 @@ from ...fs.messages.meta import Change, Publish, ReturnGrants, ShareData
 from ...fs.messages.modlog import BatchedChange, Reintegrate
 from ...fs.messages.replace import Replace
 from ...fs.messages.snapshots import CreateSnapshot
+from ...fs.messages.tails import CloseTail, OpenTail
 from ...fs.replicated_limits import GUARDS_MAX
 from ..state.machine import State
-from ..state.operations import share
+from ..state.operations import share, tails
 from ..state.operations.checks import TIME_END, check_not_in_trash, writes_to_trash
 from ..state.operations.feeds import check_closes
 from ..state.operations.link import check_available
@@ -64,6 +65,8 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
     instead, so that only that change is refused."""
     if isinstance(request, Replace):
         check_available(state.tables)  # even if the precheck was not conclusive
+    if isinstance(request, OpenTail | CloseTail):
+        tails.check_available(state.tables)
     if state.totals.version < SHARED_DATA and shares_data(request):
         share.check_available(state.tables)
     if not isinstance(request, Reintegrate):

@@ -93,6 +93,8 @@ class Obstacle(Enum):
     """Other sessions must return leases: see ``Arbiter.recall``."""
     REQUESTS = 3
     """Another request must finish."""
+    TAILS = 4
+    """The size of a file must be recovered: see `tail_gate.py`."""
 
 
 class Arbiter:

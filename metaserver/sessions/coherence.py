@@ -53,6 +53,7 @@ from ..replication.driver import Driver
 from ..state.entries import JoinMove, PinChunks
 from ..state.machine import State
 from ..state.read_requests import Answer
+from ..state.tables.tails import TailRecord
 from ..state.volume_rules import is_writable, volume_of
 from .arbiter import Arbiter, GracePeriod, Obstacle
 from .leases import NO_SESSION, CountedMarks, Leases
@@ -68,9 +69,13 @@ from .read_write_sets import (
     write_set,
 )
 from .recalls import Recalls
+from .tail_gate import TailGate
 
 RECALLED_AHEAD = 256
 """The number of inodes that are recalled ahead of the removal of their directory entries."""
+STUCK_CLAIM_MS = 200
+"""The delay before a write lease on a file of unknown size is denied. A writer asks again at
+once."""
 
 Answered: TypeAlias = Answer | Awaitable[Answer]
 Answering: TypeAlias = Callable[[], Answered]
@@ -126,7 +131,12 @@ class Coherence:
         grace_period: GracePeriod,
         arbiter: Arbiter,
         recalls: Recalls,
+        tails: TailGate,
+        recover: Callable[[list[TailRecord]], Awaitable[None]],
     ) -> None:
+        """``recover`` returns when each of the tails is closed or stuck."""
+        self._tails = tails
+        self._recover = recover
         self._state = state
         self._leases = leases
         self._grace_period = grace_period
@@ -242,16 +252,32 @@ class Coherence:
         reads_matter = self._leases.has_exclusive or self._grace_period.is_active
         read = self._read_set(change) if reads_matter else ()
         of_all = isinstance(change, _OF_VOLUMES)  # a write-back needs the quota and the mode
-        return self._arbiter.for_change(pending.session, pending.inodes, read, of_all=of_all)
+        obstacle = self._arbiter.for_change(pending.session, pending.inodes, read, of_all=of_all)
+        # The recall comes first, because a live writer then closes its tail without a fence.
+        if obstacle is None and self._tails.open and self._tails_of(pending):
+            return Obstacle.TAILS
+        return obstacle
+
+    def _tails_of(self, pending: PendingChange) -> list[TailRecord]:
+        change, inodes = pending.change, (*pending.inodes, *read_set(self._state, pending.change))
+        of_all = isinstance(change, _OF_ALL)
+        return self._tails.of_change(pending.session, change, inodes, of_all=of_all)
+
+    async def _wait_for_tails(self, tails: list[TailRecord]) -> None:
+        self._tails.check_not_stuck(tails)
+        await self._recover(tails)
 
     async def wait_free(self, pending: PendingChange) -> None:
         """Recall conflicting leases until the change is free. The caller must then propose it at
-        once."""
+        once. Raises BUSY if the change needs the size of a file that cannot be recovered now."""
         while True:
             self._extend_write_set(pending)
             obstacle = self._obstacle(pending)
             if obstacle is None:
                 return
+            if obstacle is Obstacle.TAILS:
+                await self._wait_for_tails(self._tails_of(pending))
+                continue
             read = self._read_set(pending.change)
             ahead = self._removed_next(pending) if obstacle is Obstacle.LEASES else ()
             await self._wait(obstacle, pending.session, pending.inodes, read, ahead)
@@ -379,10 +405,12 @@ class Coherence:
     @property
     def is_state_current(self) -> bool:
         """Whether no session can hold changes that are not in the state."""
-        return not (self._leases.has_exclusive or self._grace_period.log_owners)
+        return not (self._leases.has_exclusive or self._grace_period.log_owners or self._tails.open)
 
     def is_readable(self, session: int, inodes: Inodes) -> bool:
         """Whether ``read`` would answer a read of these inodes immediately."""
+        if self._tails.open and self._leases.has_tail_elsewhere(session, inodes):
+            return False
         return self._arbiter.for_read(session, inodes) is None
 
     def read(self, session: int, request: Request[Any], answer: Answering) -> Answered:
@@ -393,13 +421,13 @@ class Coherence:
         earlier leader, unless this session itself holds write leases on all the inodes.
         """
         is_settled = not self._grace_period.others_may_have_changes(session)
-        if is_settled and not self._leases.has_exclusive:
+        if is_settled and not (self._leases.has_exclusive or self._tails.open):
             return answer()
         try:
             return self._read_now(session, request, answer)
         except _ObstructedError as error:
             is_unhindered = isinstance(request, ReadDirectory) and request.unhindered
-            if is_unhindered and error.obstacle is Obstacle.LEASES:
+            if is_unhindered and error.obstacle is not Obstacle.MISSING:
                 raise TideError(
                     Code.WOULD_BLOCK, f"other sessions are changing {error.inodes}"
                 ) from None
@@ -410,13 +438,18 @@ class Coherence:
         self._check_readable(session, read_set(self._state, request))
         found = answer()
         if isinstance(found, Answer) and (described := reply_set(found.message)):
-            self._check_readable(session, described)
+            self._check_readable(session, described, needs_size=False)
         return found
 
-    def _check_readable(self, session: int, inodes: Inodes) -> None:
+    def _check_readable(self, session: int, inodes: Inodes, *, needs_size: bool = True) -> None:
         obstacle = self._arbiter.for_read(session, inodes)
         if obstacle is not None:
             raise _ObstructedError(obstacle, inodes)
+        if self._tails.open and (
+            tails := self._tails.of_read(session, inodes, needs_size=needs_size)
+        ):
+            self._tails.check_not_stuck(tails)
+            raise _ObstructedError(Obstacle.TAILS, inodes)
 
     async def _read_later(
         self, session: int, request: Request[Any], answer: Answering, inodes: Inodes
@@ -431,6 +464,8 @@ class Coherence:
             try:
                 if obstacle is not None:
                     await self._wait(obstacle, session, (), inodes)
+                elif self._tails.open:
+                    await self._recover(self._tails.of_read(session, inodes, needs_size=False))
                 found = self._read_now(session, request, answer)
             except _ObstructedError as error:
                 inodes = error.inodes
@@ -461,7 +496,13 @@ class Coherence:
                 while queue[0] is not ticket:
                     await self._wait_next_finished()
                 while obstacle := self._for_write_lease(ticket, session, inode):
-                    await self._wait(obstacle, session, inodes, ())
+                    if obstacle is not Obstacle.TAILS:
+                        await self._wait(obstacle, session, inodes, ())
+                    elif tails := self._tails.of_read(session, inodes, needs_size=False):
+                        await self._recover(tails)
+                    else:  # no error, because a removal or a rename also works without the lease
+                        await trio.sleep(STUCK_CLAIM_MS / 1000)
+                        return False
                 may_write = is_writable(self._state.tables, inode, session)
                 if is_connected() and may_write and self._recalls.make_space(1):
                     self._leases.grant_write_lease(session, inode)
@@ -478,6 +519,8 @@ class Coherence:
     def _for_write_lease(self, ticket: object, session: int, inode: int) -> Obstacle | None:
         is_appended = self._appends.excludes(ticket, session, inode)
         obstacle = self._arbiter.for_write_lease(session, inode)
+        if obstacle is None and self._leases.has_tail_elsewhere(session, (inode,)):
+            return Obstacle.TAILS
         return obstacle or (Obstacle.REQUESTS if is_appended else None)
 
     def grant_free_write_leases(
@@ -496,6 +539,7 @@ class Coherence:
         return self._state.tables.inodes.get(inode) is not None and not (
             self._arbiter.for_write_lease(session, inode)
             or self._leases.awaiting_write_lease.by_others(session, inode)
+            or (self._tails.open and self._leases.has_tail_elsewhere(session, (inode,)))
             or self._state.is_limited(inode, scoped=scoped)
             or self.is_locked_by_others(session, inode, LockKind)
             or self._appends.is_requested(inode)

@@ -7,12 +7,13 @@ awaits.
 """
 
 import heapq
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Generic, TypeVar
 
 from ...fs.flight_recorder import recorder
 from ...fs.limits import LEASES_MAX, LEASES_RECALLED_AT_ONCE
+from ..state.tables.tails import TailRecord
 
 K = TypeVar("K", int, tuple[int, bytes])
 """An inode, or a name in a directory."""
@@ -98,8 +99,12 @@ class PendingRecall:
 class Leases:
     """All leases of one leader, and the marks that block new leases."""
 
-    def __init__(self, most: int = LEASES_MAX) -> None:
+    def __init__(
+        self, most: int = LEASES_MAX, tails: Mapping[int, TailRecord] | None = None
+    ) -> None:
+        """``tails``: the open tails of the state, by inode."""
         self.most = most
+        self._tails = {} if tails is None else tails
         self.generation = 1
         """The generation of the leases that are granted now."""
         self.count = 0
@@ -143,7 +148,12 @@ class Leases:
             self.changing.any_by_others(session, inodes)
             or (not has_waited and self.awaiting_write_lease.any_by_others(session, inodes))
             or self.is_exclusive_elsewhere(session, inodes)
+            or (self._tails and self.has_tail_elsewhere(session, inodes))
         )
+
+    def has_tail_elsewhere(self, session: int, inodes: Iterable[int]) -> bool:
+        """Whether another session has the open tail of one of these files, even without a lease."""
+        return any(self._tails[one].session != session for one in inodes if one in self._tails)
 
     def grant_write_lease(self, session: int, inode: int) -> None:
         """Grant a write lease. There must be no conflict."""

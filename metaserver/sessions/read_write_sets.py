@@ -22,6 +22,7 @@ from ...fs.messages import (
     referrals,
     roles,
     snapshots,
+    tails,
     trash,
     volumes,
 )
@@ -265,6 +266,9 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     meta.Punch: _inode,
     meta.ShareData: _inode,
     meta.Publish: _publication,
+    tails.OpenTail: _inode,
+    tails.CloseTail: _nothing,  # while the tail is open, no other session has a lease
+    entries.KeepTail: _inode,
     meta.NoteReadings: _nothing,
     feed.ReportCloses: _nothing,
     modlog.BeginLog: _nothing,
@@ -366,6 +370,7 @@ READ_SETS: dict[type[Request[Any]], Callable[[State, Any], Inodes]] = {
     meta.Open: _inode,
     meta.GetLayout: _inode,
     meta.GetExtents: _inode,
+    tails.GetKeptTail: _inode,
     meta.Create: _found_by_create,
     meta.CreateUnnamed: _parent,  # the file inherits the parent's group and ACL
     locks.SetLock: _inode,

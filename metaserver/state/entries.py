@@ -9,6 +9,7 @@ from ...fs.messages.authority import KeyRecord, Phase
 from ...fs.messages.base import METHODS, Done, Message, Request, Since2, method, to_wire
 from ...fs.messages.meta import Change, SessionOpened
 from ...fs.messages.raft import Configuration
+from ...fs.messages.tails import KeptTail
 from ...fs.messages.volumes import VolumeState
 
 
@@ -191,10 +192,21 @@ class CutTail(Request[Done]):
 
     A pending truncation is recorded at the current size of the file. The next grant applies it, and
     a client that had written past that size must write again. No effect on a chunk that was
-    deleted, or that the file fills.
+    deleted, that the file fills, or that has an open tail.
     """
 
     handle: int
+
+
+@method(0x0316)
+class KeepTail(Change[KeptTail]):
+    """Close an open tail with the size and the mtime that its fenced replicas have stated, as
+    ``CloseTail`` does."""
+
+    inode: int
+    token: int
+    size: int = 0
+    mtime_ns: int = 0
 
 
 @method(0x030A)

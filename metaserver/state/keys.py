@@ -91,6 +91,8 @@ From cluster version 6 on:
 | 0xdd handle                     | Alias                                               |
 | 0xde base, volume, handle       | nothing: the reference of this alias                |
 | 0xdf handle                     | the shared length of this base                      |
+| 0xcc inode                      | TailRecord: see ``tables/tails.py``                 |
+| 0xcd token                      | (inode, size, data version) of a recovered tail     |
 
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes plus 19 other bytes; LMDB allows 511.
@@ -194,6 +196,9 @@ SHARING = b"\xcb"
 ALIAS = b"\xdd"
 REFERENCE = b"\xde"
 BASE = b"\xdf"
+
+OPEN_TAIL = b"\xcc"
+KEPT_TAIL = b"\xcd"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

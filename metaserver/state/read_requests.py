@@ -14,6 +14,7 @@ from ...fs.messages import (
     referrals,
     snapshot_usage,
     snapshots,
+    tails,
     tree_size,
     volumes,
 )
@@ -156,6 +157,9 @@ READS: dict[type[Request[Any]], Callable[[State, Any], Answer]] = {
     meta.GetXattr: _with_snapshots(_get_xattr),
     meta.GetContent: _with_snapshots(_get_content),
     meta.GetExtents: _with_snapshots(_get_extents),
+    tails.GetKeptTail: lambda state, request: Answer(
+        state.tables.tails.kept(request.inode, request.token)
+    ),
     names.FindNames: _find_names,
     names.GetNames: lambda state, request: Answer(get_names(state, request)),
     tree_size.GetTreeSize: lambda state, request: Answer(get_tree_size(state, request)),

@@ -33,6 +33,7 @@ from ...fs.messages import (
     raft,
     referrals,
     replace,
+    tails,
     trash,
     tree_size,
     volumes,
@@ -208,6 +209,9 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.Publish: _publish,
     meta.ShareData: _share_data,
     meta.NoteReadings: _atime_updates,
+    tails.OpenTail: _of_inode(Need.WRITE_DATA),
+    tails.CloseTail: _nothing,  # only the session's own tail, whose file may be deleted
+    tails.GetKeptTail: _of_inode(Need.VISIBLE),
     modlog.BeginLog: _nothing,
     modlog.Reintegrate: lambda request: [
         *(Needed(one, Need.WRITE) for one in request.overwritten),

@@ -105,3 +105,5 @@ SHARED_DATA = 6
 """Files can share chunks (``tables/aliases.py``)."""
 VOLUME_ROLES = 6
 """A volume can be a standby, or retired (``role_rules.py``)."""
+OPEN_TAILS = 6
+"""The size of a file can be with the replicas of its last chunk (``tables/tails.py``)."""

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from ...fs.errors import Code, ErrorData, TideError
-from ...fs.messages import leases, locks, meta, quotas, snapshots, trash, volumes
+from ...fs.messages import leases, locks, meta, quotas, snapshots, tails, trash, volumes
 from ...fs.messages.base import Request
 from ...fs.messages.modlog import Reintegrate
 from ...fs.messages.referrals import LinkVolume
@@ -31,7 +31,7 @@ _OF_FILES = (
     *(meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.CreateUnnamed, meta.Link, Replace),
     *(meta.Unlink, meta.RemoveDirectory, meta.Rename, trash.Restore, trash.RestoreEntries),
     *(meta.SetAttributes, meta.SetXattr, meta.RemoveXattr, meta.Commit, meta.Punch, meta.Publish),
-    *(locks.SetLock, leases.Claim, meta.GetLayout),
+    *(locks.SetLock, leases.Claim, meta.GetLayout, tails.OpenTail),
 )
 _OF_ONE_INODE: dict[type[Request[Any]], str] = {
     meta.ShareData: "inode",  # its source is only read

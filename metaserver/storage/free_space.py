@@ -14,6 +14,7 @@ from ...fs.messages.locks import Unlock, Withdraw
 from ...fs.messages.meta import RemoveDirectory, RemoveXattr, SetAttributes, Unlink
 from ...fs.messages.modlog import Reintegrate
 from ...fs.messages.snapshots import RemoveSnapshot
+from ...fs.messages.tails import CloseTail
 from ...fs.messages.volumes import MountVolume, RemoveVolume
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk, DiskSpace
@@ -31,6 +32,7 @@ from ..state.entries import (
     GrantChunk,
     GrantOutOfOrder,
     InheritSession,
+    KeepTail,
     NameTerm,
     Noop,
     PurgeHour,
@@ -55,7 +57,7 @@ _ESSENTIAL = (
     *(NameTerm, Noop, ReserveHandles, AdmitServer, StartSession, EndSession),
     *(SilenceSession, InheritSession, RevokeLocks, EndProtection, GrantOutOfOrder),
     # Readers wait until the chunks of failed writers and of truncations are settled.
-    *(AddWriter, DropWriter, DoubtChunks, CutTail, GrantChunk, CopyOnWrite),
+    *(AddWriter, DropWriter, DoubtChunks, CutTail, GrantChunk, CopyOnWrite, KeepTail, CloseTail),
 )
 
 

@@ -91,7 +91,7 @@ class FakeChunks:
         trio.lowlevel.spawn_system_task(land)
         return answer
 
-    def start_write(self, place, offset, buffers, fence, also, done):
+    def start_write(self, place, offset, buffers, fence, also, done, end=None):
         """Randomly decline the fast path, as when the write would have to wait first."""
         if self.cluster.weather.random.random() < 0.3:
             return False

@@ -11,7 +11,7 @@ from typing import Any
 from ....fs.acl import ACCESS
 from ....fs.attributes import Kind
 from ....fs.errors import TideError
-from ....fs.messages import meta, volumes
+from ....fs.messages import meta, tails, volumes
 from ....fs.messages.base import Message, Request
 from ....fs.messages.feed import EventKind
 from ....fs.replicated_limits import FEED_LINKS_MAX
@@ -30,9 +30,7 @@ _NO_LINK = Link(0, 0, b"")
 _OF_TREE = frozenset({keys.INODE, keys.DENTRY, keys.LISTING, keys.BACK_REFERENCE})
 
 
-def _content(
-    tables: Tables, request: meta.Commit | meta.Punch | meta.Publish | meta.ShareData
-) -> Subjects:
+def _content(tables: Tables, request: Any) -> Subjects:
     return [(request.inode, EventKind.MODIFY)]
 
 
@@ -62,6 +60,8 @@ SUBJECTS: dict[type[Request[Any]], Callable[[Tables, Any], Subjects]] = {
     meta.Punch: _content,
     meta.Publish: _content,
     meta.ShareData: _content,
+    tails.CloseTail: _content,
+    entries.KeepTail: _content,
     meta.SetAttributes: _attributes,
     meta.SetXattr: _xattr,
     meta.RemoveXattr: _xattr,

@@ -24,6 +24,7 @@ from . import (  # noqa: F401
     sessions,
     share,
     snapshots,
+    tails,
     trash,
     unlink,
     volumes,

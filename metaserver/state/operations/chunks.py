@@ -52,7 +52,9 @@ def cut_tail(tables: Tables, request: CutTail, payload: Buffer) -> Perform:
     def perform(context: Context) -> Message:
         # A snapshot may hold the chunk of a file that was deleted since the proposal.
         inode = None if chunk is None else tables.inodes.get(chunk.inode)
-        if chunk is not None and inode is not None and inode.size // CHUNK_BYTES == chunk.index:
+        if inode is None or inode.number in tables.tails.open:  # the bytes may be synced
+            return Done()
+        if chunk is not None and inode.size // CHUNK_BYTES == chunk.index:
             tables.chunks.record_truncation(inode.number, inode.size)
         return Done()
 

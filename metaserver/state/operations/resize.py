@@ -69,6 +69,8 @@ def _grow_over(tables: Tables, inode: Inode, end: int, context: Context) -> None
 
 
 def _drop_past_end(tables: Tables, inode: Inode, context: Context) -> None:
+    if tables.tails.open:  # its synced end would undo the truncation
+        tables.tails.drop(inode.number)
     dropped = tables.chunks.drop(inode, -(-inode.size // CHUNK_BYTES))
     context.effects.extend(ChunksDropped.each(dropped))
     tables.chunks.record_truncation(inode.number, inode.size)

@@ -251,6 +251,11 @@ class Quotas:
                 raise
             raise QuotaError(dict(self._excess(needs)), error.detail) from None
 
+    def has_room(self, volume: int, uid: int, gid: int, stored_bytes: int) -> bool:
+        """Whether these additional bytes would fit all quotas, if no budget were reserved."""
+        needs = dict.fromkeys(charged_owners(volume, uid, gid), Used(stored_bytes, 0))
+        return next(self._excess(needs), None) is None
+
     def _excess(self, needs: Mapping[Owner, Used]) -> Iterator[tuple[Owner, Used]]:
         for owner, needed in needs.items():
             used, limit = self.used(owner), self.limit(owner)

@@ -8,6 +8,7 @@ from tidefs.fs.messages import meta
 from tidefs.metaserver.sessions.arbiter import Arbiter, GracePeriod
 from tidefs.metaserver.sessions.coherence import Coherence
 from tidefs.metaserver.sessions.leases import Leases
+from tidefs.metaserver.sessions.tail_gate import TailGate
 
 ANN, BOB = 10, 20
 EXCHANGE = meta.Rename(1, b"a", 1, b"b", meta.RenameFlags.EXCHANGE)
@@ -40,7 +41,8 @@ def leases():
 def coherence(cluster, files, leases):
     grace_period = GracePeriod()
     arbiter = Arbiter(leases, grace_period, lambda inode: True, leads=lambda: True)
-    return Coherence(cluster.state, leases, grace_period, arbiter, FakeRecalls())
+    gate = TailGate(cluster.state.tables)
+    return Coherence(cluster.state, leases, grace_period, arbiter, FakeRecalls(), gate, None)
 
 
 def create(name, *, exclusive):

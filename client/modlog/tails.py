@@ -1,0 +1,173 @@
+"""Opens and closes the tails of one mount (`docs/design/synced-appends.md`).
+
+A tail that this mount does not close is recovered by the leader before another session uses the
+file. So closing mostly saves that work. It is necessary only if the mount drops the Commit of a
+synced end and stays in its session: its own next request would see the earlier size.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from typing import Any
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.base import Request
+from ...fs.messages.locations import ChunkLocation
+from ...fs.messages.meta import NewChunk
+from ...fs.messages.tails import OPEN_TAILS_VERSION, CloseTail, OpenTail
+from ...fs.replicated_limits import OPEN_TAILS_PER_SESSION_MAX
+from ..servers.inflight import UnansweredError
+from ..servers.interface import MetaServers
+from .log import Record, WriteBackLog
+from .tail import Tail
+
+SYNCS_BEFORE_OPENING = 3
+"""A tail costs two log entries, which a file with fewer synced appends would not regain."""
+SYNCS_AFTER_RECALL = 6
+SYNCS_AFTER_REFUSAL = 64
+COUNTED_FILES_MAX = 1_024
+
+log = logging.getLogger(__name__)
+
+
+class Tails:
+    """The tails that are open, or whose fate still matters to the write-back log."""
+
+    def __init__(
+        self, meta: MetaServers, changes: WriteBackLog, nursery: trio.Nursery, *, is_enabled: bool
+    ) -> None:
+        self.open: dict[int, Tail] = {}
+        """The tails of the current session, by inode."""
+        self.late: dict[int, Tail] = {}
+        """The tails of expired sessions whose files have changes in the log."""
+        self.retired: dict[int, Tail] = {}
+        """Those of ``open`` that must be closed."""
+        self._is_enabled = is_enabled
+        self._meta = meta
+        self._log = changes
+        self._nursery = nursery
+        self._syncs_left: dict[int, int] = {}
+        """By inode, the number of synced appends until its tail is opened."""
+        self._opening: dict[int, bool] = {}
+        """The requests in progress, each with whether the tail is still wanted."""
+
+    # --- opening
+
+    def is_due(self, inode: int) -> bool:
+        """Count an fsync(2) that has logged a larger size. Returns whether to call ``open_for``."""
+        left = self._syncs_left.pop(inode, SYNCS_BEFORE_OPENING) - 1
+        self._count(inode, max(left, 1))
+        has_room = inode in self.open or len(self.open) < OPEN_TAILS_PER_SESSION_MAX
+        is_known = self._meta.cluster_version >= OPEN_TAILS_VERSION
+        return left <= 0 and has_room and self._is_enabled and is_known
+
+    def _count(self, inode: int, syncs: int) -> None:
+        self._syncs_left[inode] = syncs
+        if len(self._syncs_left) > COUNTED_FILES_MAX:
+            del self._syncs_left[next(iter(self._syncs_left))]
+
+    async def open_for(self, inode: int, grant: ChunkLocation) -> None:
+        """Try to open a tail. The request has its own task, so that no signal loses the reply."""
+        earlier = self.open.get(inode)
+        if inode in self._opening or (earlier is not None and earlier.is_ahead):
+            return
+        if earlier is not None:  # the request replaces it, so it must state no further size
+            earlier.retire()
+        done = trio.Event()
+        self._opening[inode] = True
+        self._nursery.start_soon(self._open, inode, grant, done)
+        await done.wait()
+
+    async def _open(self, inode: int, grant: ChunkLocation, done: trio.Event) -> None:
+        session, chunk = self._meta.session, NewChunk(grant.index, grant.handle, grant.version)
+        request = OpenTail(inode, chunk, [replica.server for replica in grant.replicas])
+        try:
+            opened = await self._meta.call(request, session=session)
+        except TideError as error:
+            log.debug("inode %d logs its size with each fsync: %s", inode, error)
+            self._count(inode, SYNCS_AFTER_REFUSAL)
+        else:
+            if session == self._meta.session:
+                self.open[inode] = Tail(inode, session, chunk, opened)
+                self.retired.pop(inode, None)
+                self._count(inode, SYNCS_BEFORE_OPENING)
+                if not self._opening[inode]:
+                    self.retire(inode)
+        finally:
+            del self._opening[inode]
+            done.set()
+
+    # --- the log
+
+    def committed(self, record: Record) -> None:
+        """Record that the Commit of buffered writes was applied."""
+        after = record.after[0]
+        tail = self.open.get(after.inode) or self.late.get(after.inode)
+        if tail is not None and record.before is not None:
+            tail.committed(record.before, after)
+
+    def after_batch(self) -> None:
+        """Forget the late tails that no change needs."""
+        self.late = {inode: one for inode, one in self.late.items() if self._log.touches(inode)}
+
+    def expired(self) -> None:
+        """Record the end of the session. The leader recovers its tails."""
+        for inode, tail in self.open.items():
+            tail.retire()
+            if tail.is_ahead and self._log.touches(inode):
+                self.late[inode] = tail
+        self.open.clear()
+        self.retired.clear()
+
+    # --- closing
+
+    def retire(self, inode: int) -> None:
+        """Stop using the tail of a file, if it has one, and have it closed before later requests."""
+        if inode in self._opening:
+            self._opening[inode] = False
+        if (tail := self.open.get(inode)) is not None:
+            tail.retire()
+            self.retired[inode] = tail
+
+    def recalled(self, inodes: Iterable[int]) -> bool:
+        """Retire the tails of these files. Returns whether any must be closed."""
+        counted = [inode for inode in inodes if inode in self._syncs_left or inode in self.open]
+        for inode in counted:
+            self._count(inode, max(SYNCS_AFTER_RECALL, self._syncs_left.get(inode, 0)))
+            self.retire(inode)
+        return any(inode in self.retired for inode in counted)
+
+    def precede(self, request: Request[Any]) -> bool:
+        """Whether ``close_retired`` must come before this request."""
+        return type(request) is not CloseTail and not all(map(self._log.touches, self.retired))
+
+    async def close_all(self) -> None:
+        """Close the tails of all files that have no change in the log."""
+        for inode in self.open:
+            self.retire(inode)
+        await self.close_retired()
+
+    async def close_retired(self) -> None:
+        """Close the retired tails. One whose file has a change in the log waits for that change,
+        which is predicted for the file's present version. Concurrent callers each send the request,
+        and the servers apply the first."""
+        for tail in list(self.retired.values()):
+            if self.retired.get(tail.inode) is tail and not self._log.touches(tail.inode):
+                await self._close(tail)
+
+    async def _close(self, tail: Tail) -> None:
+        try:
+            kept = await self._meta.call(tail.closing(), session=tail.session)
+        except TideError as error:
+            if isinstance(error, UnansweredError) or error.data.is_soft_timeout:
+                raise
+            if error.code is not Code.SESSION_EXPIRED:
+                log.warning("the tail of inode %d is left to the leader: %s", tail.inode, error)
+        else:
+            if kept.size or tail.kept is None:
+                tail.closed(kept)
+        if self.open.get(tail.inode) is tail:
+            del self.open[tail.inode], self.retired[tail.inode]

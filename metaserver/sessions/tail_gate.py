@@ -1,0 +1,79 @@
+"""Decides which requests wait until the open tail of another session is closed. Pure.
+
+The logged size of such a file may be too small. A request waits for one attempt at the recovery.
+If that fails, the tail is *stuck*: the requests that need the size are refused until the replicas
+return, and all others proceed with the logged size, but without a lease.
+"""
+
+from collections.abc import Iterable
+from typing import Any
+
+from ...fs.errors import Code, TideError
+from ...fs.messages.base import Request
+from ...fs.messages.meta import Link, Rename, Unlink
+from ...fs.messages.roles import SetRole
+from ...fs.messages.snapshots import CreateSnapshot
+from ..state.entries import JoinMove
+from ..state.tables.catalog import Tables
+from ..state.tables.tails import TailRecord
+from ..state.volume_rules import volume_of
+from .leases import NO_SESSION
+
+RETRY_MS = 500
+
+
+class TailGate:
+    """The open tails under one leader."""
+
+    def __init__(self, tables: Tables) -> None:
+        self.open = tables.tails.open
+        self.stuck: set[int] = set()
+        """The tokens of the tails whose last recovery has failed."""
+        self._tables = tables
+
+    def of_read(self, session: int, inodes: Iterable[int], *, needs_size: bool) -> list[TailRecord]:
+        """The tails that obstruct a read. A listing or a lookup does not need the size: Linux locks
+        the directory during that call, so its wait would delay the other files."""
+        tails = (self.open[inode] for inode in inodes if inode in self.open)
+        return [
+            tail
+            for tail in tails
+            if tail.session != session and (needs_size or tail.token not in self.stuck)
+        ]
+
+    def of_change(
+        self, session: int, change: Request[Any], inodes: Iterable[int], *, of_all: bool
+    ) -> list[TailRecord]:
+        """The tails that obstruct a change of these inodes. ``of_all``: it concerns every write
+        lease. The leader's other changes do not depend on sizes, and one of them is the recovery."""
+        if of_all:
+            copied = self._copied_volume(change)
+            return [
+                tail
+                for tail in self.open.values()
+                if tail.token not in self.stuck or volume_of(self._tables, tail.inode) == copied
+            ]
+        if session == NO_SESSION:
+            return []
+        needs_size = not isinstance(change, Unlink | Rename | Link)
+        return self.of_read(session, inodes, needs_size=needs_size)
+
+    def _copied_volume(self, change: Request[Any]) -> int | None:
+        """The volume whose sizes a change makes final. A metadata backup contains the open tails
+        and pins their chunks, so it makes none final."""
+        if isinstance(change, CreateSnapshot):
+            return volume_of(self._tables, change.directory)
+        return change.root if isinstance(change, JoinMove | SetRole) else None
+
+    def check_not_stuck(self, tails: Iterable[TailRecord]) -> None:
+        """Raise BUSY for a stuck tail, so that its request holds nothing while it waits."""
+        for tail in tails:
+            if tail.token in self.stuck:
+                raise TideError(Code.BUSY, stuck_reason(tail), delay_ms=RETRY_MS)
+
+
+def stuck_reason(tail: TailRecord) -> str:
+    return (
+        f"the size of inode {tail.inode} is unknown: its writer has gone, and no chunkserver with"
+        f" chunk {tail.handle:016x} answers. Start those chunkservers; `tidefs status` lists them"
+    )

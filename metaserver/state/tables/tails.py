@@ -1,0 +1,66 @@
+"""The open tails of files, and the sizes that closed ones have left (`fs/messages/tails.py`).
+
+A record outlives its session and its file: only the entry that closes the tail, or a truncation,
+deletes it.
+"""
+
+from functools import cached_property
+from itertools import islice
+from typing import NamedTuple
+
+from ....fs.codec import pack, unpack
+from ....fs.messages.tails import KeptTail
+from ....fs.replicated_limits import KEPT_TAILS_MAX
+from .. import keys
+from ..kv import KeyValue
+
+
+class TailRecord(NamedTuple):
+    """``token``: the index of the entry that opened the tail. ``handle``: the last chunk."""
+
+    inode: int
+    session: int
+    token: int
+    handle: int
+    size_max: int
+
+
+class Tails:
+    """At most one tail for each file."""
+
+    def __init__(self, kv: KeyValue) -> None:
+        self._kv = kv
+
+    @cached_property
+    def open(self) -> dict[int, TailRecord]:
+        """The open tails by inode. Read only, and always the same object."""
+        records = (TailRecord(*unpack(packed)) for _, packed in self._kv.scan(keys.OPEN_TAIL))
+        return {one.inode: one for one in records}
+
+    def named(self, inode: int, token: int) -> TailRecord | None:
+        """The tail, unless it is closed."""
+        tail = self.open.get(inode)
+        return tail if tail is not None and tail.token == token else None
+
+    def put(self, tail: TailRecord) -> None:
+        self.open[tail.inode] = tail
+        self._kv.put(keys.numbered(keys.OPEN_TAIL, tail.inode), pack(tuple(tail)))
+
+    def drop(self, inode: int) -> None:
+        if self.open.pop(inode, None) is not None:
+            self._kv.delete(keys.numbered(keys.OPEN_TAIL, inode))
+
+    def kept(self, inode: int, token: int) -> KeptTail:
+        """See ``GetKeptTail``."""
+        is_valid = 0 < token <= keys.NUMBER_MAX
+        packed = self._kv.get(keys.numbered(keys.KEPT_TAIL, token)) if is_valid else None
+        number, *fields = (0,) if packed is None else unpack(packed)
+        return KeptTail(*fields) if number == inode else KeptTail()
+
+    def note_kept(self, tail: TailRecord, kept: KeptTail) -> None:
+        """Record the result for a writer that returns. At the limit, the oldest record goes."""
+        known = [key for key, _ in islice(self._kv.scan(keys.KEPT_TAIL), KEPT_TAILS_MAX)]
+        if len(known) == KEPT_TAILS_MAX:
+            self._kv.delete(known[0])
+        fields = tail.inode, kept.size, kept.data_version
+        self._kv.put(keys.numbered(keys.KEPT_TAIL, tail.token), pack(fields))
