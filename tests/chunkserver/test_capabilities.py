@@ -92,6 +92,7 @@ async def test_the_documented_access_table_matches_the_server(guarded, column):
             assert {*found} <= {*NOT_FOR_IT}, without
     of_leader = [chunk.SetVersion(CHUNK, 1, 2, -1), chunk.DeleteChunks([(CHUNK, 9)])]
     of_leader += [chunk.CopyChunk(CHUNK, 1, []), chunk.DigestChunk(CHUNK, 1)]
+    of_leader += [chunk.GetSyncedEnd(CHUNK, 1)]
     of_leader += [chunk.SetWriteFloor(5), chunk.FetchAhead(CHUNK, [], 1), chunk.ReadAll(0)]
     of_leader += [chunk.SetKeys(chunk.Keys([], [])), chunk.Echo(), chunk.SyncAllChunks()]
     of_leader += [chunk.NoteOrigin(CHUNK, chunk.Origin(1, 1)), chunk.GetOrigin(CHUNK)]

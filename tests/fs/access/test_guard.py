@@ -36,7 +36,7 @@ from tidefs.metaserver.state import entries
 BETWEEN_SERVERS = {
     *(chunk.SetVersion, chunk.DeleteChunks, chunk.CopyChunk, chunk.DigestChunk),
     *(chunk.SetKeys, chunk.SetWriteFloor, chunk.ReadAll, chunk.FetchAhead, chunk.GetBlockSums),
-    *(chunk.GetReceipts, chunk.SyncAllChunks),
+    *(chunk.GetReceipts, chunk.SyncAllChunks, chunk.GetSyncedEnd),
     *(chunk.Register, chunk.ReportChunks, chunk.Heartbeat, chunk.ReportBad),
     *(chunk.VerifyReplicas, chunk.EndVerification, chunk.NoteOrigin, chunk.GetOrigin),
     *(chunk.Echo, disks.GetDisks, disks.ApplyToDisk, disks.ReportDisks),
