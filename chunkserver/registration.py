@@ -221,7 +221,15 @@ class Reporter:
     async def _register(self, peer: Peer, location: ServerAddress) -> _Registration:
         total_bytes, free_bytes = self._store.space()
         with self._fence.registering(peer):
-            request = partial(Register, location, self._pid, total_bytes, free_bytes, self._labels)
+            request = partial(
+                Register,
+                location,
+                self._pid,
+                total_bytes,
+                free_bytes,
+                self._labels,
+                stores_ends=True,
+            )
             while (answer := await peer.call(request(self._generation.number))).later_generation:
                 await self._generation.catch_up(peer, self._store, answer.later_generation)
             await self._fence.accept(peer, answer.term)

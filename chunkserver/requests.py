@@ -24,6 +24,7 @@ from ..fs.messages.chunk import (
     BlockSums,
     ChunkData,
     ChunkDigest,
+    ChunkEnd,
     ChunkFile,
     ChunkRanges,
     ChunkReceipts,
@@ -40,6 +41,7 @@ from ..fs.messages.chunk import (
     GetFingerprints,
     GetOrigin,
     GetReceipts,
+    GetSyncedEnd,
     LocateChunk,
     NoteOrigin,
     Origin,
@@ -142,6 +144,7 @@ class Service:
             CloneChunk: self._copy_on_write,
             FetchAhead: self._fetch_ahead,
             DigestChunk: self._digest,
+            GetSyncedEnd: self._get_synced_end,
             NoteOrigin: self._note_origin,
             GetOrigin: self._get_origin,
             ReadAll: partial(read_all, store),
@@ -306,7 +309,7 @@ class Service:
         # Once the lock is held, all writes at older versions are complete.
         async with self._store.loaded(request.handle) as chunk, chunk.lock:
             lost = self._store.lost(request.handle)
-            incoming.reply(BlockSums(chunk.length, lost), [chunk.sums.tobytes()])
+            incoming.reply(BlockSums(chunk.length, lost, chunk.end), [chunk.sums.tobytes()])
 
     async def _fetch_ahead(self, request: FetchAhead) -> None:
         if not request.sources or request.bytes_per_s < 1:
@@ -320,6 +323,11 @@ class Service:
         async with self._store.loaded(request.handle) as chunk, chunk.lock:
             newest = _newest_write(self._store.receipts(request.handle))
             return ChunkDigest(digest_of(chunk.sums), newest)
+
+    async def _get_synced_end(self, request: GetSyncedEnd) -> ChunkEnd:
+        self._store.recent_version(request.handle, request.version)
+        async with self._store.using(request.handle) as store:
+            return ChunkEnd(await store.synced_end(request.handle))
 
     async def _note_origin(self, request: NoteOrigin) -> None:
         async with self._store.using(request.handle) as store:

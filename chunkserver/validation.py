@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from ..fs.errors import Code, TideError
-from ..fs.limits import ASSEMBLED_SOURCES_MAX, REPLICAS_MAX
-from ..fs.messages.chunk import ChunkSource
+from ..fs.limits import ASSEMBLED_SOURCES_MAX, CHUNK_BYTES, REPLICAS_MAX
+from ..fs.messages.chunk import ChunkSource, SyncedEnd
 from ..fs.messages.locations import ServerAddress
 
 NUMBER_END = 1 << 63
@@ -19,6 +19,16 @@ def check_new_chunk(handle: int, version: int) -> None:
     """Raise INVALID unless the handle and the version are in range."""
     if not (0 < handle < NUMBER_END and 0 < version < NUMBER_END):
         raise TideError(Code.INVALID, f"no chunk has handle {handle:x} and version {version:x}")
+
+
+def check_end(end: SyncedEnd) -> None:
+    """Raise INVALID unless the fields of a synced end are in range."""
+    if not (
+        0 <= end.token < 2 * NUMBER_END
+        and 0 <= end.length <= CHUNK_BYTES
+        and -NUMBER_END <= end.mtime_ns < NUMBER_END
+    ):
+        raise TideError(Code.INVALID, f"{end} is out of range")
 
 
 def check_locations(locations: Sequence[ServerAddress]) -> None:

@@ -167,6 +167,7 @@ class Mover:
                 data = await source.store.read(handle, block * BLOCK_BYTES, BLOCK_BYTES)
                 staged.replace(block, memoryview(data))
             staged.lost, staged.suspect, version = chunk.lost, chunk.suspect, chunk.version
+            staged.end = chunk.end
         try:
             await staged.commit(version)
             if not target.has_failed:

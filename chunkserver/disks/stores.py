@@ -16,7 +16,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
-from ...fs.messages.chunk import ChunkReport, Receipt
+from ...fs.messages.chunk import ChunkReport, Receipt, SyncedEnd
 from ...fs.ports.disk import DiskSpace
 from ..storage.chunk import Chunk
 from ..storage.chunk_table import Entry
@@ -198,9 +198,7 @@ class Stores:
         if handle in self._exclusive:
             return None
         if self._frozen and self._frozen.get(handle) == version:
-            raise TideError(
-                Code.OUT_OF_ORDER, f"chunk {handle:016x}: a move failed; a write needs a new grant"
-            )
+            raise _frozen_error(handle)
         return self.of(handle).store
 
     async def preload(self, handle: int, offset: int, length: int) -> None:
@@ -214,9 +212,11 @@ class Stores:
         async with self.using(handle) as store:
             return await store.read(handle, offset, length)
 
-    async def sync(self, handle: int, since: int = 0) -> None:
+    async def sync(self, handle: int, since: int = 0, end: SyncedEnd | None = None) -> None:
         async with self.using(handle) as store:
-            await store.sync(handle, since)
+            if end is not None and self._frozen.get(handle) == since:
+                raise _frozen_error(handle)
+            await store.sync(handle, since, end)
 
     async def sync_all(self) -> None:
         """Sync all earlier writes to all chunks. A chunk that cannot be synced is skipped, so that
@@ -350,6 +350,12 @@ class Stores:
             await disk.store.delete(chunks)
         if any(disk.holds(handle) for handle, _ in chunks):
             disk.fail(TideError(Code.DEVICE_ERROR, "a duplicate replica cannot be deleted"))
+
+
+def _frozen_error(handle: int) -> TideError:
+    return TideError(
+        Code.OUT_OF_ORDER, f"chunk {handle:016x}: a move failed; a write needs a new grant"
+    )
 
 
 # --- free space ----------------------------------------------------------------------------------

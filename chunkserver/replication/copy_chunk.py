@@ -11,7 +11,7 @@ block checksums identify those blocks.
 import logging
 from array import array
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from typing import NamedTuple, TypeAlias
 
@@ -23,11 +23,12 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
 from ...fs.limits import CHUNK_BYTES, KIB, MIB
 from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES as PIECE_BYTES
-from ...fs.messages.chunk import GetBlockSums, ReadChunk
+from ...fs.messages.chunk import BlockSums, GetBlockSums, ReadChunk, SyncedEnd
 from ...fs.messages.locations import ServerAddress
 from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
 from ..storage.store import stale_version
+from ..validation import check_end
 from .peers import PeerPool
 
 log = logging.getLogger(__name__)
@@ -53,11 +54,13 @@ async def copy_chunk(
 ) -> None:
     """Store the chunk durably at ``version``. If all sources fail, raise the last error."""
     last = TideError(Code.NO_CHUNK, f"chunk {handle:016x}: no source was named")
-    reads: list[Read] = [partial(_fetch, peers, handle, version, source) for source in sources]
     damaged: list[Read] = []
-    for read in reads:
+    ends: list[SyncedEnd | None] = []
+    for source in sources:
+        read, end = partial(_fetch, peers, handle, version, source), None
         try:
-            await _copy(store, handle, version, read)
+            end = (await _block_sums(peers, handle, version, source))[0].end
+            await _copy(store, handle, version, read, end)
         except TideError as error:
             if error.code in (Code.NO_SPACE, Code.BUSY):
                 raise
@@ -65,17 +68,26 @@ async def copy_chunk(
             last = error
             if error.code is Code.BAD_CHECKSUM:
                 damaged.append(read)
+                ends.append(end)
         else:
             return
     if not damaged:
         raise last
     own = partial(_read_own, store, handle, version)
-    await _copy(store, handle, version, partial(_read_any, [*damaged, own]))
+    with suppress(TideError):
+        async with store.loaded(handle) as chunk:
+            ends += [chunk.end] if chunk.version == version else []
+    # Any replica may supply a block, and only the earliest end is certain to have its data in all.
+    end = min(ends, key=lambda one: one or ())
+    await _copy(store, handle, version, partial(_read_any, [*damaged, own]), end)
     log.info("chunk %016x was assembled from %d damaged replicas", handle, len(damaged))
 
 
-async def _copy(store: Stores, handle: ChunkHandle, version: ChunkVersion, read: Read) -> None:
+async def _copy(
+    store: Stores, handle: ChunkHandle, version: ChunkVersion, read: Read, end: SyncedEnd | None
+) -> None:
     with closing(store.stage(handle, version)) as staged:
+        staged.end = end
         await _fill(staged, read)
         await staged.commit()
 
@@ -105,6 +117,15 @@ async def _fetch(
             handle, reply.version, f"{version:x} of {server_name(ServerId(source.server))}"
         )
     return Piece(data, reply.lost)
+
+
+async def _block_sums(
+    peers: PeerPool, handle: ChunkHandle, version: ChunkVersion, source: ServerAddress
+) -> tuple[BlockSums, memoryview]:
+    reply, payload = await peers.exchange(source, GetBlockSums(handle, version))
+    if reply.end is not None:
+        check_end(reply.end)
+    return reply, payload
 
 
 async def _read_own(
@@ -207,10 +228,11 @@ class FetchedAhead:
     async def _update(
         self, copy: StagedChunk, handle: ChunkHandle, version: ChunkVersion, source: ServerAddress
     ) -> None:
-        reply, payload = await self._peers.exchange(source, GetBlockSums(handle, version))
+        reply, payload = await _block_sums(self._peers, handle, version, source)
         sums = array("Q")
         sums.frombytes(payload)
         copy.lost = max(copy.lost, reply.lost)
+        copy.end = reply.end
         for block in copy.resize(reply.length, sums):
             request = ReadChunk(handle, version, block * BLOCK_BYTES, BLOCK_BYTES)
             _, data = await self._peers.exchange(source, request)

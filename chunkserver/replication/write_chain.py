@@ -21,13 +21,13 @@ from ...fs.errors import Code, ErrorData, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
 from ...fs.limits import CHUNK_BYTES, DIRECT_MAX_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.base import Message
-from ...fs.messages.chunk import Receipt, WriteChunk, Written
+from ...fs.messages.chunk import Receipt, SyncedEnd, WriteChunk, Written
 from ...fs.messages.locations import ServerAddress
 from ...fs.rpc.frames import EMPTY
 from ...fs.rpc.peer import Incoming, Mutation
 from ..disks.stores import Stores
-from ..storage.store import Store, stale_version
-from ..validation import check_locations, check_new_chunk
+from ..storage.store import Store, end_beyond_data, stale_version
+from ..validation import check_end, check_locations, check_new_chunk
 from .peers import PeerPool
 from .write_order import ReplyCache, Routes, WriteOrder
 
@@ -136,7 +136,7 @@ class WriteChain:
         session = 0 if mutation is None else mutation.session
         if request.identity < 0 or (request.identity and session < 1):
             raise TideError(Code.INVALID, f"identity {request.identity} of session {session}")
-        serial = self._admit(request, len(data))
+        serial = self._admit(request, data)
         write = _Write(self._server, request, data, serial, [incoming], session)
         if key is not None:
             self._replies.put(key, write)
@@ -146,9 +146,9 @@ class WriteChain:
 
     # --- admission -----------------------------------------------------------------------------
 
-    def _admit(self, request: WriteChunk, length: int) -> int:
+    def _admit(self, request: WriteChunk, data: memoryview) -> int:
         """Admit a write and return its serial number. A TideError leaves everything unchanged."""
-        handle, version = request.handle, request.version
+        handle, version, length = request.handle, request.version, len(data)
         if request.also or not 0 <= request.offset <= CHUNK_BYTES - length:
             _check_extents(request, length)
         if request.chain:
@@ -157,6 +157,8 @@ class WriteChain:
         if request.fence:
             self._write_order.check_fence(handle, version, request.fence)
         local_version = self._stores.version(handle)
+        if request.end is not None and local_version in (None, version):
+            self._admit_end(request, request.end, data)
         if local_version is None:
             self._admit_first(request, length)
         elif local_version > version:
@@ -171,6 +173,26 @@ class WriteChain:
         else:
             self._stores.check_space(handle, length)
         return self._write_order.take(handle, version, request.serial, request.fence)
+
+    def _admit_end(self, request: WriteChunk, end: SyncedEnd, data: memoryview) -> None:
+        """Raise INVALID for a bad end. If the length of the chunk is unknown until the disk is
+        read, the store refuses an end beyond it after the write."""
+        check_end(end)
+        if not request.sync:
+            raise TideError(Code.INVALID, "a write with a synced end must be synced")
+        length = 0
+        for offset, part in extents(request, data):
+            length = max(length, offset + len(part) if part else 0)
+        if end.length <= length or request.handle in self._queues:
+            return
+        if (disk := self._stores.find(request.handle)) is not None:
+            if (chunk := disk.store.table.get(request.handle)) is None:
+                return
+            length = max(length, chunk.length)
+        elif not request.create:
+            return  # NO_CHUNK follows
+        if end.length > length:
+            raise end_beyond_data(request.handle, end, length)
 
     def _admit_first(self, request: WriteChunk, length: int) -> None:
         if not request.create:
@@ -218,6 +240,7 @@ class WriteChain:
             request.sync,
             request.also,
             identity=request.identity,
+            end=request.end,
         )
         done = partial(self._forwarded, write, successor.server)
         self._peers.post(successor, onward, [write.data], mutation, done)
@@ -294,7 +317,7 @@ class WriteChain:
         synced_by: int | None = 0
         try:
             if request.sync:
-                synced_by = store.sync_nowait(request.handle, request.version)
+                synced_by = store.sync_nowait(request.handle, request.version, request.end)
         except TideError as error:
             write.local_done(error)
             return True
@@ -305,12 +328,13 @@ class WriteChain:
 
     async def _acknowledge(self, write: _Write) -> None:
         """Wait until the journal record is synced and the disk keeps up, then acknowledge."""
+        request = write.request
         assert write.store is not None
         try:
             await write.store.journal.wait_synced(write.needed)
             await write.store.checkpointer.wait_not_overloaded()
-            if write.request.sync:
-                await self._stores.sync(write.request.handle, write.request.version)
+            if request.sync:
+                await self._stores.sync(request.handle, request.version, request.end)
         except TideError as error:
             write.local_done(error)
         else:

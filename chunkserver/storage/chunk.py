@@ -26,6 +26,7 @@ from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
+from ...fs.messages.chunk import SyncedEnd
 from ...fs.ports.disk import File
 from .chunk_format import DATA_START, Header, chunk_path, spans
 
@@ -99,6 +100,7 @@ class Chunk:
         self.overlay: dict[int, list[Patch]] = {}
         self.overlay_bytes = 0
         self.length = 0  # end of the data, including the overlay
+        self.end: SyncedEnd | None = None  # its record follows the records of its data
         self.file_length = 0  # end of the data in the file
         # Counts changes of the file. Data that was read before a change is stale.
         self.generation = 0
@@ -159,6 +161,7 @@ class Chunk:
             clean=not self.unsynced,
             suspect=self.suspect,
             sums=sums,
+            end=self.end,
         )
 
     def check_not_lost(self, since: int) -> None:
@@ -457,6 +460,8 @@ class Chunk:
         self.blocks = sum(1 for found in self.sums if found)
         self.length = min(self.length, offset)
         self.file_length = min(self.file_length, offset)
+        if self.end is not None and offset < self.end.length:
+            self.end = None
         self.truncate_pending = True
         self.generation += 1
         self.forget_partial_blocks()

@@ -14,6 +14,7 @@ from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.codec import Buffer, checksum, checksum_of
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.limits import BLOCKS_PER_CHUNK
+from ...fs.messages.chunk import SyncedEnd
 
 DATA_START = BLOCK_BYTES
 DIRECTORIES = 256
@@ -24,13 +25,19 @@ DAMAGED = "damaged"
 
 _MAGIC = b"TFchunk1"
 _HEADER = struct.Struct("<8s5Q2IQ")
-HEADER_MAX_BYTES = _HEADER.size + 8 * BLOCKS_PER_CHUNK
+END = struct.Struct("<QQq")
+"""The fields of a ``SyncedEnd``."""
+_END_SLOT = struct.Struct(f"<{END.size}sQ")
+ORIGIN_OFFSET = _HEADER.size + 8 * BLOCKS_PER_CHUNK
+END_OFFSET = ORIGIN_OFFSET + 24
+HEADER_MAX_BYTES = END_OFFSET + _END_SLOT.size
 assert HEADER_MAX_BYTES <= DATA_START
 HEADER_OFFSET = -DATA_START
 """The offset of the header relative to the chunk's data, for damage reports."""
 
 _CLEAN = 1
 _SUSPECT = 2
+_HAS_END = 4
 
 
 def chunk_directory(handle: int) -> str:
@@ -95,6 +102,9 @@ class Header(NamedTuple):
     only. All records up to ``floor`` were applied to the file and durable. ``clean``: no block was
     unsynced. ``suspect``: the machine crashed while blocks were unsynced, and no new version has
     been granted since. ``lost``: the newest earlier version with such a crash, or 0.
+
+    ``end`` has a slot apart from the other fields, which release 0.5 does not read. Its checksum
+    covers those fields, so that a header is invalid unless both parts were written.
     """
 
     handle: ChunkHandle
@@ -105,18 +115,28 @@ class Header(NamedTuple):
     clean: bool
     suspect: bool
     sums: "array[int]"  # by block; 0 marks a hole
+    end: SyncedEnd | None = None
 
     def pack(self) -> bytes:
-        """Encode the header."""
+        """Encode the header for a journal record."""
+        return b"".join(self.parts().values())
+
+    def parts(self) -> dict[int, bytes]:
+        """Encode the header for the chunk file: the bytes to write, by offset."""
         flags = (_CLEAN if self.clean else 0) | (_SUSPECT if self.suspect else 0)
+        flags |= 0 if self.end is None else _HAS_END
         fields = (_MAGIC, self.handle, self.version, self.sequence, self.floor, self.lost)
         table = struct.pack(f"<{len(self.sums)}Q", *self.sums)
         unsealed = _HEADER.pack(*fields, flags, len(self.sums), 0)
-        return _HEADER.pack(*fields, flags, len(self.sums), checksum_of((unsealed, table))) + table
+        head = _HEADER.pack(*fields, flags, len(self.sums), checksum_of((unsealed, table)))
+        if self.end is None:
+            return {0: head + table}
+        end = END.pack(*self.end)
+        return {0: head + table, END_OFFSET: _END_SLOT.pack(end, checksum_of((head, end)))}
 
 
 def unpack_header(data: Buffer) -> Header | None:
-    """Decode the header at the beginning of ``data``. Return None if it is invalid."""
+    """Decode the header in a chunk file or a journal record. Return None if it is invalid."""
     if len(data) < _HEADER.size:
         return None
     magic, handle, version, sequence, floor, lost, flags, count, seal = _HEADER.unpack_from(data)
@@ -127,6 +147,13 @@ def unpack_header(data: Buffer) -> Header | None:
     unsealed = _HEADER.pack(magic, handle, version, sequence, floor, lost, flags, count, 0)
     if checksum_of((unsealed, table)) != seal:
         return None
+    synced_end = None
+    if flags & _HAS_END:
+        slot_offset = min(END_OFFSET, len(data) - _END_SLOT.size)  # a record ends with the slot
+        packed, end_seal = _END_SLOT.unpack_from(data, slot_offset)
+        if checksum_of((data[: _HEADER.size], packed)) != end_seal:
+            return None
+        synced_end = SyncedEnd(*END.unpack(packed))
     return Header(
         ChunkHandle(handle),
         ChunkVersion(version),
@@ -136,4 +163,5 @@ def unpack_header(data: Buffer) -> Header | None:
         clean=bool(flags & _CLEAN),
         suspect=bool(flags & _SUSPECT),
         sums=array("Q", struct.unpack(f"<{count}Q", table)),
+        end=synced_end,
     )

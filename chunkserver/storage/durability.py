@@ -27,7 +27,7 @@ from ...fs.ports.disk import Disk
 from ...fs.quick_lock import QuickLock
 from ...fs.rpc.wakeups import WakeupEvent
 from .chunk import Chunk, DamagedError
-from .chunk_format import DATA_START, chunk_directory
+from .chunk_format import DATA_START, Header, chunk_directory
 from .chunk_table import ChunkTable
 from .journal import Journal
 from .journal_format import Kind, sync_body, write_body
@@ -170,9 +170,13 @@ class Checkpointer:
 
     async def sync(self, chunk: Chunk) -> None:
         """Wait until all earlier writes to the chunk are on stable storage."""
+        await self.prepare_sync(chunk)
+        await self.journal.wait_synced(chunk.newest_record)
+
+    async def prepare_sync(self, chunk: Chunk) -> None:
+        """Wait until a sync of the journal makes all earlier writes to the chunk durable."""
         if self.sync_by_journal(chunk) is None:
             await self.jobs.run(partial(self._sync_by_file, chunk))
-        await self.journal.wait_synced(chunk.newest_record)
 
     def sync_by_journal(self, chunk: Chunk) -> int | None:
         """Return the journal record whose sync makes all earlier writes to the chunk durable, or
@@ -264,7 +268,7 @@ class Checkpointer:
             file.truncate(DATA_START + chunk.length)
             await self.sync_file(chunk)
         chunk.floor = chunk.newest_record
-        await self._write_header(chunk, *await self._journal_header(chunk))
+        await self._write_header(chunk, await self._journal_header(chunk))
         chunk.truncate_pending = False
 
     # --- checkpoint ----------------------------------------------------------------------------
@@ -280,32 +284,32 @@ class Checkpointer:
                 return
             if chunk.unsynced:
                 await self._sync_unsynced(chunk)
-            sequence, packed = await self._journal_header(chunk)
+            header = await self._journal_header(chunk)
             async with self._header_writers:
-                await self._write_header(chunk, sequence, packed)
+                await self._write_header(chunk, header)
 
-    async def _journal_header(self, chunk: Chunk) -> tuple[int, bytes]:
-        """Journal the header durably, and return its record and its bytes. Requires the lock."""
+    async def _journal_header(self, chunk: Chunk) -> Header:
+        """Journal the header durably, and return it. Requires the lock."""
         sequence = self.journal.next_sequence
         header = chunk.header(sequence)
-        packed = header.pack()
-        self.journal.append(Kind.HEADER, chunk.handle, [packed])
+        self.journal.append(Kind.HEADER, chunk.handle, [header.pack()])
         chunk.oldest_after_header = 0
         if header.clean:
             chunk.dirty_mark = None
         await self.journal.wait_synced(sequence)
-        return sequence, packed
+        return header
 
-    async def _write_header(self, chunk: Chunk, sequence: int, packed: bytes) -> None:
+    async def _write_header(self, chunk: Chunk, header: Header) -> None:
         """Write a journaled header in place, and sync the file. Requires the lock."""
         with self._table.files.using(chunk.handle) as file:
             self._apply(chunk)
-            if any(patches[0].sequence < sequence for patches in chunk.overlay.values()):
+            if any(patches[0].sequence < header.sequence for patches in chunk.overlay.values()):
                 return  # the patches did not fit in the file, so their records are still needed
-            file.write(0, [packed])
+            for offset, part in header.parts().items():
+                file.write(offset, [part])
             await self.sync_file(chunk)
         chunk.metadata_unsynced = False
-        chunk.floor = sequence
+        chunk.floor = header.sequence
         chunk.oldest_record = chunk.oldest_after_header
 
     # --- the background task -------------------------------------------------------------------

@@ -19,14 +19,15 @@ from typing import NamedTuple
 from ...fs.chunk_blocks import BLOCK_BYTES, blocks_below
 from ...fs.codec import Buffer, checksum, checksum_of
 from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
-from .chunk_format import HEADER_MAX_BYTES
+from ...fs.messages.chunk import SyncedEnd
+from .chunk_format import END, HEADER_MAX_BYTES
 
 JOURNAL = "journal"
 SEGMENT_START = 64
 RECORD_MAX_BYTES = FRAME_PAYLOAD_MAX_BYTES + HEADER_MAX_BYTES + 128
 
 _RECORD_MAGIC = b"TFjr"
-_RECORD = struct.Struct("<4sIHHIQQQQ")
+_RECORD = struct.Struct("<4sIIIQQQQ")
 _SEGMENT_MAGIC = b"TFjourn1"
 _SEGMENT = struct.Struct("<8s3Q")
 _WRITE = struct.Struct("<QII")
@@ -46,6 +47,9 @@ class Kind(IntEnum):
     HEADER = 5
     DELETE = 6
     TRIM = 7
+    END = 1 << 16 | HEADER
+    """Releases up to 0.5 read only the low 16 bits, and skip a HEADER record without a header. They
+    would mistake an unknown kind for a torn tail, and drop the synced records behind it."""
 
 
 class Record(NamedTuple):
@@ -103,7 +107,7 @@ def pack_record(
 ) -> list[Buffer]:
     """Return the buffers of a record. The buffers of the body are included without copying."""
     length = sum(map(len, body))
-    head = _RECORD.pack(_RECORD_MAGIC, length, kind, 0, owner, sequence, synced, handle, 0)
+    head = _RECORD.pack(_RECORD_MAGIC, length, kind, owner, sequence, synced, handle, 0)
     seal = _NUMBER.pack(checksum_of((head, *body)))
     return [head[: -_NUMBER.size] + seal, *body, bytes(-length % 8)]
 
@@ -118,7 +122,7 @@ def record_at(data: memoryview, start: int, owner: int) -> Record | None:
     if start + _RECORD.size > len(data):
         return None
     head = _RECORD.unpack_from(data, start)
-    magic, length, kind, _, record_owner, sequence, synced, handle, seal = head
+    magic, length, kind, record_owner, sequence, synced, handle, seal = head
     end = start + record_bytes(length)
     if magic != _RECORD_MAGIC or record_owner != owner or end > len(data):
         return None
@@ -200,6 +204,16 @@ def version_body(content: Version) -> bytes:
 def read_version(body: memoryview) -> Version:
     """The content of a VERSION record."""
     return Version(*_VERSION.unpack(body))
+
+
+def end_body(end: SyncedEnd) -> bytes:
+    """The body of an END record."""
+    return END.pack(*end)
+
+
+def read_end(body: memoryview) -> SyncedEnd:
+    """The content of an END record."""
+    return SyncedEnd(*END.unpack(body))
 
 
 def number_body(number: int) -> bytes:

@@ -12,11 +12,13 @@ from typing import NamedTuple
 from ...fs.chunk_blocks import BLOCK_BYTES, blocks_below
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
+from ...fs.messages.chunk import SyncedEnd
 from .chunk_format import Header, unpack_header
 from .journal_format import (
     SEGMENT_START,
     Kind,
     Record,
+    read_end,
     read_number,
     read_sync,
     read_version,
@@ -161,6 +163,7 @@ class Rebuilt(NamedTuple):
     unverified: set[int]
     dirty: bool
     floor: int
+    end: SyncedEnd | None
 
 
 class Deleted(NamedTuple):
@@ -222,6 +225,7 @@ class _Replay:
         self._actions: list[WriteBytes | Truncate] = []
         self._unsure: set[int] = set()
         self._dirty = not base.clean
+        self._end = base.end
 
     def apply(self, record: Record) -> None:
         # The header already includes the effect of older records.
@@ -234,6 +238,8 @@ class _Replay:
                 self._set(block, found)
         elif record.kind is Kind.VERSION:
             self._new_version(record, is_new)
+        elif record.kind is Kind.END and is_new:
+            self._end = read_end(record.body)
 
     def _write(self, record: Record, is_new: bool) -> None:
         content = read_write(record.body)
@@ -253,6 +259,8 @@ class _Replay:
             self._version = ChunkVersion(version)
             self._suspect = False
         if is_new and truncate_at >= 0:
+            if self._end is not None and truncate_at < self._end.length:
+                self._end = None
             del self._sums[blocks_below(truncate_at) :]
             self._unsure = {block for block in self._unsure if block < len(self._sums)}
             if truncate_at % BLOCK_BYTES and len(self._sums) == blocks_below(truncate_at):
@@ -277,4 +285,5 @@ class _Replay:
             self._unsure,
             self._dirty,
             self._base.floor,
+            self._end,
         )

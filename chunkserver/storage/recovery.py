@@ -172,6 +172,7 @@ async def _apply(
                 file.truncate(DATA_START + action.offset)
         chunk.measure(file)
         await _checksum_unverified(chunk, file, rebuilt)
+        chunk.end = rebuilt.end
         chunk.lost = rebuilt.lost
         chunk.suspect = rebuilt.suspect or (crashed and rebuilt.dirty)
         chunk.metadata_unsynced = True

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
+from ...fs.messages.chunk import SyncedEnd
 from ...fs.ports.disk import Disk
 from .chunk import Chunk
 from .chunk_format import (
@@ -52,6 +53,8 @@ class StagedChunk:
         """The newest version at which a crash may have lost data of the source."""
         self.suspect = False
         """Whether the replica is to be reported as not clean."""
+        self.end: SyncedEnd | None = None
+        """The synced end of the source, if this is a copy."""
         self._on_end: Callable[[], None] | None = on_end
 
     def add(self, data: memoryview) -> None:
@@ -158,8 +161,10 @@ class StagedChunk:
             clean=True,
             suspect=self.suspect,
             sums=self._sums,
+            end=self.end,
         )
-        self._file.write(0, [header.pack()])
+        for offset, part in header.parts().items():
+            self._file.write(offset, [part])
         await self._file.sync()
         self._file.close()
         # the pending removal would delete the new file
@@ -170,6 +175,7 @@ class StagedChunk:
         chunk = Chunk(self._handle, self._version, self._sums)
         chunk.length = chunk.file_length = self._length
         chunk.floor = floor
+        chunk.end = self.end
         chunk.lost = self.lost
         chunk.suspect = self.suspect
         self._table.activate(chunk)

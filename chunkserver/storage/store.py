@@ -3,6 +3,7 @@
 - A kill of the process loses no written data.
 - A machine crash loses no synced data. Unsynced data may be old, new or torn; the chunk is then
   reported as not clean.
+- A synced end is as durable as synced data, and is never durable before its data.
 - Every read verifies checksums, and damaged data is never returned.
 - A write that does not fit on the disk changes nothing.
 
@@ -21,6 +22,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.limits import MIB
+from ...fs.messages.chunk import SyncedEnd
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk, DiskSpace
 from . import recovery
@@ -45,6 +47,7 @@ from .journal_format import (
     RECORD_MAX_BYTES,
     Kind,
     Version,
+    end_body,
     number_body,
     version_body,
     write_body,
@@ -385,7 +388,7 @@ class Store:
 
     # --- durability ----------------------------------------------------------------------------
 
-    def sync_nowait(self, handle: int, since: int = 0) -> int | None:
+    def sync_nowait(self, handle: int, since: int = 0, end: SyncedEnd | None = None) -> int | None:
         """The non-blocking part of ``sync``. Return the journal record that must be synced, or None
         if ``sync`` must be called instead."""
         chunk = self.table.get(handle)
@@ -394,23 +397,49 @@ class Store:
         if chunk.suspect or chunk.lost:
             chunk.check_not_lost(since)
         try:
-            return self.checkpointer.sync_by_journal(chunk)
+            if end is not None:
+                _check_end(chunk, since, end)
+            needed = self.checkpointer.sync_by_journal(chunk)
+            return needed if end is None or needed is None else self._append_end(chunk, end)
         except TideError as error:
             self._report_damage(error)
             raise
 
-    async def sync(self, handle: int, since: int = 0) -> None:
+    async def sync(self, handle: int, since: int = 0, end: SyncedEnd | None = None) -> None:
         """Wait until all earlier writes to the chunk are on stable storage.
 
         Raises OUT_OF_ORDER if a crash may have lost data written at version ``since`` or later.
+
+        ``end`` is stored too, unless the chunk has a later one. It raises STALE_VERSION unless the
+        chunk still has version ``since``, and INVALID if the chunk is shorter.
         """
         with await self.table.load(handle) as chunk:
             chunk.check_not_lost(since)
             try:
-                await self.checkpointer.sync(chunk)
+                if end is not None:
+                    _check_end(chunk, since, end)
+                await self.checkpointer.prepare_sync(chunk)
+                if end is not None:
+                    _check_end(chunk, since, end)  # a fence may have overtaken the write
+                    self._append_end(chunk, end)
             except TideError as error:
                 self._report_damage(error)
                 raise
+            await self.journal.wait_synced(chunk.newest_record)
+
+    def _append_end(self, chunk: Chunk, end: SyncedEnd) -> int:
+        """Journal an end whose data is journaled or synced. Return the record to wait for."""
+        if chunk.end is None or chunk.end < end:
+            chunk.record_appended(self.journal.append(Kind.END, chunk.handle, [end_body(end)]))
+            chunk.end = end
+        return chunk.newest_record
+
+    async def synced_end(self, handle: int) -> SyncedEnd | None:
+        """Sync a chunk, and return its end."""
+        with await self.table.load(handle) as chunk:
+            end = chunk.end  # the sync may not cover an end that arrives meanwhile
+            await self.sync(handle)
+            return end
 
     async def set_version(
         self, handle: int, version_min: int, version: int, truncate_at: int
@@ -565,6 +594,23 @@ class Store:
         return StagedChunk(
             self._disk, self.table, self.checkpointer, self.check_space, handle, version, on_end
         )
+
+
+def _check_end(chunk: Chunk, version: int, end: SyncedEnd) -> None:
+    """Raise unless a write at ``version`` may store ``end`` now."""
+    if chunk.deleted:
+        raise TideError(Code.NO_CHUNK, f"chunk {chunk.handle:016x} was deleted")
+    if chunk.version_changing or chunk.version != version:
+        raise stale_version(chunk.handle, chunk.version, f"{version:x}")
+    if end.length > chunk.length:
+        raise end_beyond_data(chunk.handle, end, chunk.length)
+
+
+def end_beyond_data(handle: int, end: SyncedEnd, length: int) -> TideError:
+    """Build the error for an end that exceeds the ``length`` of its chunk."""
+    return TideError(
+        Code.INVALID, f"chunk {handle:016x} has {length} bytes, the synced end is at {end.length}"
+    )
 
 
 def stale_version(handle: int, version: int, wanted: str) -> TideError:

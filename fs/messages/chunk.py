@@ -193,13 +193,14 @@ class BlockSums(Message):
 
     length: int
     lost: int
+    end: Since2[SyncedEnd | None] = None
 
 
 @method(0x0206)
 class GetBlockSums(Request[BlockSums]):
-    """Request the block checksums, from which a chunkserver finds the changes since its FetchAhead.
-    The chunk must not be writable at ``version``. NO_CHUNK; STALE_VERSION: the replica has another
-    version."""
+    """Request the block checksums, from which a chunkserver finds the changes since its FetchAhead,
+    and the synced end for its copy. The chunk must not be writable at ``version``. NO_CHUNK;
+    STALE_VERSION: the replica has another version."""
 
     handle: int
     version: int
