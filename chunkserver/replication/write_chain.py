@@ -19,7 +19,12 @@ import trio
 
 from ...fs.errors import Code, ErrorData, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
-from ...fs.limits import CHUNK_BYTES, DIRECT_MAX_BYTES, FRAME_PAYLOAD_MAX_BYTES
+from ...fs.limits import (
+    CHUNK_BYTES,
+    DIRECT_MAX_BYTES,
+    FRAME_PAYLOAD_MAX_BYTES,
+    JOURNAL_SYNC_MAX_BYTES,
+)
 from ...fs.messages.base import Message
 from ...fs.messages.chunk import Receipt, SyncedEnd, WriteChunk, Written
 from ...fs.messages.locations import ServerAddress
@@ -296,8 +301,11 @@ class WriteChain:
 
     def _write_extents(self, write: _Write, store: Store) -> bool:
         request = write.request
+        journal_first = request.sync and len(write.data) <= JOURNAL_SYNC_MAX_BYTES
         for offset, data in extents(request, write.data)[write.done :]:
-            needed = store.write_nowait(request.handle, request.version, offset, data)
+            needed = store.write_nowait(
+                request.handle, request.version, offset, data, journal_first=journal_first
+            )
             if needed is None:
                 return False
             write.needed = max(write.needed, needed)

@@ -276,9 +276,10 @@ class Chunk:
     # --- writing -------------------------------------------------------------------------------
 
     def plan_write(
-        self, file: File, offset: int, data: memoryview, synced: int
+        self, file: File, offset: int, data: memoryview, synced: int, journal_first: bool
     ) -> WritePlan | None:
         """Plan a write of ``data``, given that the journal is synced up to record ``synced``.
+        ``journal_first``: see ``Store.write_nowait``.
 
         Returns None if a block must first be read from disk. Raises DamagedError if a partially
         written block is damaged.
@@ -295,6 +296,8 @@ class Chunk:
             sums.append(found)
         first = touched[0].block
         must_journal = self.dirty_mark is None or self.dirty_mark > synced
+        # With other unsynced data, the sync must read or sync the file anyway.
+        must_journal |= journal_first and not self.unsynced
         journaled_spans = [
             at
             for at, span in enumerate(touched)

@@ -62,6 +62,7 @@ class Journal:
         self._dead = 1
         self._segments: list[_OpenSegment] = []
         self._unsynced: list[_OpenSegment] = []
+        self._unsynced_bytes = 0
         self._directory_unsynced = False
         self._sync_requested = trio.Event()
         self._sync_done = trio.lowlevel.ParkingLot()
@@ -137,10 +138,10 @@ class Journal:
         segment = self._segments[-1]
         if segment.end + needed > self._segment_bytes and segment.end > SEGMENT_START:
             segment = self._open_segment()
-        segment.zeros.appending(segment.end, needed, self._segment_bytes)
         segment.file.write(segment.end, record)
         segment.end += needed
         self.size_bytes += needed
+        self._unsynced_bytes += needed
         self.last += 1
         if not self._unsynced or self._unsynced[-1] is not segment:
             self._unsynced.append(segment)
@@ -193,8 +194,10 @@ class Journal:
         """Sync inline if that takes one call and the disk is fast. Otherwise wake the sync task."""
         is_simple = len(self._unsynced) == 1 and not (self._is_syncing or self._directory_unsynced)
         try:
+            if is_simple:
+                self._write_zeros()
             if is_simple and self._unsynced[0].file.sync_nowait():
-                self._unsynced = []
+                self._unsynced, self._unsynced_bytes = [], 0
                 self.synced = self.last
                 self._sync_ended()
                 return
@@ -202,6 +205,12 @@ class Journal:
             self._failed(error)
             self._sync_ended()
         self._sync_requested.set()
+
+    def _write_zeros(self) -> None:
+        """Before a sync, prepare for another of its size. A single record is no guide: a small one
+        often accompanies a large one, and with zeros their sync would need a thread."""
+        segment = self._segments[-1]
+        segment.zeros.appending(segment.end, self._unsynced_bytes, self._segment_bytes)
 
     def _failed(self, error: TideError) -> None:
         self._failure = TideError(
@@ -227,13 +236,14 @@ class Journal:
             self._sync_requested = trio.Event()
             self.check_usable()
             if self.synced < self.last:
+                self._write_zeros()
                 await self._sync()
             await on_synced()
 
     async def _sync(self) -> None:
         target, segments = self.last, self._unsynced
         names, self._directory_unsynced = self._directory_unsynced, False
-        self._unsynced, self._is_syncing = [], True
+        self._unsynced, self._unsynced_bytes, self._is_syncing = [], 0, True
         try:
             for segment in segments:
                 if not segment.file.sync_nowait():

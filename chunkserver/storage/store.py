@@ -225,8 +225,18 @@ class Store:
         chunk.written_ns = self._clock.monotonic_ns()
         self.table.activate(chunk)
 
-    def write_nowait(self, handle: int, version: int, offset: int, data: memoryview) -> int | None:
+    def write_nowait(
+        self,
+        handle: int,
+        version: int,
+        offset: int,
+        data: memoryview,
+        *,
+        journal_first: bool = False,
+    ) -> int | None:
         """Write to the page cache, at exactly this version. ``data`` must not change afterwards.
+        ``journal_first``: the write is small and a sync follows, which would otherwise read new
+        data back from the file to journal it.
 
         Returns the journal record that must be synced before the write is acknowledged, or 0.
         Returns None, without writing, if a block must first be read from disk with ``preload``.
@@ -249,7 +259,7 @@ class Store:
             if len(data) < BLOCK_BYTES and chunk.is_synced(offset, len(data)):
                 is_written = self._patch(chunk, offset, data)
             else:
-                is_written = self._write_as_planned(chunk, offset, data)
+                is_written = self._write_as_planned(chunk, offset, data, journal_first)
             if not is_written:
                 chunk.forget_partial_blocks()
                 return None
@@ -286,10 +296,12 @@ class Store:
             self.table.update(chunk)
         return True
 
-    def _write_as_planned(self, chunk: Chunk, offset: int, data: memoryview) -> bool:
+    def _write_as_planned(
+        self, chunk: Chunk, offset: int, data: memoryview, journal_first: bool
+    ) -> bool:
         """Write by the general path. Return False if a block must be read first."""
         file = self.table.files.get(chunk.handle)
-        plan = chunk.plan_write(file, offset, data, self.journal.synced)
+        plan = chunk.plan_write(file, offset, data, self.journal.synced, journal_first)
         if plan is None:
             return False
         if self.check_space(len(data)):
