@@ -26,6 +26,7 @@ from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
+from ...fs.messages.chunk import SyncedEnd
 from ...fs.ports.disk import File
 from .chunk_format import DATA_START, Header, chunk_path, spans
 
@@ -99,6 +100,7 @@ class Chunk:
         self.overlay: dict[int, list[Patch]] = {}
         self.overlay_bytes = 0
         self.length = 0  # end of the data, including the overlay
+        self.end: SyncedEnd | None = None  # its record follows the records of its data
         self.file_length = 0  # end of the data in the file
         # Counts changes of the file. Data that was read before a change is stale.
         self.generation = 0
@@ -159,6 +161,7 @@ class Chunk:
             clean=not self.unsynced,
             suspect=self.suspect,
             sums=sums,
+            end=self.end,
         )
 
     def check_not_lost(self, since: int) -> None:
@@ -273,9 +276,10 @@ class Chunk:
     # --- writing -------------------------------------------------------------------------------
 
     def plan_write(
-        self, file: File, offset: int, data: memoryview, synced: int
+        self, file: File, offset: int, data: memoryview, synced: int, journal_first: bool
     ) -> WritePlan | None:
         """Plan a write of ``data``, given that the journal is synced up to record ``synced``.
+        ``journal_first``: see ``Store.write_nowait``.
 
         Returns None if a block must first be read from disk. Raises DamagedError if a partially
         written block is damaged.
@@ -292,6 +296,8 @@ class Chunk:
             sums.append(found)
         first = touched[0].block
         must_journal = self.dirty_mark is None or self.dirty_mark > synced
+        # With other unsynced data, the sync must read or sync the file anyway.
+        must_journal |= journal_first and not self.unsynced
         journaled_spans = [
             at
             for at, span in enumerate(touched)
@@ -457,6 +463,8 @@ class Chunk:
         self.blocks = sum(1 for found in self.sums if found)
         self.length = min(self.length, offset)
         self.file_length = min(self.file_length, offset)
+        if self.end is not None and offset < self.end.length:
+            self.end = None
         self.truncate_pending = True
         self.generation += 1
         self.forget_partial_blocks()
