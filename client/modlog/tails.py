@@ -125,7 +125,7 @@ class Tails:
     # --- closing
 
     def retire(self, inode: int) -> None:
-        """Stop using the tail of a file, if it has one, and have it closed before later requests."""
+        """Stop using the tail of a file, if it has one. Later requests first close it."""
         if inode in self._opening:
             self._opening[inode] = False
         if (tail := self.open.get(inode)) is not None:

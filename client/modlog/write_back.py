@@ -491,10 +491,9 @@ class WriteBack:
 
     def precedes(self, request: Request[Any]) -> bool:
         """Whether the log must be sent, or a tail closed, before this request."""
-        if self.tails.retired and self.tails.precede(request):
-            return True
         is_stale = self._stale_locks.unseen and self._stale_locks.concern(request)
-        if is_stale or (self._merged and self._names_merged(request)):
+        needs_close = self.tails.retired and self.tails.precede(request)
+        if is_stale or needs_close or (self._merged and self._names_merged(request)):
             return True
         if not self._log.count and self._transmission.replay is None:
             return bool(self.parked) and isinstance(request, Rename | Link)

@@ -37,8 +37,8 @@ class LostChanges:
         self._salvage = salvage
 
     def report(self, record: Record, cause: TideError) -> None:
-        """Nobody misses a change if this mount has deleted and closed its file, or if the leader
-        recovers all of its data."""
+        """Nobody misses a change if this mount has deleted and closed its file, or if the
+        leader recovers all of its data."""
         after = record.after[0]
         file = self._files.peek(after.inode)
         is_open = file is not None and file.openings > 0

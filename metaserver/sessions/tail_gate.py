@@ -45,7 +45,7 @@ class TailGate:
         self, session: int, change: Request[Any], inodes: Iterable[int], *, of_all: bool
     ) -> list[TailRecord]:
         """The tails that obstruct a change of these inodes. ``of_all``: it concerns every write
-        lease. The leader's other changes do not depend on sizes, and one of them is the recovery."""
+        lease. The leader's other changes, such as the recovery, do not depend on sizes."""
         if of_all:
             copied = self._copied_volume(change)
             return [
