@@ -121,6 +121,7 @@ nav:
       - design/referrals.md
       - design/mirrors.md
       - design/shared-data.md
+      - design/synced-appends.md
       - design/invariants.md
       - design/simulator.md
       - design/source-tree.md

@@ -20,8 +20,7 @@ from tidefs.fs.limits import GIB, KIB, MIB, SESSION_LEASE_MS
 from tidefs.fs.messages.quotas import Owner, OwnerKind, SetQuota
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, SetVolume
 
-from .cluster import Process
-from .compose import open_session
+from .scene_steps import administer, tables, until
 from .stage import Stage, play
 from .user import CALLER, User, settled
 
@@ -39,32 +38,6 @@ def _nothing_is_lost(caplog):
     said = [one.getMessage() for one in caplog.get_records("call") if one.levelno > logging.INFO]
     assert not [one for one in said if "applied locally" in one or "are lost" in one]
     assert not [one for one in said if "not as predicted" in one]
-
-
-async def administer(stage: Stage, request):
-    """The reply to a request in a session of its own."""
-    replies = []
-
-    async def work(metaservers):
-        replies.append(await metaservers.call(request))
-
-    visitor = Process(stage.cluster, f"admin{len(stage.cluster.processes())}")
-    ports, scope = visitor.begin(visitor.no_disk())
-    await visitor.live(scope, partial(open_session(stage.cluster), ports, work, visitor.host))
-    return replies[0]
-
-
-def tables(stage: Stage):
-    watch = stage.cluster.watch
-    return watch.drivers[watch.leader].state.tables
-
-
-async def until(condition) -> None:
-    """In virtual time; the stage ends a scene that waits for ever."""
-    while True:
-        if condition():
-            return
-        await trio.sleep(0.1)
 
 
 async def volume(stage: Stage, name=WORK, parent=ROOT, **settings) -> int:
