@@ -646,8 +646,7 @@ class WriteBackLog:
 
     def extension(self, inode: int) -> tuple[int, Attributes] | None:
         """The data version before the logged writes of a file, and its attributes after them, if
-        they extend the file and the log has nothing but buffered writes. An fsync(2) must send any
-        other change, because it may be the creation of the file's name."""
+        they extend the file and the log has nothing but buffered writes."""
         record = self._written.get(inode)
         if record is None or record.before is None or self._requests:
             return None

@@ -102,6 +102,11 @@ class Tails:
 
     # --- the log
 
+    def are_complete(self, inodes: Iterable[int], *, but: int) -> bool:
+        """Whether all logged writes to these files are synced under their tails."""
+        tails = (self.open.get(inode) for inode in inodes if inode != but)
+        return all(tail is not None and tail.is_complete for tail in tails)
+
     def committed(self, record: Record) -> None:
         """Record that the Commit of buffered writes was applied."""
         after = record.after[0]

@@ -421,9 +421,14 @@ class WriteBack:
         )
 
     def extension(self, inode: int) -> tuple[int, Attributes] | None:
-        """See ``WriteBackLog.extension``. None also if the log is not certain to be applied."""
-        is_exact = self._transmission.replay is None and self._view.attributes(inode) is not None
-        return self._log.extension(inode) if is_exact and not self.parked else None
+        """See ``WriteBackLog.extension``. None also if the log is not certain to be applied, or has
+        unsynced writes to other files: an fsync(2) makes all earlier changes of the mount survive
+        the loss of the client."""
+        if self._transmission.replay is not None or self._view.attributes(inode) is None:
+            return None
+        if len(self._log.kept) > 1 and not self.tails.are_complete(self._log.kept, but=inode):
+            return None
+        return None if self.parked else self._log.extension(inode)
 
     def _accepts(self) -> bool:
         """Whether the log accepts changes. It does not without a connection, because a recall would

@@ -42,9 +42,8 @@ class LostChanges:
         after = record.after[0]
         file = self._files.peek(after.inode)
         is_open = file is not None and file.openings > 0
-        is_missed = bool(is_open or after.links or record.deletes_in) and not self._is_synced(
-            record
-        )
+        is_missed = bool(is_open or after.links or record.deletes_in)
+        is_missed = is_missed and not self._is_synced(record)
         error = as_write_error(cause.copy(f"{record}: {cause.detail}"))
         if record.request is None and record.detached is None:
             self._writer.lose(record.file, cause, reported=True, saves=is_missed)

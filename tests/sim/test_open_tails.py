@@ -123,33 +123,35 @@ def test_synced_appends_need_no_log_entry_and_the_tail_is_closed_after_the_file(
     replicated(scene)
 
 
-def test_several_loggers_of_one_mount_do_not_force_each_other_to_commit():
+def test_the_synced_appends_of_other_files_force_no_commit():
     async def scene(stage):
         user = await mounted(stage)
-        loggers = [await open_log(stage, user, path=(b"log%d" % one,)) for one in range(4)]
-
-        async def keep_logging(logger, count):
-            for _ in range(count):
-                await logger.sync()
-                await trio.sleep(0.01)
-
-        for count in (20, 300):
+        loggers = [await open_log(stage, user, path=(b"log%d" % one,)) for one in range(3)]
+        for count in (SYNCS_BEFORE_OPENING + 1, 50):
             before = tables(stage).totals.applied_index
-            async with trio.open_nursery() as nursery:
-                for logger in loggers:
-                    nursery.start_soon(keep_logging, logger, count)
-        assert tables(stage).totals.applied_index - before < 0.05 * 4 * 300
+            for logger in loggers * count:
+                await logger.sync()
+        assert tables(stage).totals.applied_index - before < 10
 
     replicated(scene)
 
 
-def test_an_fsync_also_makes_an_earlier_rename_durable():
+@pytest.mark.parametrize("change", ["mkdir", "write"])
+def test_an_fsync_also_makes_the_earlier_changes_of_other_files_durable(change):
     async def scene(stage):
-        logger = await ahead(stage)
-        await logger.user.rename(LOG, OTHER, 0)
+        user = await mounted(stage)
+        beside, logger = await open_log(stage, user, path=OTHER), await open_log(stage, user)
+        await user.entries(())
+        await user.mkdir((b"4",), 0o755)
+        await logger.get_ahead()
+        before = tables(stage).totals.applied_index
+        await (user.mkdir((b"new",), 0o755) if change == "mkdir" else beside.write())
+        assert tables(stage).totals.applied_index == before, "the change is buffered"
         await logger.sync()
         stage.kill("c0")
-        assert await contents(await stage.mount("c1"), OTHER) == logger.data
+        other = await stage.mount("c1")
+        assert await contents(other, OTHER) == beside.data
+        assert change != "mkdir" or await other.look((b"new",))
 
     replicated(scene)
 

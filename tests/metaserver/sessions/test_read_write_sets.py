@@ -46,6 +46,7 @@ from tidefs.metaserver.state.entries import (
     DropWriter,
     FollowMove,
     JoinMove,
+    KeepTail,
     NoteReport,
     PinChunks,
     RaiseNumbers,
@@ -168,6 +169,10 @@ BUILDERS = {
         quotas.SetQuota, DIRECTORIES, st.just(0), OWNERS, st.integers(0, 9), st.integers(0, 9)
     ),
     quotas.ReserveBudgets: st.just(quotas.ReserveBudgets([quotas.Owner(1, 0, 0)], False)),
+    # `tests/metaserver/state/test_tails.py` covers the tails that exist.
+    tails.OpenTail: st.builds(tails.OpenTail, INODES, st.just(meta.NewChunk(0, 1, 1)), st.just([])),
+    tails.CloseTail: st.builds(tails.CloseTail, INODES, st.integers(1, 20), SIZES, st.just(0)),
+    KeepTail: st.builds(KeepTail, INODES, st.integers(1, 20), SIZES),
     modlog.BeginLog: st.builds(modlog.BeginLog, st.just(0)),
     volumes.CreateVolume: st.builds(
         volumes.CreateVolume,
