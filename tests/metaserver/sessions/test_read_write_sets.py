@@ -22,6 +22,7 @@ from tidefs.fs.messages import (
     referrals,
     roles,
     snapshots,
+    tails,
     volumes,
 )
 from tidefs.fs.messages.base import METHODS
