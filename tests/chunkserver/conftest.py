@@ -125,6 +125,7 @@ class Metaserver:
         self.house = house
         self.peers: dict[int, Peer] = {}
         self.reports: dict[int, dict[int, object]] = {}
+        self.registrations: dict[int, Register] = {}
         self.complete: set[int] = set()
         self.bad: list[ReportBad] = []
         self.disks: dict[int, list[object]] = {}
@@ -150,6 +151,7 @@ class Metaserver:
             incoming.fail(TideError(Code.NOT_LEADER, ""))
         elif isinstance(request, Register):
             self.peers[server] = incoming.peer
+            self.registrations[server] = request
             self.reports[server] = {}
             self.complete.discard(server)
             incoming.reply(Registered(50, self.term, self.keys))

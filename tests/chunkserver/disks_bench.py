@@ -146,7 +146,7 @@ class Machine:
         while not condition():  # noqa: ASYNC110 (virtual time)
             await trio.sleep(pause_s)
 
-    async def put(self, handle, data, offset=0, version=1):
+    async def put(self, handle, data, offset=0, version=1, end=None):
         """Write and sync."""
         stores = self.stores
         if stores.version(handle) is None:
@@ -156,7 +156,7 @@ class Machine:
             if store and store.write_nowait(handle, version, offset, memoryview(data)) is not None:
                 break
             await stores.preload(handle, offset, len(data))
-        await stores.sync(handle)
+        await stores.sync(handle, version if end else 0, end)
 
     async def get(self, handle):
         await self.stores.index(handle)

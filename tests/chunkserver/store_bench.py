@@ -65,11 +65,19 @@ class Bench:
             self.disk.crash(self.faults)
 
 
-def write(store: Store, handle: int, offset: int, data: bytes, version: int = 1) -> int:
+def write(store: Store, handle: int, offset: int, data: bytes, version: int = 1, **options) -> int:
     """Write data whose blocks are all in the page cache."""
-    found = store.write_nowait(handle, version, offset, memoryview(data))
+    found = store.write_nowait(handle, version, offset, memoryview(data), **options)
     assert found is not None
     return found
+
+
+async def sync_with_end(store: Store, handle: int, end, version: int = 1) -> None:
+    """Sync like a WriteChunk: without a task if possible."""
+    needed = store.sync_nowait(handle, version, end)
+    await (
+        store.sync(handle, version, end) if needed is None else store.journal.wait_synced(needed)
+    )
 
 
 async def content(store: Store, handle: int, offset: int = 0, length: int = 4 * MIB) -> bytes:

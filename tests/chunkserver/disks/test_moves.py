@@ -9,6 +9,7 @@ import trio
 from tidefs.chunkserver.storage.chunk_format import DATA_START, chunk_path
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB, MIB
+from tidefs.fs.messages.chunk import SyncedEnd
 from tidefs.fs.messages.disks import ADD, DRAIN, DRAINING, FAILED, OK, REMOVE, UNDO_DRAIN
 from tidefs.tests.chunkserver.disks_bench import FIRST, SECOND, THIRD, Machine, in_virtual_time
 from tidefs.tests.tiers import full, seeds
@@ -17,26 +18,34 @@ SIZE = 150 * KIB
 
 
 class Writer:
-    """Overwrites chunk 1 in small synced steps, and tracks its permitted contents."""
+    """Overwrites chunk 1 in small synced steps, and tracks its permitted contents and ends."""
 
     def __init__(self, machine, seed):
         self.machine, self.random = machine, random.Random(seed)
         self.synced = self.attempted = self.random.randbytes(SIZE)
+        self.synced_end = self.attempted_end = SyncedEnd(1, SIZE, 0)
 
     async def run(self):
         with suppress(TideError):
-            for _ in range(15):
+            for number in range(1, 16):
                 offset, data = self.random.randrange(SIZE), self.random.randbytes(10)
                 self.attempted = self.synced[:offset] + data + self.synced[offset + 10 :]
-                await self.machine.put(1, data, offset)
-                self.synced = self.attempted
+                self.attempted_end = SyncedEnd(1, SIZE, number)
+                await self.machine.put(1, data, offset, end=self.attempted_end)
+                self.synced, self.synced_end = self.attempted, self.attempted_end
 
     async def check(self):
-        assert await self.machine.get(1) in (self.synced, self.attempted)
+        data = await self.machine.get(1)
+        async with self.machine.stores.loaded(1) as chunk:
+            assert (data, chunk.end) in (
+                (self.synced, self.synced_end),
+                (self.attempted, self.synced_end),
+                (self.attempted, self.attempted_end),
+            )
 
 
 async def begin_drain(machine, writer):
-    await machine.put(1, writer.synced)
+    await machine.put(1, writer.synced, end=writer.synced_end)
     await machine.apply(ADD, SECOND)
     await machine.apply(DRAIN, FIRST)
     while not machine.stores.is_staging_on(machine.stores.disks[1]):  # noqa: ASYNC110
@@ -62,6 +71,24 @@ def test_a_power_cut_at_each_step_of_a_move_loses_no_synced_byte(seed):
         return is_complete
 
     assert next(step for step in itertools.count(1) if in_virtual_time(attempt, step)) > 5
+
+
+def test_a_move_retains_the_end_and_a_failed_move_blocks_a_later_one():
+    async def main():
+        machine, end = Machine(), SyncedEnd(1, 4, 2)
+        async with machine.running():
+            await machine.put(1, b"data", end=end)
+            await machine.apply(ADD, SECOND)
+            await machine.apply(DRAIN, FIRST)
+            await machine.until(lambda: machine.chunks() == {FIRST: 0, SECOND: 1})
+            machine.stores.freeze(1, 1)
+            with pytest.raises(TideError) as caught:
+                await machine.stores.sync(1, 1, SyncedEnd(2, 4, 2))
+            assert caught.value.code is Code.OUT_OF_ORDER
+        async with machine.running(), machine.stores.using(1) as store:
+            assert await store.synced_end(1) == end
+
+    in_virtual_time(main)
 
 
 @pytest.mark.parametrize("broken", [full(FIRST), SECOND])

@@ -3,6 +3,7 @@
 import pytest
 import trio
 from tidefs.chunkserver.storage.chunk_format import chunk_path
+from tidefs.fs.messages.chunk import SyncedEnd
 from tidefs.tests.chunkserver.store_bench import BLOCK, Bench, content, write
 from tidefs.tests.sim import determinism
 from tidefs.tests.sim.crash_disk import CrashFile, Died
@@ -10,6 +11,7 @@ from tidefs.tests.sim.crash_disk import CrashFile, Died
 pytestmark = pytest.mark.usefixtures("small_journal_syncs")
 
 SEEDS = range(30)
+END = SyncedEnd(2, 3 * BLOCK, 7)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -68,13 +70,14 @@ def test_a_header_that_is_torn_in_place_is_found_in_the_journal(seed):
             )  # trims all earlier journal records, including CREATE
             for block in range(300):
                 write(store, 5, block * BLOCK, b"new")
-            await store.sync(5)
+            await store.sync(5, 1, END)
             nursery.start_soon(store.checkpointer.flush, 0)
             await trio.sleep(bench.random.choice([0.005, 0.011, 0.015, 0.019, 0.021, 0.04]))
             nursery.cancel_scope.cancel()
         async with bench.store() as store:
             for block in range(300):
                 assert await content(store, 5, block * BLOCK, 3) == b"new"
+            assert await store.synced_end(5) == END
         assert not bench.damage
 
     determinism.run(main, seed)
@@ -115,7 +118,7 @@ def test_truncation_is_atomic_and_is_never_repeated(seed):
         async with bench.store("crash") as store, trio.open_nursery() as nursery:
             store.create(5, 1)
             write(store, 5, 0, b"a" * 3 * BLOCK)
-            await store.sync(5)
+            await store.sync(5, 1, END)
             done = trio.Event()
             written = trio.Event()
 
@@ -137,6 +140,7 @@ def test_truncation_is_atomic_and_is_never_repeated(seed):
             else:
                 assert found[: BLOCK + 10] == b"a" * (BLOCK + 10)
                 assert b"a" not in found[BLOCK + 10 :]
+            assert await store.synced_end(5) == (END if store.version(5) == 1 else None)
             if written.is_set():
                 assert found[2 * BLOCK :] == b"c" * 2 * BLOCK
         assert not bench.damage
@@ -191,13 +195,14 @@ def test_a_copy_replaces_the_old_replica_atomically(seed):
             write(store, 5, 0, b"a" * 3 * BLOCK)
             await store.sync(5)
             write(store, 5, 0, b"A" * BLOCK)
-            await store.sync(5)
-            done = trio.Event()
+            await store.sync(5, 1, END)
+            done, copied_end = trio.Event(), SyncedEnd(1, 100, 0) if seed % 2 else None
 
             async def copy():
                 incoming = store.stage(5, 2)
                 incoming.add(memoryview(b"b" * BLOCK + bytes(BLOCK)))
                 incoming.add(memoryview(b"b" * 100))
+                incoming.end = copied_end
                 await incoming.commit()
                 incoming.close()
                 done.set()
@@ -212,6 +217,7 @@ def test_a_copy_replaces_the_old_replica_atomically(seed):
                 assert found == b"A" * BLOCK + b"a" * 2 * BLOCK
             else:
                 assert found == b"b" * BLOCK + bytes(BLOCK) + b"b" * 100
+            assert await store.synced_end(5) == (END if store.version(5) == 1 else copied_end)
             assert bench.disk.names("incoming") == []
         assert not bench.damage
 

@@ -3,6 +3,9 @@
 For each chunk, the model tracks the contents as written (``now``) and as of the last sync
 (``safe``). After a kill the chunk holds ``now``. After a crash each byte is that of ``safe`` or of
 a later write. A chunk that was never synced may be lost in a crash.
+
+A sync may carry an end. The stored end is never earlier than the last acknowledged one, and an end
+that survives proves that its sync has taken effect.
 """
 
 import random
@@ -12,7 +15,8 @@ import trio
 import trio.testing
 from tidefs.chunkserver.storage.store import Settings, make_directories
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES, KIB, MIB
-from tidefs.tests.chunkserver.store_bench import OnlyStore
+from tidefs.fs.messages.chunk import SyncedEnd
+from tidefs.tests.chunkserver.store_bench import OnlyStore, sync_with_end
 from tidefs.tests.depth import deep
 from tidefs.tests.sim import determinism
 from tidefs.tests.sim.crash_disk import CrashDisk
@@ -34,10 +38,15 @@ class Model:
         self.safe = bytearray(SPACE_BYTES)
         self.later: list[tuple[int, bytes]] = []
         self.synced_once = False
+        self.length = 0
+        self.end: SyncedEnd | None = None
+        self.attempt: tuple[SyncedEnd, bytearray, int] | None = None
+        """The end of the sync in progress, and the arguments for ``synced``."""
 
     def write(self, offset: int, data: bytes) -> None:
         self.now[offset : offset + len(data)] = data
         self.later.append((offset, data))
+        self.length = max(self.length, offset + len(data))
 
     def synced(self, before: "bytearray", count: int) -> None:
         """A sync that began when ``before`` was the content and ``count`` writes were pending."""
@@ -50,6 +59,17 @@ class Model:
         self.now[offset:] = self.safe[offset:] = bytes(SPACE_BYTES - offset)
         self.later = [(start, data[: max(offset - start, 0)]) for start, data in self.later]
         self.synced_once = True
+        self.length = min(self.length, offset)
+        if self.end is not None and offset < self.end.length:
+            self.end = None
+
+    def check_end(self, found: SyncedEnd | None) -> None:
+        attempt, self.attempt = self.attempt, None
+        if found != self.end:
+            assert attempt is not None
+            assert found == attempt[0] > (self.end or ())
+            self.end = found
+            self.synced(*attempt[1:])
 
     def check(self, found: bytes, *, crashed: bool) -> None:
         found = found.ljust(SPACE_BYTES, b"\0")
@@ -133,6 +153,9 @@ class Run:
                 continue
             assert held[handle].version == model.version
             found = bytes(await self.store.read(handle, 0, SPACE_BYTES))
+            model.check_end(await self.store.synced_end(handle))
+            assert model.end is None or model.end.length <= len(found)
+            model.length = len(found)
             model.check(found, crashed=crashed)
             if found.ljust(SPACE_BYTES, b"\0") != model.now:
                 assert not held[handle].clean, "something is missing, and nobody is told"
@@ -182,7 +205,13 @@ class Run:
         data = self.random.randbytes(16) * (length // 16 + 1)
         data = data[:length]
         while True:
-            wait = self.store.write_nowait(handle, model.version, offset, memoryview(data))
+            wait = self.store.write_nowait(
+                handle,
+                model.version,
+                offset,
+                memoryview(data),
+                journal_first=self.random.random() < 0.2,
+            )
             if wait is not None:
                 break
             await self.store.preload(handle, offset, length)
@@ -193,7 +222,14 @@ class Run:
     async def sync(self, handle: int) -> None:
         model = self.models[handle]
         before, count = bytearray(model.now), len(model.later)
-        await self.store.sync(handle)
+        if self.random.random() < 0.4 or self.store.entry(handle).suspect:
+            await self.store.sync(handle)
+        else:
+            token = (model.end.token if model.end else 0) + self.random.randrange(2)
+            end = SyncedEnd(token, self.random.randint(0, model.length), self.random.randrange(9))
+            model.attempt = end, before, count
+            await sync_with_end(self.store, handle, end, model.version)
+            model.end, model.attempt = max(end, model.end or end), None
         model.synced(before, count)
         self.busy.discard(handle)
 
