@@ -167,6 +167,8 @@ class StagedChunk:
             self._file.write(offset, [part])
         await self._file.sync()
         self._file.close()
+        # A power loss must not free the numbers up to the floor: recovery would skip their records.
+        await self._checkpointer.journal.wait_synced(floor)
         # the pending removal would delete the new file
         if self._handle in self._checkpointer.removing:
             raise TideError(Code.BUSY, f"chunk {self._handle:016x} is being removed", delay_ms=100)

@@ -222,3 +222,26 @@ def test_a_copy_replaces_the_old_replica_atomically(seed):
         assert not bench.damage
 
     determinism.run(main, seed)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_copy_is_writable_after_a_crash_that_shortens_the_journal(seed):
+    """Recovery ignores the records up to the floor of the copy, so their numbers must not recur."""
+
+    async def main():
+        bench = Bench(seed, latency_s=0.01)
+        await bench.format()
+        async with bench.store("crash") as store:
+            for handle in range(10, 200):
+                store.create(handle, 1)
+            incoming = store.stage(5, 1)
+            incoming.add(memoryview(b"old"))
+            await incoming.commit()
+        async with bench.store("crash") as store:
+            await store.preload(5, 0, 3)
+            write(store, 5, 0, b"new")
+            await store.sync(5)
+        async with bench.store() as store:
+            assert await content(store, 5) == b"new"
+
+    determinism.run(main, seed)
