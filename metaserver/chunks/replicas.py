@@ -279,11 +279,11 @@ class Replicas:
 
     async def synced_ends(
         self, handle: int, version: int, servers: Sequence[int]
-    ) -> list[SyncedEnd | None]:
+    ) -> dict[int, SyncedEnd | None]:
         """The synced ends of the servers that answer."""
         request = GetSyncedEnd(handle, version)
         outcomes = await self._connections.call_all(servers, request, SYNC_TIMEOUT_MS)
-        return [one.end for one in outcomes.values() if isinstance(one, ChunkEnd)]
+        return {server: one.end for server, one in outcomes.items() if isinstance(one, ChunkEnd)}
 
     def note_origin(self, handle: int, origin: Origin) -> None:
         """Send an origin to the replicas of its version, without waiting for the replies."""

@@ -10,10 +10,11 @@ interrupted simply begins again.
 | SETTLING  | Fence and equalize the replicas, and log   | The writer syncs a later end, or a      |
 |           | their version                              | replica without the data stays current  |
 | READING   | Have those replicas sync and state the end |                                         |
+| EXCLUDING | Make the replicas without that end stale   | A power loss leaves zeros in the file   |
 | KEEPING   | Log the size, and close the tail           |                                         |
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -27,13 +28,14 @@ class Phase(Enum):
     RECALLING = auto()
     SETTLING = auto()
     READING = auto()
+    EXCLUDING = auto()
     KEEPING = auto()
     STUCK = auto()
     """No current replica has answered. The tail stays open."""
 
 
 class Recovery(NamedTuple):
-    """``servers``: the replicas that were settled. ``end``: the one to log, if any."""
+    """``servers``: the replicas that stay current. ``end``: the one to log, if any."""
 
     token: int
     phase: Phase
@@ -62,18 +64,27 @@ def settled(recovery: Recovery, servers: Sequence[int]) -> Recovery:
     return recovery._replace(phase=phase, servers=tuple(servers))
 
 
-def read(recovery: Recovery, answers: Sequence[SyncedEnd | None]) -> Recovery:
-    """``answers``: of those settled replicas that have answered.
+def read(recovery: Recovery, answers: Mapping[int, SyncedEnd | None]) -> Recovery:
+    """``answers``: of those settled replicas that have answered, by server.
 
     One answer suffices, because an fsync(2) returns only after all current replicas have its end.
-    The latest end is safe even if it was never acknowledged: its replica has the data, and the
-    others are identical. An end with another token is left from an earlier tail, and its data may
-    have been given up since.
+    The latest end may never have been acknowledged. Only the replicas that state it are then known
+    to have its data on stable storage: the others were identical, but perhaps only in memory. An
+    end with another token is left from an earlier tail, and its data may have been given up since.
     """
     if not answers:
         return recovery._replace(phase=Phase.STUCK)
-    ends = [end for end in answers if end is not None and end.token == recovery.token]
-    return recovery._replace(phase=Phase.KEEPING, end=max(ends, default=None))
+    ends = {server: end for server, end in answers.items() if end and end.token == recovery.token}
+    latest = max(ends.values(), default=None)
+    servers = tuple(server for server in recovery.servers if ends.get(server) == latest)
+    phase = Phase.KEEPING if servers == recovery.servers else Phase.EXCLUDING
+    return recovery._replace(phase=phase, servers=servers, end=latest)
+
+
+def excluded(recovery: Recovery, servers: Sequence[int]) -> Recovery:
+    """These replicas have the end, and are the only current ones."""
+    phase = Phase.KEEPING if servers else Phase.STUCK
+    return recovery._replace(phase=phase, servers=tuple(servers))
 
 
 def entry(recovery: Recovery, tail: TailRecord) -> KeepTail:

@@ -615,6 +615,15 @@ class Grants:
         await self._log(SetVersion(handle, chunk.version, version, NO_CUT))
         return version, servers
 
+    async def exclude_others(self, handle: int, version: int, servers: Sequence[int]) -> list[int]:
+        """Make the replicas of a locked, settled chunk stale, except on these servers. Return the
+        servers that are current; none if nothing was logged."""
+        request = SetVersion(handle, version, self._next_version(handle), NO_CUT)
+        accepted = (await self.replicas.set_version(request, servers)).accepted
+        if accepted:
+            await self._log(request)
+        return accepted
+
     def _is_damaged(self, handle: int) -> bool:
         """Whether all servers are up, and every current replica is damaged."""
         chunk = self._state.chunk(handle)

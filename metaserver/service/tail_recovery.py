@@ -135,5 +135,8 @@ class TailRecovery:
             if recovery.phase is Phase.READING:
                 ends = await grants.replicas.synced_ends(tail.handle, version, recovery.servers)
                 recovery = tail_phases.read(recovery, ends)
+            if recovery.phase is Phase.EXCLUDING:
+                servers = await grants.exclude_others(tail.handle, version, recovery.servers)
+                recovery = tail_phases.excluded(recovery, servers)
             if recovery.phase is Phase.KEEPING:
                 await self._driver.perform(tail_phases.entry(recovery, tail))

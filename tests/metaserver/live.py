@@ -141,6 +141,7 @@ class FakeReplica:
     version: int
     clean: bool = True
     digest: int = 0
+    end: chunk.SyncedEnd | None = None
 
 
 class FakeChunkserver:
@@ -168,7 +169,9 @@ class FakeChunkserver:
         self.peer = await connect(
             self.server.ports(), self.server.address, hello, self._handle, self.server.nursery
         )
-        request = chunk.Register(self.place, 1, 20 * GIB, self.free_bytes, self.labels)
+        request = chunk.Register(
+            self.place, 1, 20 * GIB, self.free_bytes, self.labels, stores_ends=True
+        )
         await self.peer.call(request)
         if report:
             await self.report()
@@ -232,6 +235,9 @@ class FakeChunkserver:
             self.chunks[request.handle] = FakeReplica(request.version)
         elif isinstance(request, chunk.DigestChunk):
             incoming.reply(chunk.ChunkDigest(self.chunks[request.handle].digest))
+            return
+        elif isinstance(request, chunk.GetSyncedEnd):
+            incoming.reply(chunk.ChunkEnd(self.chunks[request.handle].end))
             return
         else:
             others = chunk.FetchAhead, chunk.SetWriteFloor, chunk.SyncAllChunks
