@@ -110,7 +110,7 @@ WITHOUT_EVENTS = {
     *("ReserveHandles", "GrantChunk", "CutTail", "CopyOnWrite", "BeginLog", "AddWriter"),
     *("SetQuota", "ReserveBudgets", "ReleaseBudgets", "KeepFeed", "TrimFeed"),
     *("NameTerm", "PinChunks", "EndPins", "SilenceSession", "InheritSession", "RevokeLocks"),
-    "EndProtection",
+    *("EndProtection", "OpenTail"),
     "GrantOutOfOrder",
     *("FormatCluster", "Noop", "StartSession", "EndSession", "SetSessionLease", "RaiseVersion"),
     *("Migrate", "PropagateSizes", "CorrectCounts", "CorrectUsage", "RaiseNumbers"),
