@@ -245,8 +245,6 @@ class Mutations:
         for step in _steps(request):
             if isinstance(step, Commit):
                 self._chunks.check_commit(mutation.session, step)
-        if type(request) is OpenTail:
-            self._chunks.check_stores_ends(request.servers)
         needs_leases = isinstance(request, Reintegrate) and request.needs_leases
         if needs_leases and mutation.session not in self._sessions.leases.unbroken:
             raise TideError(Code.STALE_VERSION, "a lease that the batch needs has ended")
@@ -262,6 +260,8 @@ class Mutations:
             ):
                 raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS) from None
             raise
+        if type(request) is OpenTail:
+            self._chunks.check_stores_ends(request.servers)
         check_files(self._state, request)
 
     def _makes_space(self, error: TideError) -> bool:
