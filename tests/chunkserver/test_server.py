@@ -109,6 +109,8 @@ async def test_written_data_survives_a_kill(chunkserver):
     data = os.urandom(300_000)
     await exchange(chunkserver, WriteChunk(7, 1, 5, True, 0, []), [data])
     chunkserver.end(signal.SIGKILL)
+    # The write may have raised the generation, which only a leader could confirm.
+    await trio.Path(chunkserver.values["data"], "generation").unlink(missing_ok=True)
     await chunkserver.start()
     _, found = await exchange(chunkserver, ReadChunk(7, 1, 0, 400_000))
     assert bytes(found) == bytes(5) + data
