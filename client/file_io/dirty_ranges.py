@@ -84,6 +84,18 @@ class Unsynced:
         """Record that any client may have written to this chunk."""
         self.chunks.setdefault(location.index, UnsyncedChunk(location, 0))
 
+    def are_all_at(self, location: ChunkLocation) -> bool:
+        """Whether a synced write under this grant syncs everything. A replica reports the loss of
+        earlier writes to such a write only if they were made at the same version."""
+        only = UnsyncedChunk(location, location.version)
+        return list(self.chunks.values()) == [only] and not (self.lost or self.was_resent)
+
+    def synced_at(self, location: ChunkLocation) -> None:
+        """Record that such a write has succeeded."""
+        if self.are_all_at(location):
+            self.forget(location.index)
+            self.retained = []
+
     def ranges_of(self, index: int) -> list[Range]:
         """The unsynced ranges that this client wrote to a chunk."""
         return self.ranges.within(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)

@@ -568,16 +568,18 @@ def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[Sy
     slot = file.layout.writable(ranges[0][0] // CHUNK_BYTES) if ranges else None
     if slot is None or slot.location.fresh:
         return None
+    if file.writes.unsynced.chunks and not file.writes.unsynced.are_all_at(slot.location):
+        return None
     push = _SyncedPush(backend, pusher, file, slot, ranges)
     return push.outcome if push.send() else None
 
 
 def _is_ready(backend: Backend, file: File) -> bool:
-    """Whether only dirty data has to be synced, and it may be written to existing chunks."""
+    """Whether nothing else is in progress, and the data may be written to existing chunks."""
     return (
         file.inline is False
         and not (file.writes.failure or file.lost or file.sync_all or file.writes.reserved)
-        and not (file.writes.unsynced.chunks or file.writes.changes.pushing.bytes or file.is_busy)
+        and not (file.writes.changes.pushing.bytes or file.is_busy)
         and file.writes.held_in == backend.meta.session
         and backend.write_back.may_push(file.inode)
     )
@@ -609,8 +611,7 @@ class _SyncedPush:
             file.writes.changes.take(start, end)
         offset, also = write_offsets(ranges)
         location, buffers = self._slot.location, self._loan.buffers
-        tail = self._backend.write_back.tails.open.get(file.inode)
-        end = None if tail is None else self._offer(tail)
+        end = self._offer() if file.size > file.server_size else None
         if self._backend.chunks.start_write(
             location, offset, buffers, file.locks.fence, also, self._answered, end
         ):
@@ -618,17 +619,25 @@ class _SyncedPush:
         self._end(arrived=False)
         return False
 
-    def _offer(self, tail: Tail) -> SyncedEnd | None:
-        """The end to send with the data. All earlier data is synced: see ``_is_ready``."""
-        location, logged = self._slot.location, self._backend.write_back.extension(tail.inode)
+    def _offer(self) -> SyncedEnd | None:
+        """The end to send with the data, if the file has an open tail for it."""
+        file, location, write_back = self._file, self._slot.location, self._backend.write_back
+        logged = write_back.extension(file.inode)
         if logged is None:
             return None
-        base_version, after = logged
-        if not tail.covers(location.handle, location.version, base_version, after.size):
+        (base_version, after), tail = logged, write_back.tails.open.get(file.inode)
+        if tail is None or not tail.covers(
+            location.handle, location.version, base_version, after.size
+        ):
+            if after.size // CHUNK_BYTES == file.server_size // CHUNK_BYTES == location.index:
+                write_back.tails.wanted(file.inode, location)
             return None
         self._tail = tail
-        self._file.writes.set_tail(tail)
-        return tail.offer(self._ranges, after)
+        file.writes.set_tail(tail)
+        # The end also covers what earlier requests have written past the logged size.
+        ranges = [(file.server_size, after.size)]
+        is_append = self._ranges[0][0] >= file.server_size
+        return tail.offer(ranges if is_append else ranges + self._ranges, after)
 
     def _answered(self, rest: Rest | None) -> None:
         if rest is None:
@@ -663,11 +672,13 @@ class _SyncedPush:
             arrived = current is self._slot or current is None or current.is_same(self._slot)
         if arrived:
             file.writes.note_written(self._slot.location)
+            if file.writes.unsynced.chunks:
+                file.writes.unsynced.synced_at(self._slot.location)
         for start, end in self._ranges:
             (changes.arrived if arrived else changes.failed)(start, end)
         file.writes.resume_pushes()
         file.writes.lock.release()
-        is_all = arrived and not changes.dirty.bytes
+        is_all = arrived and not (changes.dirty.bytes or file.writes.unsynced.chunks)
         if not arrived:
             self._give_up_tail()
         if self._tail is not None and self._tail.acknowledged(is_complete=is_all):

@@ -24,9 +24,8 @@ from ..servers.interface import MetaServers
 from .log import Record, WriteBackLog
 from .tail import Tail
 
-SYNCS_BEFORE_OPENING = 3
-"""A tail costs two log entries, which a file with fewer synced appends would not regain."""
 SYNCS_AFTER_RECALL = 6
+"""A tail costs two log entries, which a file that other clients keep using would not regain."""
 SYNCS_AFTER_REFUSAL = 64
 COUNTED_FILES_MAX = 1_024
 
@@ -51,54 +50,52 @@ class Tails:
         self._nursery = nursery
         self._syncs_left: dict[int, int] = {}
         """By inode, the number of synced appends until its tail is opened."""
-        self._opening: dict[int, bool] = {}
-        """The requests in progress, each with whether the tail is still wanted."""
+        self._opening: dict[int, list[Record] | None] = {}
+        """The requests in progress, each with the Commits since; None if it is retired already."""
 
     # --- opening
 
-    def is_due(self, inode: int) -> bool:
-        """Count an fsync(2) that has logged a larger size. Returns whether to call ``open_for``."""
-        left = self._syncs_left.pop(inode, SYNCS_BEFORE_OPENING) - 1
+    def wanted(self, inode: int, grant: ChunkLocation) -> None:
+        """Note a synced append that no tail covers, and open one for the later appends. The request
+        runs beside this append, so it adds no round trip."""
+        left = self._syncs_left.pop(inode, 1) - 1
         self._count(inode, max(left, 1))
-        has_room = inode in self.open or len(self.open) < OPEN_TAILS_PER_SESSION_MAX
-        is_known = self._meta.cluster_version >= OPEN_TAILS_VERSION
-        return left <= 0 and has_room and self._is_enabled and is_known
+        earlier = self.open.get(inode)
+        has_room = len(self.open) < OPEN_TAILS_PER_SESSION_MAX if earlier is None else True
+        is_available = self._is_enabled and self._meta.cluster_version >= OPEN_TAILS_VERSION
+        if left or inode in self._opening or not (has_room and is_available):
+            return
+        if earlier is not None:
+            # The request replaces that tail, which must neither have an unlogged size nor get one.
+            earlier.retire()
+            if earlier.is_ahead:
+                return
+        self._opening[inode] = []
+        self._nursery.start_soon(self._open, inode, grant, self._meta.session)
 
     def _count(self, inode: int, syncs: int) -> None:
         self._syncs_left[inode] = syncs
         if len(self._syncs_left) > COUNTED_FILES_MAX:
             del self._syncs_left[next(iter(self._syncs_left))]
 
-    async def open_for(self, inode: int, grant: ChunkLocation) -> None:
-        """Try to open a tail. The request has its own task, so that no signal loses the reply."""
-        earlier = self.open.get(inode)
-        if inode in self._opening or (earlier is not None and earlier.is_ahead):
-            return
-        if earlier is not None:  # the request replaces it, so it must state no further size
-            earlier.retire()
-        done = trio.Event()
-        self._opening[inode] = True
-        self._nursery.start_soon(self._open, inode, grant, done)
-        await done.wait()
-
-    async def _open(self, inode: int, grant: ChunkLocation, done: trio.Event) -> None:
-        session, chunk = self._meta.session, NewChunk(grant.index, grant.handle, grant.version)
+    async def _open(self, inode: int, grant: ChunkLocation, session: int) -> None:
+        chunk = NewChunk(grant.index, grant.handle, grant.version)
         request = OpenTail(inode, chunk, [replica.server for replica in grant.replicas])
         try:
             opened = await self._meta.call(request, session=session)
         except TideError as error:
             log.debug("inode %d logs its size with each fsync: %s", inode, error)
             self._count(inode, SYNCS_AFTER_REFUSAL)
-        else:
-            if session == self._meta.session:
-                self.open[inode] = Tail(inode, session, chunk, opened)
-                self.retired.pop(inode, None)
-                self._count(inode, SYNCS_BEFORE_OPENING)
-                if not self._opening[inode]:
-                    self.retire(inode)
+            return
         finally:
-            del self._opening[inode]
-            done.set()
+            commits = self._opening.pop(inode)
+        if session == self._meta.session:
+            self.open[inode] = Tail(inode, session, chunk, opened)
+            self.retired.pop(inode, None)
+            for record in commits or ():  # the servers may have applied them after the request
+                self.committed(record)
+            if commits is None:
+                self.retire(inode)
 
     # --- the log
 
@@ -110,6 +107,8 @@ class Tails:
     def committed(self, record: Record) -> None:
         """Record that the Commit of buffered writes was applied."""
         after = record.after[0]
+        if (commits := self._opening.get(after.inode)) is not None:
+            commits.append(record)
         tail = self.open.get(after.inode) or self.late.get(after.inode)
         if tail is not None and record.before is not None:
             tail.committed(record.before, after)
@@ -132,7 +131,7 @@ class Tails:
     def retire(self, inode: int) -> None:
         """Stop using the tail of a file, if it has one. Later requests first close it."""
         if inode in self._opening:
-            self._opening[inode] = False
+            self._opening[inode] = None
         if (tail := self.open.get(inode)) is not None:
             tail.retire()
             self.retired[inode] = tail

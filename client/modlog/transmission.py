@@ -434,7 +434,7 @@ class Transmission:
         if any(one.outcome is Outcome.COPIED for one in notices) and records[0].claims_name:
             self._users.yielded(records[0])
         self._log.done(records)
-        if self._tails.open or self._tails.late:
+        if batch.staged or self._tails.open or self._tails.late:
             self._update_tails(batch, refused)
         for at, one in batch.staged.items():
             one.done(None if at in refused else records[at].after[0])

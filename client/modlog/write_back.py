@@ -82,7 +82,7 @@ from ...fs.messages.modlog import (
     BeginLog,
     Reintegrate,
 )
-from ...fs.messages.tails import CloseTail
+from ...fs.messages.tails import CloseTail, OpenTail
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
 from ..leases import LeaseTable
@@ -105,7 +105,7 @@ log = logging.getLogger(__name__)
 R = TypeVar("R", bound=Message)
 _INODE_FIELDS = ("inode", "parent")
 """The fields of queries that name inodes. (Changes wait for all of the log.)"""
-_NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure, ReturnGrants, CloseTail)
+_NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure, ReturnGrants, OpenTail, CloseTail)
 _SPACE_OF_CLUSTER = GetSpace(without_quotas=True)
 _ABOUT_SPACE = (GetSpace(), _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
 """Sent while the log is being sent."""

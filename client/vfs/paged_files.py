@@ -259,20 +259,14 @@ class PagedFiles:
         if synced is Synced.DATA_AND_SIZE or (data_only and write_back.is_prepared(file.inode)):
             return None
         if not write_back.is_any:
-            return self._after_batch(opened, False, True)
-        extends = file.size > file.server_size
-        return write_back.start_flush().add_step(
-            partial(self._after_batch, opened, extends), partial(self._failed, opened)
-        )
+            return self._after_batch(opened, True)
+        committed = write_back.start_flush()
+        return committed.add_step(partial(self._after_batch, opened), partial(self._failed, opened))
 
-    def _after_batch(self, opened: OpenFile, extends: bool, is_sent: bool) -> MaybeAwaitable[None]:
-        file, tails = opened.file, self._write_back.tails
-        if not (is_sent and file.is_synced) or opened.lost or file.lost:
-            return self._flush(opened, sync=True)
-        if extends and tails.is_due(file.inode):
-            slot = file.layout.writable(file.size // CHUNK_BYTES)
-            return None if slot is None else tails.open_for(file.inode, slot.location)
-        return None
+    def _after_batch(self, opened: OpenFile, is_sent: bool) -> MaybeAwaitable[None]:
+        if is_sent and opened.file.is_synced and not (opened.lost or opened.file.lost):
+            return None
+        return self._flush(opened, sync=True)
 
     def _failed(self, opened: OpenFile, error: TideError) -> None:
         opened.file.writes.set_reported()

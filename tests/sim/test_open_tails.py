@@ -9,7 +9,6 @@ import trio
 from tidefs.chunkserver import registration
 from tidefs.client.file_io import writer
 from tidefs.client.modlog import write_back
-from tidefs.client.modlog.tails import SYNCS_BEFORE_OPENING
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
@@ -71,7 +70,7 @@ class Logger:
 
     async def get_ahead(self):
         """Sync a size that the metaservers do not have."""
-        await self.sync(SYNCS_BEFORE_OPENING + 3)
+        await self.sync(4)
         assert self.logged_size < len(self.data)
 
     @property
@@ -127,7 +126,7 @@ def test_the_synced_appends_of_other_files_force_no_commit():
     async def scene(stage):
         user = await mounted(stage)
         loggers = [await open_log(stage, user, path=(b"log%d" % one,)) for one in range(3)]
-        for count in (SYNCS_BEFORE_OPENING + 1, 50):
+        for count in (2, 50):
             before = tables(stage).totals.applied_index
             for logger in loggers * count:
                 await logger.sync()
@@ -238,7 +237,7 @@ def test_a_copy_of_the_chunk_has_the_size(no_write_back):
 
 
 @pytest.mark.parametrize("size", [0, len(HEAD) + 5])
-@pytest.mark.parametrize("syncs", [1, SYNCS_BEFORE_OPENING + 2])
+@pytest.mark.parametrize("syncs", [1, 4])
 def test_a_truncation_is_not_undone_and_later_appends_survive(size, syncs):
     async def scene(stage):
         logger = await ahead(stage)
@@ -287,7 +286,7 @@ def test_no_tail_is_opened_beside_a_chunkserver_of_an_earlier_release(monkeypatc
 
     async def scene(stage):
         logger = await open_log(stage, await mounted(stage))
-        await logger.sync(2 * SYNCS_BEFORE_OPENING)
+        await logger.sync(4)
         assert logger.logged_size == len(logger.data)
 
     replicated(scene)

@@ -250,7 +250,7 @@ def _recall_steps(world):
 
 
 def _needs_tail(writer):
-    if not (writer.grant and writer.synced == writer.committed == len(writer.data)):
+    if not writer.grant:
         return False
     if writer.known is None or writer.tail is None:
         return writer.known is not None
