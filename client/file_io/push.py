@@ -611,9 +611,9 @@ class _SyncedPush:
             file.writes.changes.take(start, end)
         offset, also = write_offsets(ranges)
         location, buffers = self._slot.location, self._loan.buffers
-        end = self._offer() if file.size > file.server_size else None
+        synced_end = self._offer() if file.size > file.server_size else None
         if self._backend.chunks.start_write(
-            location, offset, buffers, file.locks.fence, also, self._answered, end
+            location, offset, buffers, file.locks.fence, also, self._answered, synced_end
         ):
             return True
         self._end(arrived=False)
