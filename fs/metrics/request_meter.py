@@ -10,7 +10,7 @@ from ..errors import TideError
 from ..messages.base import Message
 from ..messages.monitoring import Sample
 from ..ports.clock import Clock
-from ..rpc.incoming import Incoming
+from ..rpc.peer import Incoming
 from .latencies import Latencies
 
 log = logging.getLogger(__name__)

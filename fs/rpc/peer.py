@@ -17,6 +17,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
+import msgspec
 import trio
 
 from ..codec import Buffer
@@ -34,6 +35,7 @@ from ..ports.rounds import at_end_of_round, run_round
 from ..round_trip import HANDSHAKE_ROUND_TRIPS, RoundTrip
 from .connection import (
     MS,
+    NO_NUMBER,
     BadNoticeError,
     Call,
     Connection,
@@ -45,7 +47,6 @@ from .connection import (
 )
 from .frames import EMPTY, FrameReader
 from .handshake import TOO_OLD, Identity
-from .incoming import Handler, Incoming, no_requests
 from .wakeups import Waiter, WakeupEvent
 
 __all__ = ["Handler", "Identity", "Incoming", "Mutation", "Peer", "connect", "no_requests", "serve"]
@@ -60,6 +61,52 @@ SLOW_FRAME_MS = 250
 """A frame that takes longer to arrive shows that the link, not the peer, is delaying replies."""
 
 _numbers = itertools.count(1)
+
+
+class Incoming(msgspec.Struct, eq=False):
+    """A request of the other side: answer it once with ``reply`` or ``fail``, now or later.
+
+    A notice has no answer; for a notice both do nothing.
+    """
+
+    _number: int
+    request: Request[Any]
+    payload: memoryview
+    mutation: Mutation | None
+    peer: "Peer"
+    on_answer: "Callable[[Incoming, Message | TideError, Sequence[Buffer]], None] | None" = None
+    """Called with the outcome and the payload of an answer (`fs/metrics/request_meter.py`)."""
+
+    @property
+    def is_notice(self) -> bool:
+        """Whether no answer is expected."""
+        return self._number == NO_NUMBER
+
+    def reply(self, message: Message, payload: Sequence[Buffer] = ()) -> None:
+        """Answer the request. Ignored when the connection is closed, or after another answer."""
+        self.peer._answer(self._number, message, payload)
+        if self.on_answer is not None:
+            self.on_answer(self, message, payload)
+
+    def fail(self, error: TideError) -> None:
+        """Answer with an error."""
+        self.peer._fail(self._number, error)
+        if self.on_answer is not None:
+            self.on_answer(self, error, ())
+
+
+Handler = Callable[[Incoming], Awaitable[None] | None]
+"""The handler of incoming requests. It is called in the read loop of the connection, so it must not
+take long. It answers at once, keeps the ``Incoming`` for later, or returns an awaitable, which runs
+in a separate task. A TideError that it raises is the answer. For a notice the error is logged,
+once for each kind and code."""
+
+
+async def no_requests(incoming: Incoming) -> None:
+    """The handler of a side that only sends requests. It ignores notices."""
+    if incoming.is_notice:
+        return
+    raise TideError(Code.UNKNOWN_METHOD, type(incoming.request).__name__)
 
 
 class Peer:
