@@ -6,8 +6,8 @@ Each name is imported at its first use, because every command and server imports
 
 import importlib
 import sys
-from importlib.machinery import ModuleSpec
-from types import ModuleType
+
+from .fs.moved_modules import MovedModules as _MovedModules
 
 __version__ = "0.6.0"
 
@@ -58,38 +58,6 @@ _EXPORTS = {
     "deploy.api.files.watching": ("AsyncWatch", "Event"),
     "deploy.api.connect.connecting": ("connect", "connect_async"),
 }
-
-_MOVED = {
-    "tidefs.client.api": "",
-    "tidefs.client.api.errors": "files.errors",
-    "tidefs.client.api.file_system": "files.file_system",
-    "tidefs.client.api.results": "files.results",
-    "tidefs.client.api.watching": "files.watching",
-    "tidefs.deploy.library": "",
-    "tidefs.deploy.library.connecting": "connect.connecting",
-    "tidefs.deploy.library.settings": "connect.connecting",
-    "tidefs.deploy.files.fsspec_file_system": "fsspec.file_system",
-}
-"""The modules that the pickles, the JSON and the fsspec entry point of release 0.3 name, and their
-successors in `deploy/api/`. The packages are empty."""
-
-
-class _MovedModules:
-    """The finder and loader of those modules. A loader may replace its module in ``sys.modules``
-    (the language reference, "The import system", "Loading")."""
-
-    def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
-        if name not in _MOVED:
-            return None
-        return ModuleSpec(name, self, is_package=not _MOVED[name])  # type: ignore[arg-type]
-
-    def create_module(self, spec: ModuleSpec) -> None:
-        """Select the default."""
-
-    def exec_module(self, module: ModuleType) -> None:
-        if successor := _MOVED[module.__name__]:
-            sys.modules[module.__name__] = importlib.import_module(f"tidefs.deploy.api.{successor}")
-
 
 sys.meta_path.append(_MovedModules())
 
