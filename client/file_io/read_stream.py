@@ -61,11 +61,6 @@ class ReadStream:
         arrival = self.file.data.pieces.arrival(start, start + length)
         return None if arrival is None else then(arrival, lambda _: self.get(start, length))
 
-    def stop(self) -> None:
-        """Give the pieces back to the budget."""
-        if self.share is not None:
-            self.share.close()
-
 
 class _Share:
     """The part of the budget that one stream holds. Implements ``Owner``."""
@@ -92,6 +87,7 @@ class _Share:
                 self.stream.file.data.pieces.remove(piece)
 
     def close(self) -> None:
+        """Give the pieces back to the budget."""
         while self.pieces:
             self.stream.file.data.pieces.remove(self.pieces[0])
         del self._budget.shares[self]

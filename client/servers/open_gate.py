@@ -57,8 +57,9 @@ class OpenGate:
         self._offline: OfflineUses | None = None
         self._call = call
         self._opening: Counter[int] = Counter()
+        self.is_switching = False
+        """Whether some volume of the cluster may be frozen."""
         self._notices = 0
-        self._notices_ended = 0
 
     def serve(self, files: UsedFiles) -> None:
         """Report the open files of a vfs."""
@@ -75,17 +76,13 @@ class OpenGate:
     def _to_remote(self, inode: int) -> int:
         return inode if self._numbers is None else self._numbers.to_remote(inode)
 
-    @property
-    def is_switching(self) -> bool:
-        """Whether some volume of the cluster may be frozen."""
-        return self._notices != self._notices_ended
-
     async def may_write(self, inode: int) -> bool:
         """Ask whether the volume of an inode admits new writers now."""
         return await self._ask(inode, writes=True, waits=False)
 
     def begin_switch(self) -> None:
         self._notices += 1
+        self.is_switching = True
 
     def writers(self, volume: int = 0) -> Writers:
         """Answer a ``ListWriters``."""
@@ -143,6 +140,6 @@ class OpenGate:
             if error.data.is_moved or error.code is Code.TIMED_OUT:
                 raise
             return True  # the client works offline, or the servers do not know the inode yet
-        if not checked.is_switching:
-            self._notices_ended = max(self._notices_ended, notices)
+        if not checked.is_switching and notices == self._notices:  # no switch has begun since
+            self.is_switching = False
         return checked.may_open

@@ -15,7 +15,7 @@ class GatedOpens:
 
     def __init__(self, operations: FileOperations, core: Core, gate: OpenGate) -> None:
         self._operations = operations
-        self._admit = gate.admit
+        self._gate = gate
         self._files = core.files
         self._directories = core.open_files.directories
         gate.serve(self)
@@ -36,17 +36,20 @@ class GatedOpens:
     def open(
         self, inode: int, flags: int, *, kill_privileges: bool = False
     ) -> MaybeAwaitable[Opened]:
+        writes = bool(flags & (os.O_ACCMODE | os.O_TRUNC))
+        if not (writes or self._gate.is_switching):
+            return self._operations.open(inode, flags, kill_privileges=kill_privileges)
         opener = partial(self._operations.open, inode, flags, kill_privileges=kill_privileges)
-        return self._admit(inode, opener, writes=bool(flags & (os.O_ACCMODE | os.O_TRUNC)))
+        return self._gate.admit(inode, opener, writes=writes)
 
     def create(
         self, parent: int, name: bytes, mode: int, flags: int, caller: Caller
     ) -> MaybeAwaitable[tuple[Known, Opened]]:
         opener = partial(self._operations.create, parent, name, mode, flags, caller)
-        return self._admit(parent, opener, writes=True)
+        return self._gate.admit(parent, opener, writes=True)
 
     def tmpfile(
         self, parent: int, mode: int, flags: int, caller: Caller
     ) -> MaybeAwaitable[tuple[Known, Opened]]:
         opener = partial(self._operations.tmpfile, parent, mode, flags, caller)
-        return self._admit(parent, opener, writes=True)
+        return self._gate.admit(parent, opener, writes=True)

@@ -102,7 +102,8 @@ class OpenFile:
 
     def close(self) -> None:
         """Remove this open file from the file's counts, and end its read-ahead."""
-        self.stream.stop()
+        if self.stream.share is not None:
+            self.stream.share.close()
         if self.writable:
             self.file.writers -= 1
         if self.mappable:
@@ -163,11 +164,18 @@ class OpenDirectory:
 H = TypeVar("H")
 
 
+class _ByHandle(dict[int, H]):
+    def __missing__(self, handle: int) -> H:
+        raise TideError(Code.STALE_HANDLE, f"handle {handle} is not open")
+
+
 class Handles(Generic[H]):
     """Open objects by handle. No handle is used twice."""
 
     def __init__(self) -> None:
-        self._open: dict[int, H] = {}
+        self._open: _ByHandle[H] = _ByHandle()
+        self.get: Callable[[int], H] = self._open.__getitem__
+        """The object with this handle. Raises STALE_HANDLE if it is not open."""
         self._next = 1
 
     def add(self, opened: H) -> int:
@@ -190,13 +198,6 @@ class Handles(Generic[H]):
         """Adopt the handles of a predecessor."""
         self._open.update(opened)
         self._next = next_handle
-
-    def get(self, handle: int) -> H:
-        """The object with this handle. Raises STALE_HANDLE if it is not open."""
-        opened = self._open.get(handle)
-        if opened is None:
-            raise TideError(Code.STALE_HANDLE, f"handle {handle} is not open")
-        return opened
 
     def pop(self, handle: int) -> H:
         return self._open.pop(handle) if handle in self._open else self.get(handle)

@@ -72,7 +72,7 @@ class PagedFiles:
     ) -> MaybeAwaitable[Opened]:
         """Open a file, truncating it for O_TRUNC. The truncation updates the times even of an empty
         file (open(3p)), which ninja(1) relies on."""
-        opened = self._handle(file, flags)
+        opened, paged = self._handle(file, flags)
         kills = kill_privileges and self._privileges.may_exist(file.inode)
         if flags & os.O_TRUNC:
             return self._truncate(file, opened, kills=kills)
@@ -81,6 +81,8 @@ class PagedFiles:
             self._metadata.was_read(file.inode)
         if file.inode in self._kernel.grown:
             return self._extended(file, opened)
+        if paged and opened.keep_cache:  # all pages are current
+            return opened
         return self._kernel.without_old_pages(file, opened)
 
     async def _extended(self, file: File, opened: Opened) -> Opened:
@@ -100,7 +102,8 @@ class PagedFiles:
             self._metadata.forget_xattr(file.inode, CAPABILITY)
         return opened
 
-    def _handle(self, file: File, flags: int) -> Opened:
+    def _handle(self, file: File, flags: int) -> tuple[Opened, bool]:
+        """The reply to an open, and ``OpenFile.paged``."""
         mode = self._mode
         keep_cache = mode.keep_kernel_cache and file.kernel_version == file.version
         file.kernel_version = file.version
@@ -123,7 +126,7 @@ class PagedFiles:
             paged=paged,
             writable=bool(flags & os.O_ACCMODE),
         )
-        return Opened(self._open_files.handles.add(opened), keep_cache, direct)
+        return Opened(self._open_files.handles.add(opened), keep_cache, direct), paged
 
     # --- read and write
 

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.smoke
 
 ROLES = ("mount", "metaserver", "chunkserver")
 CALLS = {
-    "reread": (94, 0, 0),
+    "reread": (86, 0, 0),
     "read": (31, 0, 0),
     "overwrite": (423, 636, 138),
     "append": (424, 726, 144),
