@@ -86,7 +86,8 @@ class CachedData:
         self.valid.add(offset, end)
         if self.unverified.bytes:
             self.unverified.remove(offset, end)
-        self.stop_fetching(offset, end)
+        if self.fetches or self.pieces.ordered:
+            self.stop_fetching(offset, end)
 
     def fill(self, offset: int, data: Buffer) -> None:
         """Store the parts of clean data that are not cached yet."""
@@ -111,9 +112,11 @@ class CachedData:
         for index in range(start // CACHE_BLOCK_BYTES, -(-end // CACHE_BLOCK_BYTES)):
             self._blocks.pin(self._inode, index)
 
-    def unpin(self, index: int) -> None:
-        """Unpin a block that has no changes left."""
-        self._blocks.unpin(self._inode, index)
+    def unpin(self, ranges: Iterable[Range]) -> None:
+        """Unpin the blocks that these ranges touch. They must have no changes left."""
+        for start, end in ranges:
+            for index in range(start // CACHE_BLOCK_BYTES, -(-end // CACHE_BLOCK_BYTES)):
+                self._blocks.unpin(self._inode, index)
 
     def evicted(self, start: int, end: int) -> None:
         """Record that the block cache has evicted a range."""

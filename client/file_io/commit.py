@@ -295,8 +295,7 @@ class Committer:
         file.writes.committed(reply.attributes)
         file.see_own(reply.attributes, attempt.base)
         self._backend.absorb(reply.attributes, own=True)
-        for start, end in attempt.ranges:
-            file.settle(start, end)
+        file.settle_all(attempt.ranges)
 
 
 def _written_ns(file: File) -> int | None:

@@ -12,7 +12,7 @@ properties of ``File`` do not create them. No method awaits, so each finds and l
 consistent.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from functools import cached_property
 
 import msgspec
@@ -206,7 +206,8 @@ class File:
     @property
     def is_blank(self) -> bool:
         """Whether the file has no local state beyond what the servers have."""
-        if self.is_cached_whole or self.data.valid or self.data.unverified or self.locks.session:
+        has_data = self.data.valid.bytes or self.data.unverified.bytes
+        if self.is_cached_whole or has_data or self.locks.session:
             return False
         return self._writes is None or not (
             self.needs_flush or self.lost or self.has_deferred or self.is_busy
@@ -452,8 +453,16 @@ class File:
         """Unpin the blocks of a range that have no changes left."""
         start, end = start - start % CACHE_BLOCK_BYTES, end + -end % CACHE_BLOCK_BYTES
         for begin, stop in self.pinned_ranges(start, end).gaps(start, end):
-            for index in range(-(-begin // CACHE_BLOCK_BYTES), stop // CACHE_BLOCK_BYTES):
-                self.data.unpin(index)
+            whole = begin + -begin % CACHE_BLOCK_BYTES, stop - stop % CACHE_BLOCK_BYTES
+            self.data.unpin([whole])
+
+    def settle_all(self, ranges: Iterable[Range]) -> None:
+        """``settle`` each range of a Commit. Usually no change is left to search for."""
+        if not self.has_changes:
+            self.data.unpin(ranges)
+            return
+        for start, end in ranges:
+            self.settle(start, end)
 
     def truncate(self, size: int) -> None:
         """Truncate (or extend) the cached file to ``size``."""

@@ -52,29 +52,29 @@ class Piece:
 class Pieces:
     """The pieces of one file, in order. They do not overlap."""
 
-    __slots__ = ("_pieces",)
+    __slots__ = ("ordered",)
 
     def __init__(self) -> None:
-        self._pieces: list[Piece] = []
+        self.ordered: list[Piece] = []
 
     def add(self, piece: Piece) -> None:
-        insort(self._pieces, piece, key=_START)
+        insort(self.ordered, piece, key=_START)
 
     def remove(self, piece: Piece, *, is_lost: bool = False) -> None:
-        self._pieces.remove(piece)
+        self.ordered.remove(piece)
         piece.unread.clear()
         piece.owner.removed(piece, is_lost=is_lost)
 
     def drop(self, start: int = 0, end: int = END_OF_FILE_MAX) -> None:
         """Invalidate the pieces that overlap a range, including those in flight. Their readers are
         woken only by the reply, since the caller is in the middle of changing the file."""
-        if self._pieces:
+        if self.ordered:
             for piece in self.within(start, end):
                 self.remove(piece, is_lost=True)
 
     def within(self, start: int, end: int) -> list[Piece]:
         """The pieces that overlap a range."""
-        pieces = self._pieces
+        pieces = self.ordered
         return pieces[bisect_right(pieces, start, key=_END) : bisect_left(pieces, end, key=_START)]
 
     def arrival(self, start: int, end: int) -> Future[None] | None:

@@ -569,7 +569,8 @@ class WriteBackLog:
     def rewrite(self, record: Record, after: Attributes, time_ns: int) -> None:
         """Add a further write to the record of a file's buffered data."""
         record.after, record.time_ns = (after,), time_ns
-        self._bind(record, after.inode)
+        if self._bound:
+            self._bind(record, after.inode)
 
     def detach(self, inode: int, pieces: Pieces) -> None:
         """Give the buffered data of a file to its records. An append gets its own range, if only

@@ -209,7 +209,8 @@ class Metadata:
                 self.names.forget_parent(inode)
                 self._forget_kernel_listing(inode)
         elif attributes.kind is Kind.FILE:
-            self._note_invalidation(attributes)
+            if self._file_cache is not None:
+                self._note_invalidation(self._file_cache, attributes)
             self._files.see(attributes)
         return cached
 
@@ -224,12 +225,10 @@ class Metadata:
         if trusted_until_ns - cached.seen_ns >= NS_PER_MS:
             self._kernel.invalidate_attributes(inode)
 
-    def _note_invalidation(self, now: Attributes) -> None:
-        if self._file_cache is None:
-            return
+    def _note_invalidation(self, cache: FileCache, now: Attributes) -> None:
         file = self._files.peek(now.inode)
         if file is not None and file.openings and was_only_invalidated(file.seen, now):
-            self._file_cache.invalidated(now.inode, file.seen.data_version, now.data_version)
+            cache.invalidated(now.inode, file.seen.data_version, now.data_version)
 
     def is_in(self, parent: int, attributes: Attributes) -> None:
         """Record that an inode was found in a directory, which is its ``..`` if it is a
