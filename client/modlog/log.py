@@ -39,6 +39,7 @@ from ...fs.messages.meta import (
     MakeDirectory,
     MakeSymlink,
     Node,
+    Patch,
     Publish,
     Removed,
     RemoveDirectory,
@@ -470,7 +471,7 @@ class WriteBackLog:
         self._written: dict[int, Record] = {}
         """By inode, the record of its buffered data, if nothing has changed the inode since."""
         self._mergeable: Record | None = None
-        """The last record, if it sets attributes and is not being sent."""
+        """The last record, if it sets attributes or writes inline data, and is not being sent."""
         self.is_late = False
         """Whether the leases of the changes have ended with their session."""
         self.count = 0
@@ -499,7 +500,7 @@ class WriteBackLog:
     def add(self, record: Record) -> None:
         """Append a change."""
         self._records.append(record)
-        self._mergeable = record if type(record.request) is SetAttributes else None
+        self._mergeable = record if type(record.request) in (SetAttributes, Commit) else None
         self.count += 1
         self.bytes += len(record.payload)
         for ancestor in record.ancestors:
@@ -521,6 +522,7 @@ class WriteBackLog:
     def note_append(self) -> None:
         """Set ``Record.is_append`` of the last change."""
         self._records[-1].is_append = True
+        self._mergeable = None
 
     def note_own_acl(self, inode: int) -> None:
         """Set ``Record.has_own_acl`` of the creation of an inode, if the log has that."""
@@ -538,7 +540,8 @@ class WriteBackLog:
         if last is None or last.after[0].inode != request.inode:
             return None
         earlier = last.request
-        assert isinstance(earlier, SetAttributes)
+        if type(earlier) is not SetAttributes:
+            return None
         if earlier.size is not None or request.size is not None:
             return None
         # A new ``change`` is what protects an explicit atime from an earlier atime update.
@@ -560,6 +563,34 @@ class WriteBackLog:
         if request.inode in self.kept and last.changes_owner:
             self._transferred.add(request.inode)
         return last.after[0]
+
+    def merge_write(self, record: Record) -> Attributes | None:
+        """Like ``merge``, for one write(2) without O_APPEND to an inline file. It must continue the
+        write of the last record, under the same locks, so that the rule for late changes treats
+        both alike. As for buffered data, a record has one data version."""
+        last, request = self._mergeable, record.request
+        assert isinstance(request, Commit)
+        if last is None or last.after[0].inode != request.inode:
+            return None
+        earlier, (patch,) = last.request, request.patches
+        if type(earlier) is not Commit or last.owners != set(self._bound.get(request.inode, ())):
+            return None
+        *others, first = earlier.patches
+        if others or first.offset + first.length != patch.offset:
+            return None
+        size, both = max(earlier.size, request.size), first.length + patch.length
+        last.request = replace(request, size=size, patches=[Patch(first.offset, both)])
+        last.payload += record.payload
+        self.bytes += patch.length
+        old = last.after[0]
+        after = replace(
+            record.after[0],
+            change=old.change,
+            data_version=old.data_version,
+            content_version=old.content_version,
+        )
+        last.after, last.time_ns = (after,), record.time_ns
+        return after
 
     def written(self, inode: int) -> Record | None:
         """The record of a file's buffered data, if nothing has changed the inode since and the
