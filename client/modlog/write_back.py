@@ -209,9 +209,11 @@ class WriteBack:
 
     # --- making changes ------------------------------------------------------------------------
 
-    def do(self, request: Change[R], payload: Sequence[Buffer] = ()) -> R | None:
+    def do(
+        self, request: Change[R], payload: Sequence[Buffer] = (), *, is_plain_write: bool = False
+    ) -> R | None:
         """Apply a change locally and return the predicted reply; None if it must be sent
-        instead."""
+        instead. ``is_plain_write``: see ``WriteBackLog.merge_write``."""
         predictor = PREDICTORS.get(type(request))
         is_excluded = self._only_whole_files and _is_partial(request)
         is_stale = self._stale_locks.unseen and self._stale_locks.concern(request)
@@ -232,7 +234,9 @@ class WriteBack:
             if not self._is_covered(charges):
                 return None
             self._spend(charges)
-        elif type(request) is SetAttributes and (merged := self._log.merge(request, record)):
+        elif (is_plain_write and (merged := self._log.merge_write(record))) or (
+            type(request) is SetAttributes and (merged := self._log.merge(request, record))
+        ):
             return Node(merged)  # type: ignore[return-value]
         if creates:
             self._sender.take_inodes(1)
