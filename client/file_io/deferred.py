@@ -64,21 +64,21 @@ class DeferredWrites:
         if not file.may_defer(end, holds_append_lock=holds_append_lock):
             return False
         is_small = max(end, file.size) <= INLINE_MAX_BYTES
-        if is_small and self._write_inline(file, offset, data):
-            if appends:
-                self._write_back.note_append()
+        if is_small and self._write_inline(file, offset, data, appends=appends):
             return True
         return self._write_to_chunks(file, offset, data, mtime_ns, written_ns, appends=appends)
 
-    def _write_inline(self, file: File, offset: int, data: Buffer) -> bool:
+    def _write_inline(self, file: File, offset: int, data: Buffer, *, appends: bool) -> bool:
         """Put a write to a small file into the write-back log, as a Commit with its data."""
         if file.has_deferred or file.has_changes or file.locks.session is not None:
             return False
         length = len(data)
         request = Commit(file.inode, offset + length, None, [Patch(offset, length)], [], 0, False)
-        reply = self._write_back.do(request, (data,))
+        reply = self._write_back.do(request, (data,), is_plain_write=not appends)
         if reply is None:
             return False
+        if appends:
+            self._write_back.note_append()
         file.patched(offset, data, reply.attributes)
         self._backend.absorb(reply.attributes, own=1)
         return True
