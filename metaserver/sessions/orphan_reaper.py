@@ -4,6 +4,9 @@ After a failover no orphan is deleted until the open files are known. Only *left
 immediately, because no session can have them open: the chunks truncated from long files, and the
 contents of removed snapshots. The staging file of an interrupted upload is retained for a limited
 time, so that the upload can resume, unless its space is needed. That is recorded in memory only.
+
+A program such as SQLite deletes a small file in each transaction. Such orphans share an entry if no
+write can wait for their space: they have no chunks, and their volume has no quota.
 """
 
 import logging
@@ -22,6 +25,10 @@ from .open_files import OpenFiles
 
 REAPED_AT_ONCE = 100
 """The most inodes in one entry. With snapshots, each takes about 0.15 ms of CPU."""
+GATHER_MS = 100
+"""How long after a deletion further orphans may wait for each other."""
+GATHERED_MAX = 16
+"""So many orphans are worth an entry."""
 LEFTOVER_CHECK_MS = 1_000
 """The interval between checks for leftovers."""
 RETRY_MS = 1_000
@@ -51,7 +58,11 @@ class OrphanReaper:
         self._now_ns = now_ns
         self._waiting: dict[int, None] = {}
         """The inodes to delete, in order of arrival."""
+        self._gathered: set[int] = set()
+        """Those of them that wait for further orphans."""
         self._work = trio.Event()
+        self._is_urgent = False
+        """Whether the work is more than new orphans. Other orphans have waited already."""
         self._uploads = RetainedUploads()
         self._swept = False
         self._orphaned_ns: int | None = None
@@ -59,7 +70,7 @@ class OrphanReaper:
     def orphaned(self, inode: int) -> None:
         """Handle an inode that has just lost its last name."""
         self.expect_space()
-        self.reap([inode])
+        self._queue([inode])
 
     def expect_space(self) -> None:
         """Record that an orphan is about to be deleted: see ``frees_space``."""
@@ -67,14 +78,19 @@ class OrphanReaper:
 
     def reap(self, inodes: Iterable[int]) -> None:
         """Queue for deletion those of the inodes that are orphans and not in use."""
+        if self._queue(inodes):
+            self._is_urgent = True
+
+    def _queue(self, inodes: Iterable[int]) -> bool:
         if not self._open_files.settled:
-            return
+            return False
         found = [
             inode for inode in inodes if not self._is_in_use(inode) and self._state.is_orphan(inode)
         ]
         if found:
             self._waiting |= dict.fromkeys(found)
             self._work.set()
+        return bool(found)
 
     def _is_in_use(self, inode: int) -> bool:
         if self._open_files.is_open(inode):
@@ -119,6 +135,7 @@ class OrphanReaper:
 
     def wake(self) -> None:
         """Wake the task, because there may be leftovers."""
+        self._is_urgent = True
         self._work.set()
 
     def sweep(self) -> None:
@@ -134,7 +151,8 @@ class OrphanReaper:
         if self._orphaned_ns is None:
             return False
         is_fresh = self._now_ns() - self._orphaned_ns < REAP_TIMEOUT_MS * 10**6
-        return is_fresh and self._state.has_orphans()
+        orphans = self._state.tables.inodes.orphans()
+        return is_fresh and any(one not in self._gathered for one in orphans)
 
     async def run(self) -> None:
         """Delete orphans and leftovers, until cancelled. Raises NOT_LEADER when the term ends."""
@@ -142,9 +160,33 @@ class OrphanReaper:
             with trio.move_on_after(LEFTOVER_CHECK_MS / 1000):
                 await self._work.wait()
             self.reap(self._uploads.expire(self._now_ns()))
-            self._work = trio.Event()
+            self._work, self._is_urgent = trio.Event(), False
+            has_orphans = bool(self._waiting)
             while self._waiting or self._state.has_leftovers():
                 await self._reap_some()
+            if has_orphans:
+                await self._gather()
+
+    async def _gather(self) -> None:
+        """Collect the next orphans, until there is work that must not wait."""
+        with trio.move_on_after(GATHER_MS / 1000):
+            await self._work.wait()
+            while self._may_wait():
+                self._gathered.update(self._waiting)
+                self._work = trio.Event()
+                await self._work.wait()
+        if self._gathered:
+            self._gathered.clear()
+            self._work.set()
+
+    def _may_wait(self) -> bool:
+        if self._is_urgent or len(self._waiting) >= GATHERED_MAX:
+            return False
+        tables = self._state.tables
+        for inode in map(tables.inodes.get, self._waiting.keys() - self._gathered):
+            if inode is None or inode.chunks or tables.quotas.kinds_in(inode.volume):
+                return False
+        return True
 
     async def _reap_some(self) -> None:
         """Delete one batch. Its inodes leave the queue before the entry is proposed, because they

@@ -5,12 +5,14 @@ import trio
 import trio.testing
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES
-from tidefs.fs.messages.meta import Commit, NewChunk, Unlink
+from tidefs.fs.messages.meta import Commit, NewChunk, SetAttributes, Unlink
+from tidefs.fs.messages.quotas import OwnerKind, SetQuota
 from tidefs.fs.messages.snapshots import SetTrash
+from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.fs.replicated_limits import CHUNKS_DROPPED_MAX
 from tidefs.metaserver.sessions.leases import Leases
 from tidefs.metaserver.sessions.open_files import OpenFiles
-from tidefs.metaserver.sessions.orphan_reaper import RETRY_MS, OrphanReaper
+from tidefs.metaserver.sessions.orphan_reaper import GATHER_MS, GATHERED_MAX, RETRY_MS, OrphanReaper
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import DROPPED_AT_ONCE, ChunksDropped, Orphaned
 from tidefs.metaserver.state.entries import PurgeHour, Reap, ReserveHandles
@@ -148,3 +150,44 @@ async def test_file_is_reaped_once_the_log_has_space(cluster, driver, reaper):
     assert cluster.state.orphans() == [file]
     await trio.sleep(2 * RETRY_MS / 1000)
     assert cluster.state.orphans() == []
+
+
+async def delete_one(cluster, driver, *, chunks=0):
+    """Delete a new file, and return how many orphans remain when the reaper is idle."""
+    file = cluster.file()
+    if chunks:
+        fill(cluster, file, chunks)
+    driver.do(Unlink(1, b"file"))
+    await trio.testing.wait_all_tasks_blocked()
+    return len(cluster.state.orphans())
+
+
+async def test_a_series_of_small_files_shares_entries(cluster, driver, reaper):
+    left = [await delete_one(cluster, driver) for _ in range(GATHERED_MAX + 3)]
+    assert left == [*range(GATHERED_MAX), 0, 1, 2]
+    assert not reaper.frees_space, "a change that exceeds a quota would wait in vain"
+    await trio.sleep(GATHER_MS / 1000)
+    await trio.testing.wait_all_tasks_blocked()
+    assert cluster.state.orphans() == []
+
+
+async def test_a_file_with_chunks_waits_for_no_other(cluster, driver, reaper):
+    assert [await delete_one(cluster, driver, chunks=count) for count in (0, 0, 1)] == [0, 1, 0]
+
+
+async def test_leftovers_wait_for_no_orphan(cluster, driver, reaper):
+    fill(cluster, large := cluster.file(b"large"), CHUNKS)
+    assert [await delete_one(cluster, driver) for _ in range(2)] == [0, 1]
+    cluster.do(SetAttributes(large, size=0))
+    assert cluster.state.has_leftovers()
+    reaper.wake()
+    await trio.testing.wait_all_tasks_blocked()
+    assert not cluster.state.has_leftovers()
+
+
+@pytest.mark.parametrize(
+    "quota", [SetVolume(1, Settings(inodes_max=9)), SetQuota(1, OwnerKind.USER, 7, 400, None)]
+)
+async def test_a_file_under_a_quota_waits_for_no_other(cluster, driver, reaper, quota):
+    cluster.do(quota)
+    assert [await delete_one(cluster, driver) for _ in range(3)] == [0, 0, 0]
