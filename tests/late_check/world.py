@@ -440,7 +440,9 @@ async def _make(vfs, call, author, *, is_locked=False):
             opened = await change(inode, vfs.open, inode, flags)
         try:
             if data := bytes_of(tokens_of(verb, author)):
-                await change(inode, vfs.write, opened.handle, 0, data)
+                is_split = verb == "write" and author.startswith("L")  # the log merges the pieces
+                for start, end in ((0, 1), (1, None)) if is_split else ((0, None),):
+                    await change(inode, vfs.write, opened.handle, start, data[start:end])
             await settled(vfs.flush(opened.handle))
         finally:
             await settled(vfs.release(opened.handle))
