@@ -90,6 +90,7 @@ from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
 from ..servers.write_window import WriteWindow
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
+from .chunks_ahead import ChunksAhead
 from .in_place_sync import InPlaceSyncs
 from .log import INODE_FIELDS, BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
 from .openings import opens_directory
@@ -170,6 +171,8 @@ class WriteBack:
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)
         self._sender = BatchSender(meta)
+        # Mode coda does not translate the inode numbers within a Compound.
+        self.ahead = ChunksAhead(meta, nursery, self._sender, enabled=not only_whole_files)
         self._begun_in = 0
         """The session in which the log was begun; 0: the servers may have forgotten the log."""
         self._used_ns = 0
