@@ -22,8 +22,8 @@ pytestmark = pytest.mark.smoke
 ROLES = ("mount", "metaserver", "chunkserver")
 CALLS = {
     "reread": (86, 0, 0),
-    "read": (31, 0, 0),
-    "overwrite": (423, 636, 138),
+    "read": (30, 0, 0),
+    "overwrite": (419, 635, 138),
     "append": (424, 726, 144),
     "create": (336, 377, 0),
     "rename": (206, 255, 0),
