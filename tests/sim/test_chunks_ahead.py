@@ -6,6 +6,7 @@ from tidefs.client.modlog import write_back
 from tidefs.client.modlog.chunks_ahead import AHEAD_MAX, UNUSED_MS
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import KIB
+from tidefs.fs.messages.snapshots import CreateSnapshot
 from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.metaserver.chunks.reservations import Reservations
 
@@ -103,16 +104,20 @@ def test_a_chunk_is_not_used_in_another_volume(tables):
     """It would have the replicas of the first volume."""
 
     async def scene(stage):
-        user, other = await warm_mount(stage), (b"two",)
+        other = (b"two", b"directory")
         volume = CreateVolume("two", ROOT, other[0], 0o777, 0, 0, Settings(copies=2))
-        await user.vfs.core.meta.call(volume)
+        await (await stage.mount("admin", "uncached")).vfs.core.meta.call(volume)
+        user = await warm_mount(stage)
+        await user.mkdir(other, 0o755)
         await write_synced(user, numbered(4, b"warm"), other)
         await pause()
         await write_synced(user, numbered(SERIES))
         assert len(tables[-1]) > 2
         servers = stage.cluster.chunkservers
         before = sum(len(one.chunks()) for one in servers)
+        creates = user.vfs.counters.round_trips["Create"]
         await write_synced(user, [b"last"], other)
+        assert user.vfs.counters.round_trips["Create"] == creates, "it has the next inode number"
         assert sum(len(one.chunks()) for one in servers) == before + 2
 
     play(scene, chunkservers=2, replicas=1)
@@ -140,3 +145,20 @@ def test_a_series_continues_after_a_fault(tables, fault):
         await assert_stored(stage, numbered(SERIES) + numbered(SERIES, b"later"))
 
     play(scene, chunkservers=3, replicas=2)
+
+
+def test_a_series_continues_after_a_snapshot(tables):
+    """A snapshot ends all grants."""
+
+    async def scene(stage):
+        admin, user = await stage.mount("admin", "uncached"), await warm_mount(stage)
+        await write_synced(user, numbered(SERIES))
+        assert len(tables[-1]) > 2
+        await admin.vfs.core.meta.call(CreateSnapshot(ROOT, b"first", bytes(16)))
+        await write_synced(user, numbered(SERIES, b"later"))
+        await pause()
+        assert len(tables[-1]) == 0
+        stage.kill("c0")
+        await assert_stored(stage, numbered(SERIES) + numbered(SERIES, b"later"))
+
+    play(scene)
