@@ -91,6 +91,7 @@ from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
 from ..servers.write_window import WriteWindow
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
+from .chunks_ahead import ChunksAhead
 from .in_place_sync import InPlaceSyncs
 from .log import INODE_FIELDS, BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
 from .openings import opens_directory
@@ -173,6 +174,8 @@ class WriteBack:
         self.tails = Tails(meta, changes, nursery, is_enabled=not only_whole_files)
         self._budgets = Budgets(clock)
         self._sender = BatchSender(meta)
+        # Mode coda does not translate the inode numbers within a Compound.
+        self.ahead = ChunksAhead(meta, nursery, self._sender, enabled=not only_whole_files)
         self._begun_in = 0
         """The session in which the log was begun; 0: the servers may have forgotten the log."""
         self._used_ns = 0
@@ -212,9 +215,11 @@ class WriteBack:
 
     # --- making changes ------------------------------------------------------------------------
 
-    def do(self, request: Change[R], payload: Sequence[Buffer] = ()) -> R | None:
+    def do(
+        self, request: Change[R], payload: Sequence[Buffer] = (), *, is_plain_write: bool = False
+    ) -> R | None:
         """Apply a change locally and return the predicted reply; None if it must be sent
-        instead."""
+        instead. ``is_plain_write``: see ``WriteBackLog.merge_write``."""
         predictor = PREDICTORS.get(type(request))
         is_excluded = self._only_whole_files and _is_partial(request)
         is_stale = self._stale_locks.unseen and self._stale_locks.concern(request)
@@ -235,7 +240,9 @@ class WriteBack:
             if not self._is_covered(charges):
                 return None
             self._spend(charges)
-        elif type(request) is SetAttributes and (merged := self._log.merge(request, record)):
+        elif (is_plain_write and (merged := self._log.merge_write(record))) or (
+            type(request) is SetAttributes and (merged := self._log.merge(request, record))
+        ):
             return Node(merged)  # type: ignore[return-value]
         if creates:
             self._sender.take_inodes(1)
