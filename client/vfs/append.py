@@ -123,6 +123,7 @@ class Appender:
     def append_now(self, file: File, data: Buffer) -> int | None:
         """Append to the cached data and return the offset. Returns None if that would have to
         wait."""
+        # The write lease already excludes other appenders, without the log entries of the lock.
         if self._is_alone(file):
             end = file.size
             return end if self._deferred_writes.write(file, end, data, appends=True) else None
@@ -232,6 +233,8 @@ class Appender:
         if self._is_alone(file):  # the grant may have shown another writer
             append.offset = self._write_deferred(file, append.data)
         while append.offset is None:
+            # The lock precedes the write lease, because its present holder needs that lease to
+            # commit. The lease comes last, since a recall can end it during any other wait.
             await self._ensure_lock(file)
             if not self._writer.may_buffer(file, length):
                 await self._writer.wait_to_buffer(file, length)
@@ -242,6 +245,7 @@ class Appender:
     async def _lease_under_locks(self, file: File, losses: int) -> None:
         """Acquire the write lease, unless a lock of the caller is lost meanwhile."""
         await self._acquire_write_lease(file)
+        # The wait can outlast the session, and the lease is then granted in the next one.
         if file.lock_losses != losses:
             raise fenced(f"an append to inode {file.inode}")
 
@@ -252,6 +256,7 @@ class Appender:
             if self._writes_through:
                 lock = self._held[file.inode]
                 await self._write_out(file, lock, offset)
+                # If the lock lapsed, the flush has moved the data to the new end of the file.
                 offset += lock.moved_bytes
         return offset
 
@@ -325,6 +330,7 @@ class Appender:
         return True
 
     async def _acquire_lock(self, file: File) -> None:
+        # The size includes the lost changes until they are dropped.
         if file.lost is not None:
             await file.lost.over.wait()
         waited = await self._acquire(file)
@@ -348,6 +354,7 @@ class Appender:
     async def _end_in_time(self, lock: _AppendLock) -> None:
         await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
         async with lock.file.writes.appending:
+            # This tenure may have ended early. A later one has its own timer.
             if self._held.get(lock.file.inode) is lock:
                 await self._commit_and_release(lock.file)
 
@@ -363,6 +370,7 @@ class Appender:
         if lock is None:
             return
         try:
+            # The next holder appends at the size in its grant, which must include this data.
             if file.modified:
                 await self._writer.write_back(file)
         except TideError as error:

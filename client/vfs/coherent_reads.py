@@ -76,16 +76,18 @@ class CoherentReads:
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         """Read data of one version, which was current at some time during the call."""
         file = opened.file
+        # No server knows the file yet, so no other client can change it, and all its data is here.
         if file.has_deferred and self._write_back.is_new(file.inode):
             self._kernel.pages_filled(file)
             return self._reader.read_new(file, offset, length)
         stream, file.read_ns = opened.stream, self._clock.monotonic_ns()
         stream.run.follow(offset, length)
-        found = self._from_memory(opened, offset, length)
-        if found is not None:
+        data = self._from_memory(opened, offset, length)
+        if data is not None:
             self._reader.ahead.advance(stream, offset, length, is_served=True)
-            return found
+            return data
         coming = self._prefetch.coming(file.inode) if offset else self._prefetch.missed(file.inode)
+        # A prefetch in flight brings the data, so a request of this read would fetch it twice.
         if coming is not None:
             return then(coming, lambda _: self._after_prefetch(opened, offset, length))
         if stream.run.window_bytes and self._is_settled(file):
@@ -94,8 +96,8 @@ class CoherentReads:
         return self._fetch(opened, offset, length)
 
     def _after_prefetch(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
-        found = self._from_memory(opened, offset, length)
-        return self._fetch(opened, offset, length) if found is None else found
+        data = self._from_memory(opened, offset, length)
+        return self._fetch(opened, offset, length) if data is None else data
 
     def _fetch(self, opened: OpenFile, offset: int, length: int) -> Awaitable[Buffer]:
         """Read data that is not leased, or not cached."""
@@ -125,13 +127,13 @@ class CoherentReads:
         if offset >= file.size:
             self._kernel.pages_filled(file)  # the kernel caches a page of zeros
             return b""
-        found = opened.stream.get(offset, length)
-        if found is None:
+        data = opened.stream.get(offset, length)
+        if data is None:
             return None
         self._kernel.pages_filled(file)
         if file.inode in self._prefetch.unused:
             self._prefetch.hit(file.inode)
-        return found
+        return data
 
     def _read_if_leased(
         self, opened: OpenFile, offset: int, length: int, pending: Awaitable[Buffer | None]
@@ -139,6 +141,7 @@ class CoherentReads:
         """Return the data that was requested under a lease, if the lease lasts until it arrives.
         Otherwise read again."""
         file, connection = opened.file, self._attributes.leases.connection
+        # The read is counted before any wait, so that a recall waits for it or revokes it.
         revocations, began_ns = file.data.read_began(), file.read_ns
 
         def again(_: TideError | None = None) -> Awaitable[Buffer]:
@@ -172,8 +175,8 @@ class CoherentReads:
 
         def learned(answer: tuple[Contents, Buffer]) -> MaybeAwaitable[Buffer]:
             self._metadata.learn_contents(answer)
-            found = self._from_memory(opened, offset, length)
-            return self._read_when_leased(opened, offset, length) if found is None else found
+            data = self._from_memory(opened, offset, length)
+            return self._read_when_leased(opened, offset, length) if data is None else data
 
         return then(
             self._meta.start_exchange(GetContents([file.inode])),
@@ -191,6 +194,8 @@ class CoherentReads:
     ) -> Buffer:
         file = opened.file
         while True:
+            # Data from an expired session is discarded if another client has written since. Sending
+            # the log decides that before a reader sees the data.
             if file.is_in_doubt(self._meta.session):
                 with suppress(TideError):
                     await self._write_back.flush()
@@ -201,15 +206,19 @@ class CoherentReads:
                 async with file.writes.appending:
                     with suppress(TideError):
                         await self._settle(file)
+            # A read(2) in progress continues under the recalled lease. The recall waits for that
+            # call, so a request for a new lease would only wait for the recall's deadline.
             if not self._continues(opened):
                 await self._leases.hold(file)
+            # No wait may come between the grant and ``read_began``, or a recall would miss the
+            # read.
             connection, began_ns = self._attributes.leases.connection, self._clock.monotonic_ns()
             revocations = file.data.read_began(patience_ms)
             try:
-                found = await self._reader.wait(file, offset, length, self._reader.unit_bytes(file))
+                data = await self._reader.wait(file, offset, length, self._reader.unit_bytes(file))
             finally:
                 file.data.read_ended(revocations)
             if self._has_lasted(file, connection, revocations):
                 self._kernel.pages_filled(file)
-                return found
+                return data
             patience_ms = self._patience_ms(began_ns)

@@ -116,6 +116,8 @@ class Directories:
         )
         if not (self._mode.cache_data and kernel_keeps):
             return OpenedDirectory(handle, keep_listing=False, cache_listing=False)
+        # Even after dropping its listing, the kernel may add the old entries of another handle that
+        # is being read. So this handle neither uses, extends nor drops the listing.
         if not keep and self._kernel_listings.is_read(directory.inode):
             return OpenedDirectory(handle, keep_listing=True, cache_listing=False)
         if not keep:
@@ -128,7 +130,7 @@ class Directories:
         known = self._attributes.peek(inode)
         if known is None:
             fetching = self._metadata.fetch(inode)
-            return then(fetching, lambda found: self._open.add(OpenDirectory(found.attributes)))
+            return then(fetching, lambda fresh: self._open.add(OpenDirectory(fresh.attributes)))
         directory = OpenDirectory(known.attributes)
         if self._attributes.get_valid(inode) is not None:
             directory.stream.listed = self._names.version(inode)
@@ -176,6 +178,7 @@ class Directories:
             self._kernel_listings.added(inode, version, self._names_until_ns(inode))
             if self._kernel.leased is not None:
                 self._kernel.leased.note_pages(inode, version)
+        # The names of an outdated page get no time to live: they may have been removed since.
         is_right = version == self._names.version(inode)
         return self._metadata.known_all(inode if is_right else None, entries)
 
@@ -225,6 +228,8 @@ class Directories:
         return self._reply(directory, stream.behind(cookie) or [])
 
     def _coming(self, directory: OpenDirectory) -> AbstractContextManager[None]:
+        # While a page is on its way, the version of the kernel's listing is unknown, and no opendir
+        # may keep that listing.
         if not directory.cached:
             return nullcontext()
         if not directory.read:
@@ -269,6 +274,7 @@ class Directories:
         if ahead is None or ahead.cookie != cookie:
             return None
         await ahead.arrived.wait()
+        # The directory or its entries may have changed since the page was requested.
         new = ahead.page
         if new is None or new.version != self._names.version(directory.inode):
             return None

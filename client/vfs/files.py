@@ -124,6 +124,7 @@ class FileOperations:
         if writes and is_in_snapshot(inode):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
         if flags & os.O_TRUNC:
+            # An error about contents that are being replaced must not fail the new ones.
             self._errors.emptied(inode)
         file = self._open_files.open_leased(inode)
         if file is not None:
@@ -138,6 +139,7 @@ class FileOperations:
 
             def use() -> MaybeAwaitable[Opened]:
                 self._metadata.learn_content(file, reply, content, held)
+                # This precedes the reply, or the kernel would still read up to the old size.
                 if reply.attributes.change != change:
                     self._kernel.invalidate_attributes(inode)
                 return self._contents.open(file, flags, kill_privileges=kill_privileges)
@@ -221,6 +223,8 @@ class FileOperations:
     def read(self, handle: int, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         opened = self._open_files.usable(handle)
         file = opened.file
+        # If the lock was lost unnoticed, its holder must get EIO, and not data that the lock no
+        # longer protects.
         if file.locks.session is not None and self._session_locks.in_doubt():
             return self._when_session_confirmed(lambda: self.read(handle, offset, length))
         if opened.read_at_change != file.seen_change or self._metadata.atime_updates.always:
@@ -250,6 +254,7 @@ class FileOperations:
             raise TideError(Code.FILE_TOO_LARGE, f"a write at {offset}")
         if not len(data):
             return 0
+        # A write under a lock that was lost unnoticed would succeed, and then be dropped.
         if file.locks.session is not None and self._session_locks.in_doubt():
             return self._when_session_confirmed(
                 lambda: self.write(
@@ -266,6 +271,7 @@ class FileOperations:
     async def _write_without_privileges(
         self, handle: int, offset: int, data: Buffer, append: bool | None
     ) -> int:
+        # The privileges go first, so that the new contents can never run with them.
         await self._privileges.kill(self._open_files.handles.get(handle).file.inode)
         written = self.write(handle, offset, data, append=append)
         return written if isinstance(written, int) else await written
@@ -285,11 +291,14 @@ class FileOperations:
         closing process's fcntl locks on the file are released."""
         opened = self._open_files.handles.get(handle)
         if opened.lost:
+            # The close fails, but it ends the fence of the process, which may then open the file
+            # again.
             if owner is not None:
                 self._open_files.processes.closed(handle, owner)
             self._errors.raise_unreported(opened.file.inode, opened)
             raise opened.loss()
         holders = self._file_locks.at_close(opened.file, owner)
+        # The release of a lock commits the writes first, so it replaces the flush.
         if holders:
             flushing: MaybeAwaitable[None] = self._file_locks.unlock_all(opened.file, holders)
         else:
@@ -337,6 +346,8 @@ class FileOperations:
             file.inode
         )
         if holders or holds_unlinked or (file.has_uncommitted and not file.has_deferred):
+            # The kernel does not wait for this release. The mark is set before any wait, so that
+            # the next lock request on the file waits for the old locks to end.
             self._open_files.closing.begins(file.inode)
             return self._release_slowly(file, holders)
         self._open_files.released(file)

@@ -69,6 +69,7 @@ class Leases:
     async def _acquire(
         self, inode: int, is_leased: Callable[[], bool], ask: Callable[[], Awaitable[None]]
     ) -> None:
+        # A recall that arrives with the grant sees this count, and lets the caller run first.
         self.awaited[inode] += 1
         try:
             await request_until(is_leased, ask)
@@ -91,6 +92,7 @@ class Leases:
     async def ready_to_write(self, file: File) -> None:
         """Send the file's deferred writes, then ``acquire_write_lease`` it. The caller holds
         ``file.writes.appending``."""
+        # The lease comes last, because a recall can end it during either of the other waits.
         if file.has_deferred:
             await self._write_back.flush()
         if file.parked is not None:
@@ -132,8 +134,11 @@ class Leases:
         def learn(reply: Claimed) -> None:
             self._metadata.absorb(reply.attributes, leased=reply.leased)
             self._metadata.note_shared(inode, reply.shared_ms)
+            # A lone appender takes no append lock, and would keep overtaking the lock's holder.
             if reply.has_appender:
                 self._metadata.has_other_writers(inode)
+            # While the log is late, the recall of this lease could wait for the log, whose replay
+            # itself waits for leases.
             if reply.leased and not write_back.is_late:
                 self._attributes.grant_write_lease(
                     inode, reply.leased, reply.scope, limited=reply.limited

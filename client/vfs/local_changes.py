@@ -111,18 +111,24 @@ class WriteLeases:
     def before_change(self, request: Change[Any]) -> Awaitable[object] | None:
         """Acquire the write leases, or the default ACL, that a change should wait for; None if
         there are none."""
+        # Such a change is always sent, so a write lease would gain nothing.
         if self._metadata.shared_directories.inodes and self.must_exclude(request):
             return None
         directory = getattr(request, "parent", 0)
+        # A directory that is changed only locally never reaches ``was_sent``, but must also regain
+        # its write lease after a recall.
         if directory not in self._changed and self._attributes.owned(directory):
             self._note_change(directory)
         if self._was_taken(directory):
             return self._leases.request_write_lease(directory)
         creates = isinstance(request, Create | MakeDirectory)
+        # The mode and ACL of a new inode cannot be predicted without the default ACL.
         if creates and self._exclusive.lacks_default_acl(directory):
             return self._fetch_default_acl(directory)
         if isinstance(request, Create) and self._is_log_full() and self._meta.is_linked:
-            return self._write_back.flush()  # a file that the servers create is written through
+            # Waiting for the log is cheaper than bypassing it: a file that the servers create costs
+            # five round trips up to its first write.
+            return self._write_back.flush()
         is_uncontended = (
             self._clock.monotonic_ns() < self._uncontended_until_ns and self._meta.is_linked
         )
@@ -131,6 +137,7 @@ class WriteLeases:
             if coming is not None:
                 return coming
         created, self._created = self._created, None
+        # This mount has just created the directory, so no other client is likely to use it.
         if created and self._metadata.names.get(*created) == directory:
             is_uncontended = self._meta.is_linked
         free = self._lacking(request) if is_uncontended else None
@@ -158,9 +165,9 @@ class WriteLeases:
         """The inodes whose write leases would let a namespace change be applied locally: the
         directory and some of its entries. Empty if none is needed."""
         directory = getattr(request, "parent", 0)
-        found = self._metadata.names.get(directory, getattr(request, "name", b""))
-        needed = [one for one in (directory, found) if isinstance(one, int)]
-        if found is None or all(map(self._attributes.owned, needed)):
+        child = self._metadata.names.get(directory, getattr(request, "name", b""))
+        needed = [inode for inode in (directory, child) if isinstance(inode, int)]
+        if child is None or all(map(self._attributes.owned, needed)):
             return []
         return list(
             islice(dict.fromkeys([*needed, *self._shared_in(directory)]), ACQUIRED_FIRST_MAX)
@@ -237,6 +244,8 @@ class WriteLeases:
         any."""
 
         def learn(reply: Nodes) -> bool:
+            # While the log is late, the recall of such a lease could wait for the log, whose replay
+            # itself waits for leases.
             claimed = reply.attributes if reply.leased and not self._write_back.is_late else []
             for directory, shared_ms in reply.shared:
                 self._metadata.note_shared(directory, shared_ms)
@@ -284,6 +293,7 @@ class LocalChanges:
             self._metadata.absorb(reply.attributes, leased=reply.leased)
             self._metadata.is_in(reply.attributes.inode, reply.parent)
 
+        # Each ancestor is tried once. The leader may grant no lease, and the loop must end.
         tried = {0}
         with suppress(TideError):  # the deletion is then sent
             while unleased not in tried:
@@ -326,6 +336,7 @@ class LocalChanges:
             reply = self.change_locally(request, payload)
             return send(None) if reply is None else learn(reply)
 
+        # The wait only serves to buffer the change. If it fails, the servers decide the outcome.
         return then(acquiring, change, send)
 
     def change_locally(self, request: Change[R], payload: Sequence[bytes] = ()) -> R | None:
@@ -339,6 +350,8 @@ class LocalChanges:
             if isinstance(removed, int) and self._emulation.keeps_writes(removed):
                 return None
         reply = None
+        # A buffered mkdir or O_EXCL creation could succeed on two machines if one has just lost its
+        # network, and no merge can repair a lock with two owners.
         is_any_shared = self._metadata.shared_directories.inodes
         if not (is_any_shared and self._write_leases.must_exclude(request)):
             reply = self._write_back.do(request, payload)

@@ -188,6 +188,7 @@ class Metadata:
             return None  # they lack this mount's changes, whatever their version
         if own:
             self._free_space.changed()
+        # ``see`` updates the entry in place, so the old state is read first.
         before = self.attributes.peek(inode)
         change = 0 if before is None else before.attributes.change
         trusted_until_ns = 0 if before is None else before.valid_until_ns
@@ -271,6 +272,7 @@ class Metadata:
     def learn_content(self, file: File, reply: Content, content: Buffer, held: int) -> None:
         """Cache the contents of a file if they are inline and not already ``held``. (For a file
         with unsent changes, the servers' contents are outdated.)"""
+        # Replies arrive out of order. Contents of another version must not be cached as this one.
         if reply.attributes.data_version != file.version:
             return
         if self._file_cache is None and file.has_deferred:
@@ -291,6 +293,7 @@ class Metadata:
         reply, payload = answer
         content = memoryview(payload)
         for attributes, length in zip(reply.attributes, reply.lengths, strict=True):
+            # A reply that is processed after a later recall has lost its lease, and may be stale.
             if reply.leased:
                 self.absorb(attributes, leased=reply.leased)
                 file = self._files.get(attributes)
@@ -336,6 +339,7 @@ class Metadata:
             if ttl_ms <= 0 and not self.attributes.is_leased(inode):
                 name_ttl_ms = 0
             kernel, file_cache = self._kernel.leased, self._file_cache
+            # A recall may come before this reply is sent. The epoch then voids its times to live.
             epoch = 0 if kernel is None else kernel.epoch
             if (
                 kernel is None
@@ -352,15 +356,15 @@ class Metadata:
         name_ttl_ms = self.name_ttl_ms(parent, self._clock.monotonic_ns(), listed=True)
         lease_until_ns = self._meta.lease_until_ns
         find, valid_ns = self.attributes.peek, self.attributes.valid_ns
-        found = []
+        replies = []
         for entry in entries:
             cached = find(entry.attributes.inode)
             if cached is None:
                 known = self._uncached(entry.attributes, name_ttl_ms)
             else:
                 known = self.known_of(cached, None, valid_ns(cached, lease_until_ns), name_ttl_ms)
-            found.append((entry, known))
-        return found
+            replies.append((entry, known))
+        return replies
 
     @property
     def unwritten_bytes(self) -> int:
@@ -413,7 +417,9 @@ class Metadata:
             return then(
                 self._meta.start(request, payload), learn, lambda error: failed(inode, error)
             )
-        changed = [one for one in (inode, *also) if isinstance(one, int)]
+        changed = [affected for affected in (inode, *also) if isinstance(affected, int)]
+        # The leader recalls nothing from the mount that makes a change. Until the reply, the cache
+        # could show the old state after another mount has seen the new one.
         ended = self.begin_change(changed)
         answer = then(self._meta.start(request, payload), learn, lambda error: failed(inode, error))
         return at_reply(answer, ended)
@@ -463,7 +469,7 @@ class Metadata:
             self.attributes.forget(inode)
             self.forget_names(inode)
             file = self._files.peek(inode)
-            # deferred writes need their base version
+            # Deferred writes need the version on which they are based.
             if file is not None and not file.has_deferred:
                 file.invalidate()
             self._kernel.invalidate_attributes(inode)
@@ -528,6 +534,8 @@ class Metadata:
             if len(self.removed_directories) > REMOVED_DIRECTORIES_MAX:
                 self.removed_directories.popitem(last=False)
         elif (file := self._files.peek(inode)) is not None:
+            # A disconnection drops the cached link count. Without this mark, a late write would
+            # then count as a conflict with a removal by another client.
             file.is_removed_locally = True
             self._files.forget(inode)
         if self._file_cache is not None:
@@ -550,6 +558,8 @@ class Metadata:
 
     async def fetch_xattr(self, inode: int, name: bytes) -> bytes:
         """Get a value from the servers, and cache the value or its absence."""
+        # The reply states no version. Its value is cached only if no change of the inode was seen
+        # during the request, since the value may be older than that change.
         cached = self.attributes.get(inode)
         change = 0 if cached is None else cached.attributes.change
         try:
@@ -593,6 +603,8 @@ class Metadata:
 
     async def send_atime_updates(self) -> None:
         """Send the atime updates to the metaservers. Updates that cannot be sent are dropped."""
+        # Updates that are queued meanwhile wait for the next call. A busy reader would otherwise
+        # cause one request per round trip, and each sends the write-back log.
         for batch in self.atime_updates.take(ATIME_UPDATES_MAX, self._attributes_of):
             try:
                 await self._meta.call(NoteReadings(batch))

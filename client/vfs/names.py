@@ -157,17 +157,17 @@ class Names:
         miss."""
         directory = self._attributes.get_valid(parent)
         if directory is not None and self._mode.entries.basis is not ValidityBasis.NEVER:
-            found = self._names.get(parent, name)
-            if found is ABSENT and name in HIDDEN:
+            entry = self._names.get(parent, name)
+            if entry is ABSENT and name in HIDDEN:
                 return None  # hidden names appear in no listing
-            if found is ABSENT and name not in DOTS:
+            if entry is ABSENT and name not in DOTS:
                 if (
                     directory.seen_ns < self._metadata.changed_elsewhere_ns
                     and not self._mode.leases
                 ):
                     return self._lookup_absent(parent, name)
                 raise _absent(parent, name)
-            if isinstance(found, int) and (cached := self._attributes.get(found)) is not None:
+            if isinstance(entry, int) and (cached := self._attributes.get(entry)) is not None:
                 valid_ns = self._attributes.valid_ns(cached)
                 if valid_ns > 0 and (not cached.attributes.caching or self._is_coherent(cached)):
                     return self._metadata.known_of(cached, parent, valid_ns)
@@ -176,8 +176,12 @@ class Names:
     def _is_coherent(self, directory: Cached) -> bool:
         """Whether the cached attributes of a directory can be used. If it has another mode, this
         mount may have changed it in that mode, which only a lease would reveal."""
-        found = directory.attributes
-        return self._mode.leases or found.caching == self._mode.name or referral_epoch(found) > 0
+        attributes = directory.attributes
+        return (
+            self._mode.leases
+            or attributes.caching == self._mode.name
+            or referral_epoch(attributes) > 0
+        )
 
     def _lookup_absent(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
         """Revalidate a negative entry after changes by another mount were noticed. That mount's
@@ -235,13 +239,16 @@ class Names:
             self._metadata.is_in(parent, reply.attributes)
         if self._names.get(parent, name) == inode:
             return parent
-        self._names.may_exist(parent, name)  # the directory has another version by now
+        # The directory has another version by now. If it is complete, or has a negative entry, the
+        # name would count as absent until the directory changes again.
+        self._names.may_exist(parent, name)
         return None
 
     def created(self, parent: int, name: bytes, reply: Entry) -> int | None:
         """Update the caches from the reply to an operation that created an inode with this name.
         Returns what ``_enter`` returns. An inode that was created locally is under a write lease,
         with the scope of its directory."""
+        # The directory comes first: a name is cached only at the directory's latest known version.
         self._metadata.absorb(reply.parent, own=True, leased=reply.leased)
         directory = self._attributes.get(parent)
         current_in = self._enter(parent, name, reply)
@@ -290,6 +297,7 @@ class Names:
         def learn(reply: Entry) -> Known:
             known = self._known_created(parent, name, reply)
             directory = reply.attributes
+            # A new directory is empty, so lookups in it need no request.
             self._names.is_complete(directory.inode, directory.data_version)
             return known
 
@@ -359,13 +367,15 @@ class Names:
     def _before_removal(self, parent: int, name: bytes) -> MaybeAwaitable[None]:
         is_absent = self._names.get(parent, name) is ABSENT
         leasing = None if is_absent else self._local_changes.before_deletion(parent)
+        # The announcement comes last, so that it covers files that are opened during the first
+        # wait.
         return then(leasing, lambda _: self._open_files.before_removal(parent, name))
 
     def _has_entries(self, parent: int, name: bytes) -> bool:
         """Whether a directory is certainly not empty, which is known if it and its parent are under
         write leases. (Programs that remove a tree try to remove each directory first.)"""
-        view, found = self._exclusive, self._names.get(parent, name)
-        attributes = view.attributes(found) if isinstance(found, int) else None
+        view, inode = self._exclusive, self._names.get(parent, name)
+        attributes = view.attributes(inode) if isinstance(inode, int) else None
         return (
             attributes is not None
             and attributes.kind is Kind.DIRECTORY
@@ -391,6 +401,7 @@ class Names:
     ) -> MaybeAwaitable[None]:
         _check_name(new_name)
         request = Rename(parent, name, new_parent, new_name, flags)
+        # A rename removes the file that has the new name, and that file may be open.
         announcing = self._before_removal(new_parent, new_name)
         if announcing is None:
             return self._rename(request)
@@ -407,6 +418,7 @@ class Names:
         if reply is not None:
             self._renamed(request, reply)
             return None
+        # As in ``Metadata.send``: another mount may see the rename before its reply arrives here.
         ended = self._renaming(request)
         done = then(self._meta.start(request), lambda reply: self._renamed(request, reply), failed)
         return finally_(done, ended)
@@ -423,6 +435,8 @@ class Names:
 
     def _renamed(self, request: Rename, reply: RenameDone) -> None:
         parent, name, new_parent, new_name, flags = msgspec.structs.astuple(request)
+        # Within one directory, a rename raises the version twice. Counting one change would
+        # attribute the other to another client, and drop all cached names.
         changes = 2 if parent == new_parent else 1
         self._metadata.absorb(reply.parent, own=changes)
         self._metadata.absorb(reply.new_parent, own=changes)

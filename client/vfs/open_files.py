@@ -131,11 +131,10 @@ class OpenFile:
 class OpenDirectory:
     """One opendir(3), and its ``stream``.
 
-    ``pending``: the version that opendir fetched from the servers, until the first page is read;
-    else
-    0. ``cached``: the kernel adds the entries read through this handle to its listing. ``read``:
-       the kernel has read some. ``attributes``: as of the open. ``ahead``: the prefetched next
-       page.
+    ``fetched_version``: the version that opendir fetched from the servers, until the first page is
+    read; otherwise 0. ``cached``: the kernel adds the entries read through this handle to its
+    listing. ``read``: the kernel has read some. ``attributes``: as of the open. ``ahead``: the
+    prefetched next page.
     """
 
     __slots__ = (
@@ -212,8 +211,8 @@ class HandleTables:
 
     def on(self, inodes: Collection[int]) -> list[OpenFile | OpenDirectory]:
         """The files and directories that are open on any of these inodes."""
-        files = [one for one in self.files.all() if one.file.inode in inodes]
-        return files + [one for one in self.directories.all() if one.inode in inodes]
+        files = [opened for opened in self.files.all() if opened.file.inode in inodes]
+        return files + [opened for opened in self.directories.all() if opened.inode in inodes]
 
 
 class OpenFiles:
@@ -264,6 +263,7 @@ class OpenFiles:
         if cached is None or not cached.attributes.links:
             return None
         file = self._files.get(cached.attributes)
+        # The open must wait until the lost changes are dropped, which only the slow path does.
         if file.lost is not None:
             return None
         if not file.openings:
@@ -276,6 +276,8 @@ class OpenFiles:
         """Open a file for which the servers have executed an Open."""
         attributes = reply.attributes
         inode = attributes.inode
+        # The open is counted even if it fails below: only then does a Release follow, without which
+        # the servers would retain the file.
         self._meta.opened(inode)
         self.unannounced.discard(inode)
         self._metadata.absorb(attributes, leased=reply.leased)
@@ -388,19 +390,23 @@ class OpenFiles:
     def before_removal(self, parent: int, name: bytes) -> Awaitable[None] | None:
         """Wait until the metaservers know whether the file with this name is open; None if they do.
         Otherwise removing a last name would delete an open file."""
+        # An inode leaves ``unannounced`` when its Open is sent, and the removal could overtake
+        # that.
         if self._announcing.inodes:
             return self._after_announcements(parent, name)
         if not self.unannounced:
             return None
-        found = self._metadata.names.get(parent, name)
-        if found is None:
+        inode = self._metadata.names.get(parent, name)
+        # The name is not cached, so it may refer to any of the open files.
+        if inode is None:
             return self.announce(list(self.unannounced))
         return (
-            self.announce([found]) if isinstance(found, int) and found in self.unannounced else None
+            self.announce([inode]) if isinstance(inode, int) and inode in self.unannounced else None
         )
 
     async def _after_announcements(self, parent: int, name: bytes) -> None:
         await self._announcing.wait_idle()
+        # Further files may have been opened during the wait.
         await settled(self.before_removal(parent, name))
 
     def is_announcing(self, inodes: Iterable[int]) -> bool:

@@ -80,6 +80,8 @@ class PagedFiles:
         if opened.keep_cache and flags & os.O_ACCMODE != os.O_WRONLY and not flags & os.O_NOATIME:
             # The kernel has the pages, so the client will not see the reads.
             self._metadata.was_read(file.inode)
+        # The kernel may have discarded the reply with the new size. read(2) would then end at the
+        # old size, and a mapping would raise SIGBUS beyond it.
         if file.inode in self._kernel.grown:
             return self._extended(file, opened)
         if paged and opened.keep_cache:  # all pages are current
@@ -95,6 +97,7 @@ class PagedFiles:
         try:
             reply = await self._appender.set_attributes(file, request)
         except BaseException:
+            # The caller gets no handle, so no release will follow.
             self._open_files.handles.pop(opened.handle).close()
             self._open_files.released(file)
             raise
@@ -111,6 +114,8 @@ class PagedFiles:
         if (known := self._attributes.peek(file.inode)) is not None:
             file.changes_in_parts = known.changes_in_parts
         append, no_atime = bool(flags & os.O_APPEND), bool(flags & os.O_NOATIME)
+        # Under leases, a writer bypasses the page cache: the kernel would keep pages locked while
+        # the write waits for its lease.
         past_pages = os.O_ACCMODE | os.O_APPEND | os.O_DIRECT
         shows_zeros = _pages_show_zeros(file) and not flags & os.O_ACCMODE
         paged = self._kernel.leased is not None and not (flags & past_pages or shows_zeros)
@@ -154,12 +159,12 @@ class PagedFiles:
 
     async def _read_through(self, file: File, offset: int, length: int) -> Buffer:
         """Read from the servers. Mappings then show no older data than this read."""
-        found = await self._reader.read_through(file, offset, length)
+        data = await self._reader.read_through(file, offset, length)
         version, caches = file.version, self._kernel.caches
         if file.kernel_version != version and caches is not None:
             await caches.invalidate_unlocked_pages(file.inode)
             file.kernel_version = version
-        return found
+        return data
 
     def write(
         self, opened: OpenFile, offset: int, data: Buffer, *, append: bool
@@ -169,6 +174,7 @@ class PagedFiles:
             return self._append(file, offset, data)
         if self._mode.write_through:
             if self._deferred_writes.write(file, offset, data):
+                # This write has bypassed the pages that readers on this mount use.
                 if file.paged:
                     self._kernel.invalidate_pages(file)
                 return len(data)
@@ -185,11 +191,14 @@ class PagedFiles:
 
     async def _write_later(self, opened: OpenFile, offset: int, data: Buffer) -> int:
         file = opened.file
+        # Data that is written now would be dropped together with the lost changes.
         if file.lost is not None:
             await file.lost.over.wait()
         if file.writes.failure is not None:
             await self._writer.flush(file)  # raises the error if it persists
         await self._writer.wait_to_buffer(file, len(data))
+        # A lock may have been lost during these waits. The write would then undo the updates of its
+        # next holder.
         opened.check_not_lost()
         return self._write_now(file, offset, data)
 
@@ -197,6 +206,7 @@ class PagedFiles:
         """Write, and wait until the data is committed or, under a write lease, in the write-back
         log."""
         file = opened.file
+        # The lease is acquired after the wait for space, during which a recall could end it.
         await self._writer.wait_to_buffer(file, len(data))
         async with file.writes.appending:  # one at a time: a failure drops all changes
             await self._leases.ready_to_write(file)
@@ -234,6 +244,7 @@ class PagedFiles:
         self, opened: OpenFile, owner: int | None, *, inherited: bool
     ) -> MaybeAwaitable[None]:
         file = opened.file
+        # Deferred writes need no flush: another client sees them by recalling the write lease.
         if not file.needs_flush or file.has_deferred:
             return None
         if self._metadata.is_unlinked(file.inode):
@@ -245,6 +256,7 @@ class PagedFiles:
         pushed = file.has_deferred and start_synced_push(self._backend, self._writer.pusher, file)
         if pushed:
             return pushed.add_step(partial(self._after_push, opened, data_only), None)
+        # An fsync(2) also makes the earlier changes of the mount durable, such as the file's name.
         if file.is_synced:
             return self._write_back.flush() if self._write_back.is_any else None
         if data_only and self._write_back.is_prepared(file.inode):
@@ -291,6 +303,7 @@ class PagedFiles:
         try:
             await self._writer.flush(file, sync=sync)
             if sync:
+                # The log may still have the creation of the file, or writes to its inline data.
                 await self._write_back.flush()
                 if not self._mode.cache_data:
                     file.drop_clean(keep_unsynced=True)
@@ -311,6 +324,7 @@ class PagedFiles:
             raise
         finally:
             if not self._mode.cache_data:
+                # Unsynced data stays, because fsync(2) sends it again if all replicas lose it.
                 file.drop_clean(start, end, keep_unsynced=True)
 
     async def _settle(self, file: File) -> None:
@@ -391,6 +405,7 @@ class PagedFiles:
         length: int,
     ) -> MaybeAwaitable[int]:
         """Clone whole chunks. The kernel copies other ranges, through its page cache."""
+        # The kernel's own copy would read those zeros from its page cache.
         if _pages_show_zeros(source.file):
             return self._copy_piece(source, source_offset, target, target_offset, length)
         if (
@@ -433,6 +448,8 @@ class PagedFiles:
         await self._locks.lock_granted(file, answer)
         if self._kernel.caches is None:
             return
+        # The new holder must not read pages from before the grant. A version that arrives during
+        # the waits is not covered by this invalidation, so the version is noted first.
         version = file.version
         if file.kernel_version != version:
             await self._kernel.invalidate_inode(file.inode)
@@ -442,6 +459,7 @@ class PagedFiles:
             self._kernel.invalidate_attributes(file.inode)
 
     async def before_unlock(self, file: File) -> None:
+        # The next holder of the lock must see these writes, and must not be overwritten by them.
         if file.needs_flush:
             await self._settle(file)
 
@@ -456,7 +474,7 @@ class PagedFiles:
 
     async def drop_pages(self) -> None:
         """Drop the kernel's pages of all open files, whose leases have ended without a recall."""
-        await settled(self._kernel.invalidate(one.inode for one in self._files.all_open()))
+        await settled(self._kernel.invalidate(file.inode for file in self._files.all_open()))
 
     async def _expire_pages_forever(self) -> None:
         """Drop the kernel's pages when the session lease ends. Unlike attributes, pages have no
@@ -488,7 +506,9 @@ class PagedFiles:
                 await file.parked.over.wait()
             await attempt(self._writer.flush(file))
         await attempt(self._write_back.flush())
-        with suppress(TideError):  # the leader recovers them
+        # Tails come last, because one with a change in the log cannot be closed. After an error,
+        # the leader recovers them.
+        with suppress(TideError):
             await self._write_back.tails.close_all()
         return failures
 

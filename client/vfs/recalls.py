@@ -100,6 +100,8 @@ class Recalls:
         """End the leases of these inodes. The returned awaitable completes when the recall may be
         answered; None means that it already may."""
         now_ns = self._clock.monotonic_ns()
+        # The grant for a waiting call can arrive together with its recall. If the lease ended at
+        # once, a busy writer could starve that call.
         is_awaited = not self._leases.awaited.keys().isdisjoint(inodes)
         is_in_use = bool(generation) and bool(
             is_awaited or self._turn_left_ns(inodes, now_ns) or self._streamed(inodes)
@@ -226,7 +228,11 @@ class Recalls:
             self._draining.pop(inode, None)
         if self._write_back.is_late:  # the mount has accepted no lease on the inodes of that log
             recall.replayed = self._write_back.late_lease_among(recall.inodes)
-            recall.inodes = [one for one in recall.inodes if not self._write_back.touches(one)]
+            recall.inodes = [
+                recalled for recalled in recall.inodes if not self._write_back.touches(recalled)
+            ]
+        # Buffered changes have spent these budgets, so the leader must count them before it grants
+        # the quota to another session.
         recall.has_unsent = BUDGETS in recall.inodes and self._write_back.give_up_budgets()
         recall.has_tails = self._write_back.tails.recalled(recall.inodes)
         now_ns = self._clock.monotonic_ns()
@@ -237,11 +243,15 @@ class Recalls:
             recall.has_unsent = recall.has_unsent or self._has_unsent(inode)
             file = self._files.peek(inode)
             if file is not None and file.changes_in_parts:
+                # Most of this data is probably unchanged. The block cache keeps it for a comparison
+                # of checksums, whereas pieces are dropped.
                 file.data.keep_pieces()
             if file is not None and (file.data.reading or inode in self._open_files.unannounced):
                 recall.busy.append(file)
             elif file is not None:
                 file.data.stop_fetching()
+        # The kernel answers from its caches without a request, so their invalidation begins in the
+        # same step that ends the leases.
         recall.invalidating = self._kernel.invalidate(recall.inodes)
 
     # --- the phases after the lease
@@ -266,6 +276,7 @@ class Recalls:
         for the sake of a reader, since the data of another file may block the log."""
         inodes, state = recall.inodes, recall.state
         if recall.has_unsent and not self._write_back.is_late:
+            # Until its release is reported, other clients see a cached lock as held.
             for inode in inodes:
                 with _logged_errors(inode):
                     await self._locks.report_released(inode)
@@ -278,10 +289,14 @@ class Recalls:
                     await file.parked.before_return()
                 with _logged_errors(inode):
                     await self._writer.write_back(file)
+            # Only now: the flush finishes under the recalled lease. A request for a new one would
+            # wait for this answer, which waits for the flush.
             self._table.returned(inode, state.generation, state.connection)
         if recall.has_tails:  # the leader would otherwise fence the chunk and read its end
             with _logged_errors(inodes[0]):
                 await self._write_back.tails.close_retired()
+        # After the answer, another client may remove the last name. The leader retains the file
+        # only if it knows of the open, which another task may still be announcing.
         await self._open_files.announce(file.inode for file in recall.busy)
         await self._open_files.wait_announced(inodes)
         if recall.replayed is not None:
@@ -323,6 +338,8 @@ class Recalls:
         """End the leases before the session is resumed, after which other clients may be granted
         leases. Return the inodes whose write leases are reclaimed."""
         reclaimed = self._table.disconnected()
+        # The leader forgets the old leases at the resumption. Another mount's write could then
+        # return while a mapping here still shows the old data.
         self._invalidate_open_files()
         return reclaimed
 
@@ -347,6 +364,7 @@ class Recalls:
         """The metaservers know which files are open, except for files opened meanwhile."""
         self._invalidate_open_files()
         unannounced = self._open_files.unannounced
+        # These opens relied on leases that have ended, so no recall will have them announced.
         if unannounced:
             self._nursery.start_soon(self._open_files.announce, list(unannounced))
         self._leases.confirm_in(self._nursery)

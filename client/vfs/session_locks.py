@@ -116,6 +116,8 @@ class SessionLocks:
 
     def lapsed(self) -> None:
         """Handle the end of the session lease, with the write grants and the append locks."""
+        # Other clients may now change these files, so their data must be checked before it is sent.
+        # Deferred writes become late with the write-back log instead.
         for file in self._files.modified():
             if not file.has_deferred:
                 file.writes.make_late()
@@ -143,7 +145,9 @@ class SessionLocks:
 
     def _lost(self, locked: set[int], ended: set[int]) -> None:
         """Drop the writes that were made under lost locks: see ``Loss``."""
-        self.void({one for inode in ended for one in self._processes.ended(inode)}, locked)
+        # Nothing here may wait: a change of a former holder could be sent meanwhile, and overwrite
+        # the work of the next holder.
+        self.void({process for inode in ended for process in self._processes.ended(inode)}, locked)
         if self._file_cache is not None:
             for inode in locked:
                 self._file_cache.lose_changes(inode)
@@ -153,6 +157,7 @@ class SessionLocks:
             recorder.record(inode, "lock lost")
             log.warning("the locks on inode %d are lost", inode)
             if (file := self._files.peek(inode)) is not None:
+                # Appends that are waiting compare this count, and fail.
                 file.lock_losses += 1
                 error = TideError(Code.DEVICE_ERROR, f"inode {inode}: its locks are lost")
                 self._writer.lose(file, error, reported=True)
