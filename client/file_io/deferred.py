@@ -70,6 +70,7 @@ class DeferredWrites:
 
     def _write_inline(self, file: File, offset: int, data: Buffer, *, appends: bool) -> bool:
         """Put a write to a small file into the write-back log, as a Commit with its data."""
+        # Earlier changes that are still in the cache would be committed after this one.
         if file.has_deferred or file.has_changes or file.locks.session is not None:
             return False
         length = len(data)
@@ -101,6 +102,7 @@ class DeferredWrites:
         is_whole = was_deferred or file.data.valid.covers(0, file.server_size)
         if not (is_whole if is_new else file.inline is False):
             return False
+        # One Commit covers all changes of a file, so deferred and other changes must not mix.
         if (not was_deferred and file.modified) or not self._writer.may_buffer(file, len(data)):
             return False
         known = write_back.may_buffer(file, offset, offset + len(data))
@@ -109,6 +111,7 @@ class DeferredWrites:
         if is_new:
             file.move_to_chunks()
         elif not was_deferred:
+            # Only this session may push the data: after it, others may have written the file.
             file.writes.hold_in(self._backend.meta.session)
         is_sequential = not is_new and file.writes.changes.dirty.intersects(offset - 1, offset)
         if written_ns is not None:
@@ -120,6 +123,7 @@ class DeferredWrites:
             cost_bytes = 0 if is_sequential else SCATTERED_COST_BYTES
         written = write_back.wrote(file, known, cost_bytes, now_ns, mtime_ns, appends=appends)
         self._backend.absorb(written, own=1)
+        # No server knows a new file, so its data is pushed only when its batch is staged.
         if not is_new:
             self._writer.written(file, offset)
         return True
@@ -134,6 +138,7 @@ class DeferredWrites:
 
     async def _drop(self, file: File, stopped: Callable[[], Awaitable[None]]) -> None:
         try:
+            # A batch that is being staged still uses the data and the reservations.
             await stopped()
             async with file.writes.lock, Quiesced(file.writes):
                 for index, held in file.writes.give_up_reserved().items():
@@ -152,6 +157,7 @@ class DeferredWrites:
         ``session`` holds the write lease. With ``again``, all data is pushed once more. Raises
         INVALID if the servers do not know the log.
         """
+        # Lost changes must be dropped first, or the Commit would include them.
         if file.lost is not None:
             await file.lost.over.wait()
         if file.parked is not None:
@@ -186,5 +192,7 @@ class DeferredWrites:
                     await self._writer.push_all(file)
                 finally:
                     file.writes.end_staging()
+                # Otherwise a failure has made pushed data dirty again, and the Commit would lack
+                # it.
                 if file.writes.changes.redone == before:
                     return self._writer.committer.stage(file, inline_base)

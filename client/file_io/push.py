@@ -92,6 +92,8 @@ class HeldGrants:
             with suppress(TideError):
                 while idle := list(islice(filter(self._is_idle, self._files), GRANTS_RETURNED_MAX)):
                     for inode in idle:
+                        # Before the request: it promises that the grants are not used again, so a
+                        # write that begins meanwhile must request a new one.
                         self._files[inode].layout.forget_granted()
                         self._backend.write_back.tails.retire(inode)
                     await self._send(idle, failed=False)
@@ -167,14 +169,17 @@ class Pusher:
             file.check_not_lost()
             try:
                 if _exposes_tail(file):
+                    # A new grant cuts the uncommitted data past the end of the file.
                     await self.granted(file, file.server_size // CHUNK_BYTES)
                 slot = await self._slot(file, index)
+                # The session may have expired during the wait for the grant.
                 self._check_held(file)
                 sync = _is_all_to_sync(file, ranges)
                 good = await self._send(file, slot, ranges, sync=sync)
             except TideError as error:
                 await self._before_retry(file, slot, error, retry)
             else:
+                # Data that went to a chunk or version that is no longer current is sent again.
                 if good:
                     file.writes.note_written(slot.location)
                     for start, end in ranges:
@@ -235,6 +240,8 @@ class Pusher:
         classified = retry.classify(error)
         is_final = not (classified.code in PLACEMENT_ERRORS or await self._gets_space(classified))
         if slot is not None and (error.code in PLACEMENT_ERRORS or not is_final):
+            # The next grant may name other replicas or another chunk, so the chunk's earlier pushes
+            # are repeated too.
             self.lose(file, slot)
         if is_final:
             raise classified from None
@@ -263,6 +270,7 @@ class Pusher:
             return True
         while head := file.writes.changes.dirty.within(0, INLINE_MAX_BYTES):
             start, end = head[0]
+            # Two pushes of one byte could arrive in either order.
             if file.writes.changes.pushing.intersects(start, end):
                 return False
             file.writes.changes.take(start, end)
@@ -280,6 +288,7 @@ class Pusher:
         if _has_chunks(file):
             return
         async with file.layout.lock:
+            # Another push may have moved the data during the wait for the lock.
             if _has_chunks(file):
                 return
             inline_size = min(file.server_size, INLINE_MAX_BYTES)
@@ -333,12 +342,15 @@ class Pusher:
     ) -> ChunkLocation | None:
         """Request a write grant for a chunk, and return its location. See GetLayout."""
         async with file.layout.lock:
+            # Concurrent pushes to a chunk share the grant that the first of them has requested.
             slot = file.layout.writable(index)
             grows_to = file.writes.changes.end if _exposes_tail(file) else 0
             if slot is not None and not (grows_to or exclusive):
                 return slot.location
             await self.grants.before_request(file)
             once = file.writes.once
+            # Read before the request: if the session changes meanwhile, the reservation counts as
+            # void, and is not mistaken for one of the new session.
             session = self._backend.meta.session
             reply = await fetch_layout(
                 *(self._backend, file.inode, index, 1),
@@ -356,10 +368,13 @@ class Pusher:
             )
             if location is None:
                 return None
+            # Only a layout that was requested during the write(2) tells which of its data other
+            # clients can see.
             if once is file.writes.once and (slot := file.layout.writable(index)):
                 slot.visible_end = 0 if location.fresh else reply.attributes.size
             self._reserve(file, location, session)
             written = file.writes.written.get(index)
+            # The earlier pushes went to a chunk that the Commit will not name.
             if written is not None and written.handle != location.handle:
                 self.redo(file, index)
             return location
@@ -402,6 +417,7 @@ class Pusher:
     async def _create(self, file: File, slot: Slot, ranges: Sequence[Range], *, sync: bool) -> bool:
         """Send the first write to a fresh chunk. Returns whether its location is still current."""
         index = slot.location.index
+        # The slot may have been replaced during the wait for ``creating``.
         if file.layout.writable(index) is not slot:
             return False
         await self._send_now(file, slot.location, ranges, sync=sync)
@@ -422,6 +438,8 @@ class Pusher:
     ) -> None:
         offset, also = write_offsets(ranges)
 
+        # The wait for the window can be long, so the checks come after it. So does the loan: the
+        # request then carries the latest data.
         async def send() -> None:
             meta, is_bound = self._backend.meta, file.inode in self._backend.bound
             if is_bound and self._backend.clock.monotonic_ns() >= meta.lease_until_ns:
@@ -439,6 +457,7 @@ class Pusher:
                 also=also,
                 identity=identity,
             )
+            # Not after a failure: a queued frame may still refer to the buffers.
             lent.give_back()
 
         await self._window.push(sum(end - start for start, end in ranges), send)
@@ -476,8 +495,8 @@ def _has_unsynced_data(file: File, index: int) -> bool:
     """Whether ``_lend_unsynced`` would find data."""
     retained = IntervalSet((at, at + len(data)) for at, data in file.writes.unsynced.retained)
     return any(
-        file.data.valid.intersects(*one) or retained.intersects(*one)
-        for one in file.committed_unsynced(index)
+        file.data.valid.intersects(*unsynced) or retained.intersects(*unsynced)
+        for unsynced in file.committed_unsynced(index)
     )
 
 
@@ -485,7 +504,10 @@ def _lend_unsynced(file: File, index: int) -> list[tuple[list[Range], Loan]]:
     """The requests for the committed, unsynced data of a chunk that is cached."""
     file.restore_unsynced(index)
     valid = file.data.valid
-    cached = [piece for one in file.committed_unsynced(index) for piece in valid.within(*one)]
+    cached = [
+        piece for unsynced in file.committed_unsynced(index) for piece in valid.within(*unsynced)
+    ]
+    # Lend all data first: blocks that are unpinned may be evicted.
     loans = [(ranges, file.data.lend(ranges)) for ranges in write_batches(cached)]
     file.settle(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
     return loans
@@ -505,6 +527,7 @@ async def _raise_fence(meta: MetaServers, file: File, refusal: TideError) -> Non
     if session is None:
         return  # unlocked meanwhile: further writes need no lock
     held = await meta.call(GetSessionLocks(session), session=session)
+    # The loss of the lock may have been noticed during the query.
     file.check_not_lost()
     if file.inode not in dict(held.tokens) or not refusal.data.token:
         raise refusal
@@ -566,8 +589,10 @@ def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[Sy
         return None
     ranges = only_batch(file.writes.changes.dirty)
     slot = file.layout.writable(ranges[0][0] // CHUNK_BYTES) if ranges else None
+    # A grant needs a request, and the first write to a fresh chunk may wait for ``creating``.
     if slot is None or slot.location.fresh:
         return None
+    # The request syncs only this chunk, so unsynced data elsewhere needs a flush.
     if file.writes.unsynced.chunks and not file.writes.unsynced.are_all_at(slot.location):
         return None
     push = _SyncedPush(backend, pusher, file, slot, ranges)
@@ -605,6 +630,7 @@ class _SyncedPush:
     def send(self) -> bool:
         """Send the request. Returns False if nothing was sent."""
         file, ranges = self._file, self._ranges
+        # ``_is_ready`` found the file idle, and nothing has run since.
         file.writes.lock.acquire_nowait()
         file.writes.suspend_pushes()
         for start, end in ranges:
@@ -668,6 +694,7 @@ class _SyncedPush:
         file, changes = self._file, self._file.writes.changes
         if arrived:
             self._loan.give_back()
+            # As in ``Pusher._send``, the write counts only if its location is still current.
             current = file.layout.writable(self._slot.location.index)
             arrived = current is self._slot or current is None or current.is_same(self._slot)
         if arrived:
@@ -681,6 +708,8 @@ class _SyncedPush:
         is_all = arrived and not (changes.dirty.bytes or file.writes.unsynced.chunks)
         if not arrived:
             self._give_up_tail()
+        # Resolve last: the steps run immediately, and must find the file unlocked and its ranges up
+        # to date.
         if self._tail is not None and self._tail.acknowledged(is_complete=is_all):
             self.outcome.resolve(Synced.DATA_AND_SIZE)
         else:

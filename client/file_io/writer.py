@@ -95,6 +95,8 @@ class Writer:
         """Wait until ``length`` more bytes may become dirty. Changes that cannot be written do not
         count: their errors were or will be reported."""
         while not self.has_space(length):
+            # Background work wakes this task when it ends. Without any, nothing would, so the
+            # caller frees space itself.
             if self._busy:
                 await self._space.park()
                 continue
@@ -147,6 +149,7 @@ class Writer:
         if around is None:
             return
         start, end = around[0], around[1] // WRITE_BEHIND_BYTES * WRITE_BEHIND_BYTES
+        # A range that overlaps a push in flight stays dirty: the older data could arrive last.
         if end - start < WRITE_BEHIND_BYTES or file.writes.changes.pushing.intersects(start, end):
             return
         unit_bytes = min(self._window.delivers_in(QUEUE_MS), WRITE_BEHIND_MAX_BYTES)
@@ -154,6 +157,8 @@ class Writer:
         if may_grow and file.writes.changes.pinned(start - 1, start):  # it continues a push
             return
         for begin, stop in split_range(start, end):
+            # Before the task starts, so that a flush waits for this push, and the next write does
+            # not push the range again.
             file.writes.changes.take(begin, stop)
             self._busy += 1
             pushing = self._stoppable(file)
@@ -196,6 +201,7 @@ class Writer:
         try:
             await self._push(file, [(start, end)])
             if self._is_commit_due(file) and not file.is_busy:
+                # The Commit of deferred data must keep its place in the write-back log.
                 if file.has_deferred:
                     self._backend.write_back.hurry()
                 else:
@@ -214,6 +220,7 @@ class Writer:
     async def _commit_behind(self, file: File) -> None:
         """Commit the pushed data while the application continues to write."""
         before = file.writes.changes.redone
+        # The Commit deletes the inline data, so its replacement must be complete and synced.
         if await self.pusher.push_head(file):
             if file.moves_to_chunks:
                 await self._syncer.sync(file)
@@ -248,6 +255,7 @@ class Writer:
         """Commit all current changes; with ``sync``, also put them on stable storage on every
         replica. An earlier background error is ignored if the data can be written now."""
         if sync:
+            # Before any wait, so that a push can already carry the sync and save a round trip.
             file.writes.begin_sync()
         try:
             if file.parked is not None:
@@ -272,6 +280,7 @@ class Writer:
             await self.flush(file)
             return
         once = WriteOnce(self._backend.chunks, file.writes.unsynced)
+        # A cached layout would not have the current size, which decides what may be sent twice.
         file.forget_layout()
         file.writes.set_once(once)
         try:
@@ -295,9 +304,11 @@ class Writer:
                     return False
                 before = file.writes.changes.redone
                 await self.push_all(file)
+                # Syncing all chunks needs a query for them.
                 if file.sync_all:
                     return False
                 await self._syncer.sync(file)
+                # A reserved chunk is not part of the file until its Commit.
                 return file.writes.changes.redone == before and not file.writes.reserved
         except TideError as error:
             if error.code in HANDLED_BY_FLUSH:
@@ -360,6 +371,8 @@ class Writer:
         await self.push_all(file)
         if sync or file.moves_to_chunks:
             await self._syncer.sync(file, retry)
+        # After a replica has failed, pushed data is dirty again. A Commit now could extend the file
+        # over data that its chunks lack.
         if file.writes.changes.redone == before:
             await self.committer.commit(file)
 
@@ -375,6 +388,8 @@ class Writer:
         """Push all dirty data, several requests at a time."""
         if not file.writes.changes.dirty:
             return
+        # Errors are collected: raised in the nursery, one would cancel the other pushes, and reach
+        # the caller in an exception group.
         failures: list[TideError] = []
         await self.pusher.prepare(file)
 
@@ -385,6 +400,7 @@ class Writer:
                 failures.append(error)
 
         todo = list(write_batches(file.writes.changes.dirty))
+        # Every range is taken before the tasks start, so that none can enter a second push.
         for ranges in todo:
             for start, end in ranges:
                 file.writes.changes.take(start, end)
@@ -400,6 +416,7 @@ class Writer:
     async def _push(self, file: File, ranges: list[Range]) -> None:
         try:
             await self.pusher.push(file, ranges)
+        # Also on cancellation: ``Quiesced`` would wait forever for ranges left in ``pushing``.
         except BaseException:
             for start, end in ranges:
                 file.writes.changes.failed(start, end)
@@ -424,6 +441,7 @@ class Writer:
                 await self._before_resize(file, request.size)
             file.check_not_lost()
             base, change = file.version, file.seen_change
+            # Under a lock the change is synchronous, so that it fails if the lock is lost.
             reply = None if file.locks.session else self._backend.write_back.do(request)
             if reply is None:
                 reply = await under_locks(file, partial(self._backend.meta.call, request))
@@ -481,6 +499,7 @@ class Writer:
     async def abandon(self, file: File) -> None:
         """Discard the uncommitted changes of a file that no other client has open. Does not wait
         for its pushes, and waits only briefly for the metaservers."""
+        # ``Quiesced`` would otherwise wait for pushes to servers that may never answer.
         self.stop_pushes(file)
         async with file.writes.lock, Quiesced(file.writes):
             await self.committer.discard(file, timeout_ms=ABANDON_TIMEOUT_MS)
@@ -489,6 +508,7 @@ class Writer:
     async def discard_at_last_close(self, file: File) -> None:
         """Discard uncommitted changes at the last close, unless the file was reopened meanwhile."""
         async with file.writes.lock, Quiesced(file.writes):
+            # Checked under the lock, because the file can be opened during the wait for it.
             is_unused = file.openings == 1 and file.parked is None
             replaced = is_unused and await self.committer.discard(file)
         self._space.unpark_all()
@@ -511,6 +531,7 @@ class Writer:
         reported to every open file, unless it is ``reported`` by another route. ``saves``: whether
         to ``save`` them; None: if their write(2) has returned."""
         if file.lost is None and file.has_uncommitted:
+            # Saved now, while the cache still has the data.
             if self.is_acknowledged(file) if saves is None else saves:
                 self.save(file, error)
             loss = Loss(error, reported)
@@ -539,11 +560,13 @@ class Writer:
     async def _without_deferred(self, file: File) -> AsyncIterator[None]:
         """Flush the file's deferred writes, then lock it and suspend its pushes."""
         while True:
+            # The log is sent without the lock, because staging its data takes that lock.
             if file.has_deferred:
                 await self._backend.write_back.flush()
             if file.parked is not None:
                 raise TideError(file.parked.error.code, file.parked.error.detail)
             async with file.writes.lock:
+                # A write may have been deferred during either wait.
                 if not file.has_deferred:
                     async with Quiesced(file.writes):
                         yield

@@ -110,13 +110,13 @@ class _Batch(NamedTuple):
 
     def changes(self, *, is_exclusive: bool) -> list[BatchedChange]:
         """The wire form. Of parked data, it has only the mtime."""
-        found = []
+        changes = []
         for at, record in enumerate(self.records):
             request = self.staged[at].request if at in self.staged else record.request
             if request is None:
                 request = SetAttributes(record.file.inode, mtime_ns=record.after[0].mtime_ns)
-            found.append(record.made(request, is_exclusive=is_exclusive))
-        return found
+            changes.append(record.made(request, is_exclusive=is_exclusive))
+        return changes
 
     def decided(self, made: BatchedChange) -> tuple[list[BatchedChange], list[bytes]]:
         """The changes of the decision and their payload. ``made``: the record's own wire form."""
@@ -137,8 +137,8 @@ class _Batch(NamedTuple):
 
     def give_up(self) -> None:
         """Report that the Commits were not executed, or are in doubt."""
-        for one in self.staged.values():
-            one.done(None)
+        for commit in self.staged.values():
+            commit.done(None)
         self.staged.clear()
 
 
@@ -191,8 +191,10 @@ class Transmission:
         """Take one step towards an empty log."""
         replay = self.replay
         try:
+            # A batch in doubt comes first: its outcome decides which changes are still to be sent.
             await (self._send_next() if self._in_doubt is None else self._probe(self._in_doubt))
         finally:
+            # Also after a failure: another client's recall may be waiting for this lease.
             if replay is not None:
                 replay.return_lease()
         while replay is not None and self.must_review:
@@ -220,6 +222,8 @@ class Transmission:
             self.aftermath = Aftermath(frozenset(rule.disputed), inodes, is_given_up)
 
     async def _send_next(self) -> None:
+        # The session is read before any wait, and the batch is sent only in it. A batch that was
+        # prepared under its leases must not be applied in the next session.
         session, replay = self._meta.session, self.replay
         if replay is not None:
             await self.wait_saved(replay)
@@ -242,11 +246,14 @@ class Transmission:
         try:
             await self._stage(batch, session)
             await end_if_stopped()
-            if len(self._log.parked) > parked or any(one.loss for one in batch.records):
+            # Data was parked or lost during the staging. Later changes may depend on it, such as a
+            # rename over the old version, so a replay must decide about each.
+            if len(self._log.parked) > parked or any(record.loss for record in batch.records):
                 self.begin_replay()
             else:
                 await self._send_batch(batch, session)
         finally:
+            # A batch in doubt retains its Commits, because the probe may find it executed.
             if self._in_doubt is not batch:
                 batch.give_up()
 
@@ -305,8 +312,8 @@ class Transmission:
         if any(record.request is None for record in batch.records):
             self._uses_space()
             again, stage = self.writes_again or self._log.is_late, self._users.stage
-            found = await self.staging.run(stage, batch.records, session=session, again=again)
-            batch.staged.update(found)
+            staged = await self.staging.run(stage, batch.records, session=session, again=again)
+            batch.staged.update(staged)
 
     async def _send_batch(self, batch: _Batch, session: int) -> None:
         """Send a batch once. ``session``: the session in which its data was staged. If that has
@@ -320,10 +327,13 @@ class Transmission:
             changes, payload = batch.decided(changes[0])
         overwritten = self._in_place.next_batch(more=len(records) < self._log.count)
         self._closes.begin_batch(self._log.taken, len(records))
-        closes = [one for one in self._closes.for_request() if one.inode not in self._log.parked]
+        closes = [
+            close for close in self._closes.for_request() if close.inode not in self._log.parked
+        ]
         if batch.decision is not None:  # positions count changes, which are not the records here
             closes = [replace(close, before=close.before * len(changes)) for close in closes]
         request = replace(self._sender.request(changes, overwritten, closes), guards=batch.guards)
+        # Set before the request, so that a cancellation or a hand-over finds the batch in doubt.
         self._in_doubt = batch
         try:
             reply = await self._meta.call(request, payload, session=session)
@@ -415,6 +425,8 @@ class Transmission:
         changes = batch.decision.requests if isinstance(batch.decision, Send) else batch.records
         if refused.at == len(changes):  # a guard
             replay.rule.versions.outdate()
+        # The chunks are out of date, which is no conflict. The data is pushed again, but only once,
+        # so that the replay makes progress.
         elif refused.code == Code.LAYOUT_CHANGED and not self.writes_again:
             self.writes_again = True
         else:
@@ -424,20 +436,22 @@ class Transmission:
 
     def _applied(self, batch: _Batch, reply: Reintegrated) -> None:
         records, was_exact = batch.records, self.replay is None
-        refused = {one.at: TideError(Code(one.code), one.detail) for one in reply.refused}
+        refused = {
+            refusal.at: TideError(Code(refusal.code), refusal.detail) for refusal in reply.refused
+        }
         versions = {inode: (change, data) for inode, change, data in reply.versions}
         if self.replay is not None:
             self._notify(self.replay.rule.applied(records, versions, batch.decision))
             self.replay.claims.applied(records, batch.decision)
             self.replay.note_batch(len(records), is_refused=False)
         notices = batch.decision.notices if isinstance(batch.decision, Send) else ()
-        if any(one.outcome is Outcome.COPIED for one in notices) and records[0].claims_name:
+        if any(notice.outcome is Outcome.COPIED for notice in notices) and records[0].claims_name:
             self._users.yielded(records[0])
         self._log.done(records)
         if batch.staged or self._tails.open or self._tails.late:
             self._update_tails(batch, refused)
-        for at, one in batch.staged.items():
-            one.done(None if at in refused else records[at].after[0])
+        for at, commit in batch.staged.items():
+            commit.done(None if at in refused else records[at].after[0])
         batch.staged.clear()
         for at, error in refused.items():
             if records[at].request is not None or not was_exact:  # else a flush writes it again
@@ -450,12 +464,13 @@ class Transmission:
         }
         if batch.decision is not None:
             differ.update(predicted)
+        # Under write leases no other client can have changed the inodes.
         if differ and was_exact and not refused:
             log_bug(log, f"inodes {sorted(differ)} are not as predicted")
-        differ.update(one.inode for at in refused for one in records[at].after)
+        differ.update(after.inode for at in refused for after in records[at].after)
         self._after_batch(differ, {records[at].after[0].inode for at in refused})
         self._users.accepted(
-            one for one in records if differ.isdisjoint(seen.inode for seen in one.after)
+            record for record in records if differ.isdisjoint(seen.inode for seen in record.after)
         )
 
     def _update_tails(self, batch: _Batch, refused: Container[int]) -> None:
@@ -497,7 +512,7 @@ class Transmission:
         the log has no change of an inode. ``incomplete``: see ``LoggedCloses.end_batch``."""
         if (replay := self.replay) is not None:
             replay.mispredicted |= differ
-            differ = {one for one in replay.mispredicted if not self._log.touches(one)}
+            differ = {inode for inode in replay.mispredicted if not self._log.touches(inode)}
             replay.mispredicted -= differ
         if self._tails.late:
             self._tails.after_batch()
@@ -519,6 +534,8 @@ def _state_ancestors(
         seen = record.ancestors
         if seen and not is_exclusive:
             seen += (record.deleted,)
-        if seen and (news := [one for one in seen if stated.get(one.inode) != one]):
-            stated.update((one.inode, one) for one in news)
+        if seen and (
+            news := [ancestor for ancestor in seen if stated.get(ancestor.inode) != ancestor]
+        ):
+            stated.update((ancestor.inode, ancestor) for ancestor in news)
             changes[at] = replace(changes[at], ancestors=tuple(news))

@@ -227,8 +227,9 @@ class WriteBack:
             return None
         now_ns = self._clock.wall_ns()
         predicted = predictor(self._view, request, now_ns, self._sender.next_inode)
+        # A change in flight will raise the versions of its inode, so a prediction would be wrong.
         busy = self._bypassing
-        if predicted is None or (busy and any(one.inode in busy for one in predicted.after)):
+        if predicted is None or (busy and any(after.inode in busy for after in predicted.after)):
             return None
         record = _record_of(request, payload, now_ns, predicted)
         if not (predicted.before is None or self._add_surroundings(record, predicted.before)):
@@ -247,12 +248,13 @@ class WriteBack:
         if creates:
             self._sender.take_inodes(1)
             if not self._sender.next_inode:
+                # The inode numbers are used up: ``run`` begins a log with a new range.
                 self._more.set()
         self._log.add(record)
         self._wake_if_due()
         if scope.volume in self._watched:
             self._send_soon()
-        return predicted.reply  # type: ignore[return-value]  # to cast is a call
+        return predicted.reply  # type: ignore[return-value]  # cast() would cost a call
 
     def _add_surroundings(self, record: Record, before: Attributes) -> bool:
         """Record the inodes that a change concerns without naming them. Return whether leases
@@ -263,7 +265,7 @@ class WriteBack:
                 return True
             below = self._view.below(before)
             record.opened = below or ()
-            return below is not None and not any(one.inode in self._bypassing for one in below)
+            return below is not None and not any(inner.inode in self._bypassing for inner in below)
         if directory := record.deletes_in:
             record.ancestors, unleased = self._view.ancestors(directory)
             return not unleased
@@ -291,8 +293,8 @@ class WriteBack:
         0: none."""
         if self._view.attributes(directory) is None or not self._meta.is_linked:
             return 0
-        found, unleased = self._view.ancestors(directory)
-        return unleased if len(found) < BUFFERED_DELETION_DEPTH_MAX else 0
+        ancestors, unleased = self._view.ancestors(directory)
+        return unleased if len(ancestors) < BUFFERED_DELETION_DEPTH_MAX else 0
 
     def log_close(self, inode: int) -> None:
         """Report a closed file with the log, which must not be empty."""
@@ -315,7 +317,9 @@ class WriteBack:
         is_removal = isinstance(record.request, Unlink | RemoveDirectory | Rename)
         if not is_removal:
             return charges_of(scope, record.before, first)
-        return charges_of(scope, next((one for one in record.after if not one.links), None), None)
+        return charges_of(
+            scope, next((after for after in record.after if not after.links), None), None
+        )
 
     def _is_covered(self, charges: Charges) -> bool:
         if not charges or self._budgets.cover(charges):
@@ -343,6 +347,7 @@ class WriteBack:
         known = self._view.attributes(file.inode)
         if known is None:
             return None
+        # The new ``stored_bytes`` must be predictable, which it is not if a write may fill a hole.
         if self._log.is_new(file.inode):
             is_certain = end <= BUFFERED_FILE_MAX_BYTES
         else:
@@ -379,6 +384,7 @@ class WriteBack:
         now."""
         inode, size = file.inode, file.size
         record = self._log.written(inode)
+        # All writes of one record share a Commit, which raises the versions once.
         new_versions = 1 if record is None else 0
         after = replace(
             known,
@@ -456,6 +462,7 @@ class WriteBack:
         if not accepts:
             return False
         now_ns = self._clock.wall_ns()
+        # If the clock was set back, the age of the log is unknown.
         if not 0 <= now_ns - self._used_ns < RENEWED_MS * NS_PER_MS:
             self._begun_in = 0
             self._more.set()
@@ -509,6 +516,7 @@ class WriteBack:
             return True
         if not self._log.count and self._transmission.replay is None:
             return bool(self.parked) and isinstance(request, Rename | Link)
+        # Such a request would wait for the log, while the log waits for its reply.
         if self._is_for_sending(request):
             return False
         if self._log.is_late and isinstance(request, Claim | ClaimFree):
@@ -542,6 +550,7 @@ class WriteBack:
             if not self.precedes(request):  # sending the log may wait for this very request
                 return
         transmission = self._transmission
+        # Only a replay that ends during this wait can have changed what the request meant.
         earlier = transmission.aftermath
         await self.flush()
         while transmission.replay is not None:  # its losses are being saved
@@ -555,8 +564,10 @@ class WriteBack:
             self._stale_locks.check(request)
         if (aftermath := transmission.aftermath) is not earlier:
             entry = aftermath.entry_to_resolve(request)
-            found = 0 if entry is None else (await self._meta.call(Lookup(*entry))).attributes.inode
-            aftermath.check(request, found)
+            resolved = (
+                0 if entry is None else (await self._meta.call(Lookup(*entry))).attributes.inode
+            )
+            aftermath.check(request, resolved)
         if self.parked and isinstance(request, Rename | Link):
             await self._users.store_parked(request)
 
@@ -568,6 +579,7 @@ class WriteBack:
             with trio.move_on_after(IDLE_MS / 1000 if self._budgets.is_any else math.inf) as idle:
                 await self._more.wait()
             await self._may_send.wait()
+            # Replaced before the conditions are read, so that no wake-up during the work is lost.
             self._more = trio.Event()
             try:
                 if self._needs_log:
@@ -584,6 +596,7 @@ class WriteBack:
                         await self._more.wait()
                         self._more = trio.Event()
                     await self._gather()
+                # Reset before the flush: a change made during it needs a timer of its own.
                 self._is_timed = self._is_urgent = self._is_awaited = False
                 await self.flush()
                 if self._needs_servers:
@@ -591,6 +604,8 @@ class WriteBack:
             except TideError as error:
                 if self._log.count:
                     log.warning("%d changes cannot be sent yet: %s", self._log.count, error)
+                # The changes stay in the log. The pause keeps a lasting error from causing a busy
+                # loop.
                 await trio.sleep(WRITE_BACK_MS / 1000)
                 self._more.set()
 
@@ -643,6 +658,8 @@ class WriteBack:
     async def flush(self) -> None:
         """Wait until all earlier changes are on stable storage on the servers, and the review that
         ends their replay is complete."""
+        # The end is fixed now, so that a program that keeps writing cannot starve the caller. A run
+        # that is joined may have begun before the caller's changes, hence the loop.
         end, transmission = self._log.end, self._transmission
         while self._log.taken < end or (transmission.replay and transmission.must_review):
             await self._batches.start(self._send)
@@ -672,11 +689,14 @@ class WriteBack:
         """Begin a log in this session, unless a batch has just done so."""
         while self._needs_log:
             space = self._space_queries.start(self._query_free_space)
+            # Session and time are read before the request. If the session changes meanwhile, the
+            # loop begins another log; and ``_used_ns`` must be a lower bound.
             session = self._meta.session
             if not self._sender.log or self._begun_in != session:
                 self._in_place.forget()
             began_ns = self._clock.wall_ns()
             await self._sender.begin()
+            # The log accepts changes from here on, and ``may_buffer`` needs the free space.
             await space
             await end_if_stopped()
             self._begun_in, self._used_ns = session, began_ns
@@ -698,6 +718,7 @@ class WriteBack:
                 raise
             elif self._transmission.writes_again:
                 await trio.sleep(SEND_AGAIN_MS / 1000)
+            # The reservations or versions under which the data was pushed may be void.
             self._transmission.writes_again = True
         else:
             if self._sender.batch != batch:
@@ -742,6 +763,7 @@ class WriteBack:
         """Move the changes of a log that the servers have forgotten to a new log, in which new
         inodes have different numbers."""
         self._transmission.end_doubt()
+        # The changes are moved only once, or a batch that is always INVALID would never end.
         if self._is_new_log:
             self._give_up(error)
             return
@@ -752,6 +774,7 @@ class WriteBack:
         await end_if_stopped()
         self._begun_in, self._used_ns, self._is_new_log = session, began_ns, True
         numbers = {inode: inode + shift for inode in self._log.made()}
+        # Before the renumbering, because the caches know the inodes by their old numbers.
         self._mispredicted(self._log.touched(), None)
         self._log.renumber(numbers)
         self.closes.renumber(numbers)
@@ -772,6 +795,8 @@ class WriteBack:
         see it as sent. The returned function waits until all sending has stopped."""
         stopped = self._batches.stop()
         self._space_queries.stop()
+        # Before ``abandon``: with these numbers the offline log can ask whether the batch in flight
+        # was executed.
         sent = SentBatch(self._sender.log, self._sender.batch, self._transmission.end_doubt())
         self._sender.abandon()
         self._begun_in = 0

@@ -57,10 +57,12 @@ class RecallAnswers:
         _record(RECALL_RECEIVED, recall)
         key = incoming.peer, identity_of(recall)
         done = self._unanswered.get(key)
+        # Recalls without a generation can be equal and yet concern different leases.
         work = self._recalled(recall) if done is None or not recall.generation else None
         if work is not None:
             earlier, done = done, trio.Event()
             self._unanswered[key] = done
+            # The work has its own task, so that it continues after a BUSY answer.
             self._nursery.start_soon(self._finish, key, work, earlier, done)
         if done is not None:
             return _answer_after(incoming, recall, done)
@@ -75,6 +77,7 @@ class RecallAnswers:
         done: trio.Event,
     ) -> None:
         await work
+        # This recall may be a repetition of the earlier one, whose work must then be done too.
         if earlier is not None:
             await earlier.wait()
         done.set()
@@ -272,6 +275,8 @@ class LinkKeeper:
         self, session: Session, mutation: Mutation, *, always: bool
     ) -> Link | StoredReply:
         """Like ``wait``, but return the stored reply to a change of an expired session."""
+        # ``_reclaim`` publishes no link until these callers have taken their replies, so waiting
+        # only for a link would deadlock.
         while mutation.slot not in session.replies:
             if (link := self._usable(always=always)) is not None:
                 return link
@@ -368,6 +373,7 @@ class LinkKeeper:
             self._events.linked(link.session.id)
             await self._keep_alive(link)
             recorder.record(NO_INODE, "session disconnected", session=link.session.id)
+            # If only the session has ended, the next one is opened on the same connection.
             peer = None if link.peer.closed else link.peer
             if self._ports.clock.monotonic_ns() - began_ns < SHORT_MS * 10**6:
                 await trio.sleep(pace.next_ms() / 1000)
@@ -411,9 +417,12 @@ class LinkKeeper:
         while True:
             if self.session is None:
                 self.session = await self._open(peer)
+                # Otherwise the new session is resumed too, which reports the files that are open.
                 if not (self.silent or self._opens.all()):
                     return self.session
             session = self.session
+            # Closing it ensures that none of its changes in flight is applied after the client has
+            # applied them offline.
             if session.is_over:
                 await _close(peer, session)
                 self.expire(session, is_final=True)
@@ -421,6 +430,8 @@ class LinkKeeper:
             try:
                 if self.silent:
                     await self._reclaim(peer, session)
+                # Once the session is resumed, the leader lets others change what was leased,
+                # without a recall. So the client stops using that data first.
                 await self._events.resuming()
                 held = self._opens.all(), self._events.leases_to_reclaim()
                 owner = self._owner
@@ -436,6 +447,7 @@ class LinkKeeper:
                 return session
 
     async def _open(self, peer: Peer) -> Session:
+        # The nonce is retained until a reply arrives, so that a retry opens no second session.
         self._nonce = self._nonce or self._ports.randomness.bytes(16)
         owner = self._owner
         request = OpenSession(
@@ -455,6 +467,7 @@ class LinkKeeper:
         self.cluster_version = opened.cluster_version
         if not self.silent:  # otherwise no lock may be used yet
             self.lease_end_ns = sent_ns + opened.lease_ms * NS_PER_MS
+        # A third of the lease, so that one failed renewal does not end it.
         self._keepalive_ms = min(SESSION_KEEPALIVE_MS, max(opened.lease_ms // 3, 1))
         self._opens.forget_closed()
         return Session(opened.session, opened.slots)
@@ -465,7 +478,7 @@ class LinkKeeper:
         for silent in self.silent:
             await fetch_replies(peer, silent)
             self._waiters.unpark_all()
-            while any(one.slot in silent.replies for one in silent.in_flight()):
+            while any(mutation.slot in silent.replies for mutation in silent.in_flight()):
                 self._slot_freed = trio.Event()
                 await self._slot_freed.wait()
             locked = await reclaim_locks(peer, silent, session)
@@ -481,6 +494,7 @@ class LinkKeeper:
     def expire(self, session: Session, *, is_final: bool = False) -> None:
         """Handle a server's report that the session has expired. The next link opens a new session.
         ``is_final``: nothing is left to reclaim."""
+        # Several requests can report the same expiry, some after the next session has begun.
         if self.session is session:
             log.warning("session %d has expired", session.id)
             recorder.record(NO_INODE, "session expired", session=session.id)
@@ -505,9 +519,12 @@ class LinkKeeper:
 
     async def _alive(self, session: Session, answer: Awaitable[Alive]) -> None:
         """Await the reply to a request that is being sent, and record the session lease in it."""
+        # The lease counts from the sending and the leader's from the arrival, so this client stops
+        # using its cache before the leader stops waiting for it.
         sent_ns = self._now_ns()
         alive = await answer
         lease_ms, self.cluster_version = alive.lease_ms, alive.cluster_version
+        # A late reply must neither extend the lease of another session nor shorten this one.
         if self.session is session:
             self.lease_end_ns = max(self.lease_end_ns, sent_ns + lease_ms * NS_PER_MS)
 
@@ -536,6 +553,7 @@ class LinkKeeper:
         opened, closed = self._opens.changes_since(reported) if is_needed else ((), ())
         request = KeepAlive(link.session.id, internal_errors(), opened, closed)
         await self._alive(link.session, link.peer.call(request, timeout_ms=self._keepalive_ms))
+        # Only after the reply, so that the next renewal repeats a report that failed.
         reported.difference_update(closed)
         reported.update(opened)
 

@@ -154,6 +154,7 @@ class MetaClient:
         ``timeout_ms`` plus the necessary round trips, with the failure of each address.
         """
         began_s, waited_ms = trio.current_time(), -1
+        # The limit is computed again, because the handshakes measure the round trip meanwhile.
         while (limit_ms := self.round_trip().timeout_ms(timeout_ms, LINK_ROUND_TRIPS)) > waited_ms:
             with trio.move_on_at(began_s + limit_ms / 1000):
                 await self._links.wait()
@@ -164,6 +165,7 @@ class MetaClient:
     async def close(self) -> None:
         """Close the session, if a server is quickly reachable, and stop all tasks of this
         client."""
+        # From now on, no abandoned change is retried in the background.
         self._closed = True
         link = self._links.current
         if link is not None:
@@ -246,6 +248,7 @@ class MetaClient:
         backoff = Backoff(self._ports.randomness)
         while True:
             link = await self._links.wait()
+            # The renewal of a later session says nothing about the locks of this one.
             if link.session.id != session:
                 raise session_expired(session)
             try:
@@ -291,6 +294,7 @@ class MetaClient:
         self, request: Request[R], payload: Sequence[Buffer] = (), *, session: int | None = None
     ) -> tuple[R, memoryview]:
         """Send a request and return its reply and payload, or raise a final TideError."""
+        # Otherwise the request would overtake changes whose calls have already returned.
         if self._unsent is not None and self._unsent.precedes(request):
             await self._unsent.flush_before(request)
         if self._timeout_ms is None or isinstance(request, WITHOUT_TIMEOUT):
@@ -325,6 +329,8 @@ class MetaClient:
     async def _late_exchange(
         self, request: Request[R], payload: Sequence[Buffer] = ()
     ) -> tuple[R, memoryview]:
+        # A task handles the reply later than it is read, so a recall or a new link may already have
+        # ended the lease that it grants.
         epoch = self.generations.epoch
         reply, content = await self.exchange(request, payload)
         return self.generations.checked(reply, epoch), content
@@ -359,6 +365,7 @@ class MetaClient:
         if session != self.session:
             self.counters.sessions_in(self.cluster).append(session)
         self.session = session
+        # A recall on the previous link may have been lost, so no grant from that link is valid.
         self.generations.end_all()
         self._slots.session_changed()
         self.feeds.linked()
@@ -409,6 +416,7 @@ class MetaClient:
 
     def recalled(self, recall: Recall) -> Awaitable[None] | None:
         """End leases."""
+        # A task may not have handled an earlier reply yet, and must then ignore its grant.
         self.generations.end(recall.generation)
         self.counters.recalls += len(recall.inodes)
         if self._events is None:
@@ -447,6 +455,7 @@ class MetaClient:
     async def _pin(self, request: Request[R]) -> tuple[R, memoryview]:
         """Repeat a query that opens an inode until no Release has crossed it."""
         while True:
+            # A Release that the leader executes after the query would undo the open.
             since = self._opens.begin_opening()
             try:
                 answer = await self._repeat(request, (), None)
@@ -534,6 +543,7 @@ class MetaClient:
             self._abandon(change, request, payload, session)
             raise
         except BaseException as error:
+            # The client went offline without a reply, so the slot is not free yet.
             if isinstance(error, TideError) and error.code is Code.NOT_CACHED:
                 self._abandon(change, request, payload, session)
             else:
@@ -558,6 +568,7 @@ class MetaClient:
         """Handle a change whose caller has stopped waiting. If it was sent, it completes in the
         background, and only then is its slot reused."""
         if change.sent and not change.answered and self._nursery is not None and not self._closed:
+            # The caller may reuse its buffers as soon as it has returned.
             copied = [bytes(buffer) for buffer in payload]
             change.in_doubt = True
             self._slots.abandon(change)
@@ -589,6 +600,7 @@ class MetaClient:
                     return cast("R", change.outcome), memoryview(b"")
                 await self._slots.move(change, session)
                 continue
+            # Slots belong to a session, so a new session would not recognise a repetition.
             if link.session is not change.session:
                 if change.in_doubt:
                     raise TideError(
@@ -599,6 +611,8 @@ class MetaClient:
                 await self._slots.move(change, session)
                 continue
             self._slots.sending(change, request)
+            # The identity is durable before the servers can execute the change, so that a mount can
+            # learn the outcome even after a power loss.
             if observer := self._slots.syncing(request):
                 await observer.sync(change.mutation, None)
             try:
@@ -607,6 +621,7 @@ class MetaClient:
                     request, payload=payload, mutation=change.mutation
                 )
             except TideError as error:
+                # Doubt persists: the refusal of this attempt says nothing about an earlier one.
                 change.in_doubt |= error.code in IN_DOUBT
                 change.outcome = None if error.code in REPEATED else error
                 await self._recover_change(change, session, Failure(link, error), backoff)
@@ -643,6 +658,8 @@ class MetaClient:
 
     async def _recover(self, link: Link, error: TideError, backoff: Backoff) -> None:
         """Wait until the request may be resent, or raise the error if it is final."""
+        # The first three cases need no backoff, because the caller then waits for the next link.
+        # The checkpoints let other tasks run, and deliver a cancellation.
         if error.code is Code.DISCONNECTED:
             # Also when the connection was closed before the request was sent.
             link.end(error.detail)
@@ -679,6 +696,7 @@ class MetaClient:
 
     def release_unused(self, inode: int) -> None:
         """Release an inode that was, or may have been, opened for a cancelled caller."""
+        # Through the count, so that no Release is sent while another user has the inode open.
         self.opened(inode)
         self.released(inode)
 
@@ -687,6 +705,7 @@ class MetaClient:
     async def _keep_releasing(self) -> None:
         while True:
             await self._something_closed.wait()
+            # The delay gathers closes into one request, and saves it for a file that is reopened.
             await trio.sleep(RELEASE_BATCH_MS / 1000)
             try:
                 link = await self._links.wait()

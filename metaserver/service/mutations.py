@@ -125,6 +125,8 @@ class Mutations:
         if in_flight is not None:
             self._join(in_flight, mutation, request, done)
             return None
+        # A retry is recognised before any check of the change: a Create that was applied would
+        # otherwise fail on its own result.
         record = self._state.slot(*slot)
         if record is not None and mutation.sequence <= record.sequence:
             if mutation.sequence < record.sequence:
@@ -172,6 +174,7 @@ class Mutations:
     ) -> None:
         if mutation.sequence < in_flight.sequence:
             raise _stale(mutation)
+        # The state has one reply per slot, so the earlier mutation must finish first.
         if mutation.sequence > in_flight.sequence:
             raise TideError(
                 Code.BUSY,
@@ -194,15 +197,20 @@ class Mutations:
         try:
             self._precheck(mutation, request, payload)
         except TideError as error:
+            # Otherwise another session's unsent changes may make the request valid, for example by
+            # creating its name. It is checked again after the recall.
             if self._coherence.can_precheck(mutation.session, request):
                 self._remember(mutation, error)
                 self._note_poll(mutation.session, request, error)
                 raise
+        # Marked before the recalls, or other sessions could take new leases as fast as the old ones
+        # are returned.
         pending = self._coherence.begin(mutation.session, request)
         in_flight = _InFlight(mutation.sequence, pending, done)
         if (self._snapshots.live and self._needs_sync(request)) or not self._coherence.is_free(
             pending
         ):
+            # Recorded before the wait, so that a retry joins this attempt and is not executed too.
             self._in_flight[slot] = in_flight
             return self._propose_later(mutation, request, payload, in_flight)
         try:
@@ -221,6 +229,7 @@ class Mutations:
         changed meanwhile. So is the session: its client may have learned that it has ended, and
         repeated the change in a new session."""
         try:
+            # Before ``wait_free``, because nothing may wait between that and the proposal.
             if self._snapshots.live and self._needs_sync(request):
                 await self._snapshot_sync.perform()
             await self._coherence.wait_free(in_flight.pending)
@@ -228,6 +237,7 @@ class Mutations:
             self._precheck(mutation, request, payload)
             self._log(mutation, request, payload, in_flight)
         except BaseException as error:
+            # Also on cancellation: a mark that remained would block leases on the write set.
             del self._in_flight[mutation.session, mutation.slot]
             self._coherence.end(in_flight.pending)
             if not isinstance(error, TideError):
@@ -245,6 +255,7 @@ class Mutations:
         for step in _steps(request):
             if isinstance(step, Commit):
                 self._chunks.check_commit(mutation.session, step)
+        # Such a batch relies on leases instead of guards to prove that its inodes are unchanged.
         needs_leases = isinstance(request, Reintegrate) and request.needs_leases
         if needs_leases and mutation.session not in self._sessions.leases.unbroken:
             raise TideError(Code.STALE_VERSION, "a lease that the batch needs has ended")
@@ -294,6 +305,8 @@ class Mutations:
     ) -> None:
         def answered(outcome: Message | TideError, index: int) -> None:
             del self._in_flight[mutation.session, mutation.slot]
+            # The marks last until the outcome is known: a lease granted on the earlier state would
+            # never be recalled for this change.
             self._coherence.end(in_flight.pending)
             if isinstance(outcome, ReservedError):
                 outcome = self._budgets.recall_budgets(outcome)
@@ -302,6 +315,7 @@ class Mutations:
                     outcome = TideError(Code.BUSY, outcome.detail, delay_ms=BUSY_DELAY_MS)
                 self._remember(mutation, outcome)
             if isinstance(outcome, TideError):
+                # The change has no entry, so the state has no reply for a retry.
                 if index == 0:
                     self._remember(mutation, outcome)
             else:
@@ -319,13 +333,14 @@ class Mutations:
         if isinstance(request, Reintegrate):
             self._make_space_for_batch(mutation.session, request, payload)
             created = [
-                one.inode for one in request.changes if isinstance(one.request, CREATING_CHANGES)
+                step.inode for step in request.changes if isinstance(step.request, CREATING_CHANGES)
             ]
             self._coherence.grant_on_created(mutation.session, created)
         logged = for_log(self._state, request)
         try:
             self._driver.propose(logged, answered, payload=payload, origin=Origin(*mutation))
         except TideError as error:
+            # A leader with a full disk is about to hand over to a member that may have space.
             is_alone = len(self._driver.core.configuration.voters) == 1
             if error.code is Code.NO_SPACE and self._driver.may_hand_over and not is_alone:
                 raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS) from None
@@ -349,6 +364,7 @@ class Mutations:
     def _applied(self, session: int, request: Change[Any], reply: Message) -> None:
         """Update the leader's tables after a change was applied, before it is answered."""
         if (isinstance(request, Create) and request.open) or isinstance(request, CreateUnnamed):
+            # Without this record, the file could be deleted while its creator has it open.
             assert isinstance(reply, Entry | Node)
             self._sessions.open_files.open(session, reply.attributes.inode)
         elif isinstance(request, SetVolume):
@@ -370,7 +386,7 @@ def _steps(request: Change[Any], reply: Message | None = None) -> list[Change[An
     applied."""
     if not isinstance(request, Reintegrate):
         return [request]
-    refused = {one.at for one in reply.refused} if isinstance(reply, Reintegrated) else ()
+    refused = {refusal.at for refusal in reply.refused} if isinstance(reply, Reintegrated) else ()
     if refused and request.guards is not None:
         return []
     return [step.request for at, step in enumerate(request.changes) if at not in refused]

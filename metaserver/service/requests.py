@@ -233,6 +233,8 @@ class Service:
             request = self._admitted(request, Caller(incoming.peer, incoming.mutation))
         if type(request) is meta.Lookup and request.pin:
             return self._respond(incoming, self._pin(request, Caller(incoming.peer, None)))
+        # While no session can have unsent changes, a read needs no recall. TestLock may first have
+        # to revoke the lock of a silent session.
         read = READS.get(type(request))
         if read is not None and self._coherence.is_state_current and type(request) is not TestLock:
             self._reply(incoming, read(self._state, request))
@@ -274,6 +276,8 @@ class Service:
             and not _describes_trash(request, number, message)
         ):
             has_waited = type(answer) is DelayedAnswer
+            # Nothing may wait between the read, the grant and the sending: the lease would cover
+            # outdated data, or its recall would overtake the reply.
             message = self._recalls.leased(incoming.peer, message, has_waited=has_waited)
         incoming.reply(message, (payload,) if payload else ())
 
@@ -291,6 +295,7 @@ class Service:
                     self._leader.feeds.wrote(incoming.peer, outcome.attributes.inode)
                 self._reply(incoming, Answer(outcome))
             else:
+                # A stored reply describes an earlier state, so it must not grant a lease.
                 incoming.reply(outcome)
 
         return done
@@ -348,12 +353,13 @@ class Service:
 
     def _compound(self, request: meta.Compound, caller: Caller) -> Answered:
         def perform(step: Request[Any]) -> Answered:
+            # Each step is authorised when it runs, on the state that the earlier steps have left.
             return self._answer(self._admitted(step, caller), caller)
 
         async def perform_later(step: Request[Any]) -> Answer:
             await trio.lowlevel.checkpoint()  # the path check of each step may take milliseconds
-            found = perform(step)
-            return found if isinstance(found, Answer) else await found
+            answer = perform(step)
+            return answer if isinstance(answer, Answer) else await answer
 
         is_limited = self._authorization.limits(caller.peer) is not None
         each = perform_later if is_limited else perform
@@ -371,6 +377,7 @@ class Service:
         recalling = self._mutations.submit(caller.mutation, request, b"", done)
         if recalling is not None:
             await recalling
+        # ``recalling`` ends when the change is proposed. The next step needs it applied.
         await finished.wait()
         if isinstance(outcomes[0], TideError):
             raise outcomes[0]
@@ -479,14 +486,17 @@ class Service:
         number = self._incidents.number if request.number < 0 else request.number
         if request.reported:
             self._incidents.reported = max(self._incidents.reported, number)
-        found = self._incidents.after(number, DAMAGES_AT_ONCE)
-        chunks = {one.handle: self._state.chunk(one.handle) for one in found}
+        incidents = self._incidents.after(number, DAMAGES_AT_ONCE)
+        chunks = {damage.handle: self._state.chunk(damage.handle) for damage in incidents}
         inodes = {
             handle: self._state.file_with(handle, chunk) if chunk else 0
             for handle, chunk in chunks.items()
         }
-        blocks = [(one.server, one.handle, one.offset, inodes[one.handle]) for one in found]
-        return Answer(DamagedBlocks(number + len(found), blocks, self._incidents.reported))
+        blocks = [
+            (damage.server, damage.handle, damage.offset, inodes[damage.handle])
+            for damage in incidents
+        ]
+        return Answer(DamagedBlocks(number + len(incidents), blocks, self._incidents.reported))
 
     # --- sessions ----------------------------------------------------------------------------
 
@@ -518,6 +528,8 @@ class Service:
         self._state.precheck(entry)
         opened = await self._driver.perform(entry)
         assert isinstance(opened, meta.SessionOpened)
+        # While the entry was logged, a retry with the same nonce may have bound the session to a
+        # newer connection.
         self._connections.check_not_superseded(opened.session, caller.peer)
         self._sessions.opened(opened.session)
         self._bind(caller.peer, opened.session, request)
@@ -543,6 +555,8 @@ class Service:
         if self._leader.participant.is_switching:
             peer.notify(referrals.VolumeSwitching())
         if self._connections.bind(session, peer):
+            # The replies to changes in flight go to the old connection, so the session may never
+            # learn of them, and must not cache what they change.
             self._mutations.moved(session)
             if record is not None and record.leases:
                 self._recalls.begin(session)
@@ -560,6 +574,8 @@ class Service:
                 reserved=earlier.reserved + request.reserved,
                 claims=earlier.claims + request.claims,
             )
+        # Nothing is restored before the last part. Once the session has resumed, the
+        # leader could delete an open file that a later part names.
         if request.more:
             self._sessions.renew(request.session)
             self._resuming[caller.peer] = request
@@ -568,10 +584,12 @@ class Service:
         if self._authorization.limits(caller.peer) is not None:
             # A limited machine could name the chunks of others, so only known reservations are
             # accepted. The client writes the rest again.
-            reserved = [one for one in reserved if one[2] in self._chunks.reservations]
+            reserved = [chunk for chunk in reserved if chunk[2] in self._chunks.reservations]
         self._authorization.resuming(caller.peer, request)
         self._leader.resume(request.session, request.open_inodes, reserved)
         self._bind(caller.peer, request.session, request)
+        # ``_bind`` has woken the requests that waited for this session. They must find its write
+        # leases, so nothing may wait between the two.
         for inode in request.claims:
             if not self._sessions.leases.reclaim(request.session, inode):
                 self._sessions.session_leases.revoke(request.session)
@@ -599,6 +617,7 @@ class Service:
 
     async def _acquire_write_lease(self, request: Claim, caller: Caller) -> Answer:
         session, inode = self._leasing_session(caller), request.inode
+        # Raises if the inode does not exist, before anything is recalled.
         self._state.attributes(inode)
         check_change(self._state.tables, request, session)
         claimed = await self._coherence.grant_write_lease(
@@ -609,6 +628,7 @@ class Service:
         grant = claimed and self._recalls.generation
         has_appender = self._coherence.is_locked_by_others(session, inode, [LockKind.APPEND])
         shared_ms = self._sessions.changers.shared_ms(session, inode, self._leader.clock.now_ns())
+        # Read after the wait, so that they include what the previous holder has written back.
         attributes = self._state.attributes(inode)
         return Answer(Claimed(attributes, grant, limited, scope, has_appender, shared_ms))
 
@@ -620,7 +640,9 @@ class Service:
         claimed = self._coherence.grant_free_write_leases(session, inodes, scoped=scoped)
         scopes = [scope_of(self._state.tables, inode) for inode in claimed if scoped]
         shared_ms = self._sessions.changers.shared_ms
-        shared = [(one, left_ms) for one in claimed if (left_ms := shared_ms(session, one, now_ns))]
+        shared = [
+            (inode, left_ms) for inode in claimed if (left_ms := shared_ms(session, inode, now_ns))
+        ]
         attributes = [self._state.attributes(inode) for inode in claimed]
         return Answer(Nodes(attributes, scopes=scopes, shared=shared))
 
@@ -653,6 +675,7 @@ class Service:
         """The chunkserver that is registered on this connection. Raises INVALID if there is
         none."""
         server = caller.peer.remote.server
+        # A delayed report on an old connection must not alter what the server has reported since.
         if self._chunks.connections.get(server) is not caller.peer:
             raise TideError(Code.INVALID, "register on this connection first")
         return server

@@ -161,6 +161,8 @@ class Coherence:
     def session_reclaimed(self) -> None:
         """Wake the waiting requests, because a missing session may have resumed or ended."""
         self._one_finished()  # the append locks of an ended session are free
+        # A request waits for all missing sessions but its own, so none can proceed while two are
+        # missing. Waking all requests for each session would be wasted work.
         if self._grace_period.lease_holders < 2 or self._grace_period.log_owners < 2:
             self._reclaimed.set()
             self._reclaimed = trio.Event()
@@ -170,6 +172,7 @@ class Coherence:
         """Within this context, grant no write leases, except on inodes that a client has created
         under an existing one. Most unused write leases are downgraded to shared leases first."""
         recorder.record(NO_INODE, "write leases blocked")
+        # Raised before the downgrade, so that no session takes a write lease again meanwhile.
         self._arbiter.barriers += 1
         try:
             await self._recalls.downgrade()
@@ -185,6 +188,7 @@ class Coherence:
         may have to commit a file before it answers."""
         self._size_barriers += 1
         try:
+            # The barrier stops only new proposals. Changes that are logged will still be applied.
             while self._resizing:
                 await self._wait_next_finished()
             yield
@@ -197,7 +201,8 @@ class Coherence:
         leased, inodes = self._leases.leased(), []
         for start in range(0, len(leased), RECALLED_AHEAD):
             part = leased[start : start + RECALLED_AHEAD]
-            inodes += [one for one in part if volume_of(self._state.tables, one) == volume]
+            inodes += [inode for inode in part if volume_of(self._state.tables, inode) == volume]
+            # The table can be large, and the leader must keep answering meanwhile.
             await trio.lowlevel.checkpoint()
         while obstacle := self._arbiter.for_change(NO_SESSION, inodes, (), of_all=True):
             await self._wait(obstacle, NO_SESSION, tuple(inodes), ())
@@ -215,6 +220,8 @@ class Coherence:
         self._leases.changing.add(session, inodes)
         if isinstance(change, _OF_SCOPES):
             self._scope_changes += 1
+            # A write lease granted now would state the old scope, and its holder would buffer
+            # changes under it.
             self._arbiter.barriers += 1
         return PendingChange(session, change, inodes)
 
@@ -271,6 +278,7 @@ class Coherence:
         """Recall conflicting leases until the change is free. The caller must then propose it at
         once. Raises BUSY if the change needs the size of a file that cannot be recovered now."""
         while True:
+            # During each wait, the names may have come to refer to other inodes.
             self._extend_write_set(pending)
             obstacle = self._obstacle(pending)
             if obstacle is None:
@@ -359,11 +367,11 @@ class Coherence:
         if before != self._recalled_in or directory is None:
             return []
         names = self._state.tables.names
-        found = names.find(directory, change.name)
-        listed = () if found is None else names.listing(change.parent, found.cookie)
-        found_next = [entry.inode for entry in islice(listed, RECALLED_AHEAD)]
+        removed = names.find(directory, change.name)
+        listed = () if removed is None else names.listing(change.parent, removed.cookie)
+        following = [entry.inode for entry in islice(listed, RECALLED_AHEAD)]
         elsewhere = self._leases.is_exclusive_elsewhere
-        return [inode for inode in found_next if not elsewhere(pending.session, (inode,))]
+        return [inode for inode in following if not elsewhere(pending.session, (inode,))]
 
     def _read_set(self, change: Change[Any]) -> Inodes:
         """The read set of a change, with the ancestors of a deletion. A session that deletes under
@@ -375,14 +383,14 @@ class Coherence:
     def _write_set(self, change: Change[Any]) -> Inodes:
         """The write set of a change. For a new quota, a volume removal or a snapshot, it includes
         all inodes under write leases: their holders buffer changes, which must be applied first."""
-        found = write_set(self._state, change)
+        written = write_set(self._state, change)
         if isinstance(change, RemoveSnapshot):
-            return (*found, *self._leases.held_among(snapshot_inodes(self._state, change)))
-        return (*found, *self._leases.exclusive) if isinstance(change, _OF_ALL) else found
+            return (*written, *self._leases.held_among(snapshot_inodes(self._state, change)))
+        return (*written, *self._leases.exclusive) if isinstance(change, _OF_ALL) else written
 
     def _extend_write_set(self, pending: PendingChange) -> None:
-        found, known = self._write_set(pending.change), set(pending.inodes)
-        more = tuple(inode for inode in found if inode not in known)
+        written, known = self._write_set(pending.change), set(pending.inodes)
+        more = tuple(inode for inode in written if inode not in known)
         self._leases.changing.add(pending.marked_for, more)
         pending.inodes += more
 
@@ -436,10 +444,12 @@ class Coherence:
     def _read_now(self, session: int, request: Request[Any], answer: Answering) -> Answered:
         """Answer a read without waiting, or raise _ObstructedError."""
         self._check_readable(session, read_set(self._state, request))
-        found = answer()
-        if isinstance(found, Answer) and (described := reply_set(found.message)):
+        result = answer()
+        # Only the reply shows which inodes it describes, such as the target of a name. Another
+        # session may have unsent changes of those too.
+        if isinstance(result, Answer) and (described := reply_set(result.message)):
             self._check_readable(session, described, needs_size=False)
-        return found
+        return result
 
     def _check_readable(self, session: int, inodes: Inodes, *, needs_size: bool = True) -> None:
         obstacle = self._arbiter.for_read(session, inodes)
@@ -458,6 +468,8 @@ class Coherence:
         while True:
             obstacle = self._arbiter.for_read(session, inodes)
             marked = inodes if obstacle is Obstacle.LEASES else ()
+            # The mark withholds new write leases until the read is answered. Without it, a busy
+            # writer could regain its lease first each time.
             self._arbiter.reading.add(session, marked)
             elsewhere = self._leases.is_exclusive_elsewhere
             awaited.update(inode for inode in marked if elsewhere(session, (inode,)))
@@ -466,18 +478,19 @@ class Coherence:
                     await self._wait(obstacle, session, (), inodes)
                 elif self._tails.open:
                     await self._recover(self._tails.of_read(session, inodes, needs_size=False))
-                found = self._read_now(session, request, answer)
+                result = self._read_now(session, request, answer)
             except _ObstructedError as error:
                 inodes = error.inodes
             else:
-                if not isinstance(found, Answer):
-                    return await found
+                if not isinstance(result, Answer):
+                    return await result
                 # A read precedes only the writers of the inodes for which it has waited.
-                others = set(reply_set(found.message)) - awaited
+                others = set(reply_set(result.message)) - awaited
                 overtakes = self._leases.awaiting_write_lease.any_by_others(session, others)
-                return found if overtakes else DelayedAnswer(*found)
+                return result if overtakes else DelayedAnswer(*result)
             finally:
                 self._arbiter.reading.remove(session, marked)
+                # Requests for write leases may be waiting for the mark to go.
                 self._one_finished()
 
     # --- write leases ------------------------------------------------------------------------
@@ -490,6 +503,7 @@ class Coherence:
         inodes, ticket = (inode,), object()
         queue = self._write_lease_queues.setdefault(inode, [])
         queue.append(ticket)
+        # The mark withholds new shared leases, so that readers cannot starve the writer.
         self._leases.awaiting_write_lease.add(session, inodes)
         try:
             with trio.move_on_after(WRITE_LEASE_TIMEOUT_MS / 1000):
@@ -503,6 +517,8 @@ class Coherence:
                     else:  # no error, because a removal or a rename also works without the lease
                         await trio.sleep(STUCK_CLAIM_MS / 1000)
                         return False
+                # Checked after the waits, during which the volume may have become read-only, or the
+                # session may have moved to a connection that the reply will not reach.
                 may_write = is_writable(self._state.tables, inode, session)
                 if is_connected() and may_write and self._recalls.make_space(1):
                     self._leases.grant_write_lease(session, inode)
@@ -530,10 +546,10 @@ class Coherence:
         session may buffer. Return these inodes. For ``scoped``, see ``Claim``."""
         if self._arbiter.barriers or not self._recalls.make_space(len(inodes)):
             return []
-        found = [inode for inode in inodes if self._can_grant_write_lease(session, inode, scoped)]
-        for inode in found:
+        granted = [inode for inode in inodes if self._can_grant_write_lease(session, inode, scoped)]
+        for inode in granted:
             self._leases.grant_write_lease(session, inode)
-        return found
+        return granted
 
     def _can_grant_write_lease(self, session: int, inode: int, scoped: bool) -> bool:
         return self._state.tables.inodes.get(inode) is not None and not (
@@ -578,16 +594,16 @@ class AppendHolders:
     def delays(self, ticket: object, session: int, change: Change[Any]) -> bool:
         """Whether a change must wait."""
         if isinstance(change, SetLock) and self._is_append_without_leases(session, change):
-            waiting = [one for one, inodes in self._waiting.items() if change.inode in inodes]
+            waiting = [other for other, inodes in self._waiting.items() if change.inode in inodes]
             ahead = self._ahead.setdefault(ticket, waiting)
-            is_behind = any(one in self._waiting for one in ahead)
+            is_behind = any(other in self._waiting for other in ahead)
             return is_behind and session not in self._holders(change.inode)
         if isinstance(change, SetAttributes | Commit | Publish | Punch) and change.size is not None:
             return self.excludes(ticket, session, change.inode)
         if type(change) is ShareData:
             return self.excludes(ticket, session, change.inode)
         if isinstance(change, Reintegrate) and change.guards is not None:  # it has no write leases
-            return any(self.delays(ticket, session, one.request) for one in change.changes)
+            return any(self.delays(ticket, session, step.request) for step in change.changes)
         return False
 
     def excludes(self, ticket: object, session: int, inode: int) -> bool:
@@ -619,7 +635,8 @@ class AppendHolders:
         """The holder, followed by the sessions that may be about to get the lock."""
         locks = self._state.tables.locks
         is_held = locks.count_held(inode, LockKind.APPEND)
-        held = [one.session for one in locks.held(inode, LockKind.APPEND)] if is_held else []
+        held = [lock.session for lock in locks.held(inode, LockKind.APPEND)] if is_held else []
+        # A logged request counts, because it is applied before any change that is proposed now.
         logged = [session for locked, session in self._logged.values() if locked == inode]
         return [*filter(self._has_no_leases, held), *logged]
 
