@@ -4,6 +4,36 @@ Waking a task for a reply costs more than handling most replies: the task must b
 one scheduler round later, and must finish. So a request that needs no follow-up request returns a
 ``Future``: a list of steps that run where the reply is read. A future can also be awaited. Replies
 are handled in the order in which the server sent them.
+
+Steps. A step runs inside ``resolve``, or inside ``add_step`` if the future is resolved already.
+That is usually in the reactor, outside any task. So a step may change state, send requests, and
+start or wake tasks, but must not block or use the current task. To wait, it returns an awaitable:
+the later steps are chained to that, and the listener must await it. An exception in a step becomes
+the outcome, so it reaches the caller and not the code that reads the connection.
+
+One listener. ``add_step`` changes the future in place, and the outcome may be a coroutine, which
+can be awaited only once. So a future has one consumer. A second listener would replace the first,
+whose task would not be woken. Callers that share work each get a future (`single_flight.py`).
+
+Cancellation. ``cancel``, or the cancellation of the awaiting task, drops the listener and the
+steps, runs the callbacks of ``add_finally``, and calls ``cancelled``. Cleanup therefore belongs in
+such a callback, not in a step. A request that was sent is not withdrawn, and its producer may still
+call ``resolve``, which then has nothing to run. Awaiting a resolved future is not a checkpoint,
+unless its outcome is an awaitable that has one.
+
+Waking the task. With one waiter, no queue such as a ``ParkingLot`` is needed, and the listener
+reschedules the task directly. Trio's documentation of ``trio.lowlevel.wait_task_rescheduled`` and
+``reschedule`` demands exactly one ``reschedule`` for each wait, where an abort function that
+returns ``Abort.SUCCEEDED`` counts as one. This holds in both orders:
+
+- The reply comes first. ``resolve`` drops the listener before calling it, and trio does not abort
+  a task that is rescheduled. The task gets the outcome, and a cancellation at its next checkpoint.
+- The cancellation comes first. ``_aborted`` drops the listener, so ``resolve`` wakes nobody.
+
+No reply can come between setting the listener and the wait, since all of this runs in trio's thread
+and nothing yields there. Two duties remain for callers. ``cancelled`` and the callbacks of
+``add_finally`` must not raise, because an error in an abort function crashes trio. And the latter
+must not cancel the awaiting task, which ``resolve`` is about to reschedule.
 """
 
 from collections.abc import Awaitable, Callable, Generator
@@ -49,10 +79,11 @@ class Future(Generic[T]):
             result = _step(result, change, failed)
         self._outcome = result
         self._resolved = True
+        # Read after the steps: one of them may have cancelled the wait.
         listener = self._listener
         self._end()
         if listener is not None:
-            listener(self._outcome)
+            listener(self._outcome)  # not ``result``: ``pass_on`` may have wrapped it
 
     def _end(self) -> None:
         """Drop all references that may lead back to this future, since cycles would need the
@@ -72,7 +103,7 @@ class Future(Generic[T]):
             self._outcome = _step(self._outcome, change, failed)
         else:
             self._steps.append((change, failed))
-        return self  # type: ignore[return-value]  # to cast is a call
+        return self  # type: ignore[return-value]  # cast() would cost a call
 
     def add_finally(self, call: Callable[[], None]) -> None:
         """Add a callback that runs after the steps or on cancellation. Callbacks run in order."""
