@@ -180,9 +180,12 @@ class Client:
         try:
             await self.vfs.close()
             if self.disconnection is not None:
+                # If the next mount starts offline, it knows only what is in the journal.
                 self.disconnection.servers.catch_up()
                 await self.disconnection.local.journal.sync()
         finally:
+            # Also after a cancellation: an unclosed session keeps its locks until it expires, and
+            # the changes that are being saved have no other copy.
             with trio.CancelScope(shield=True):
                 await self.meta.close()
                 if self._salvage is not None:
@@ -224,6 +227,7 @@ async def open_client(
     )
     own_history = meta.known_history if mode.sessions else None
     if own_history is not None:
+        # Until the cache is opened, another history is no error: the cache can be set aside.
         own_history.is_in_use = False
     tasks: trio.Nursery = await nursery.start(hold_tasks)
     tasks.start_soon(meta.run)
@@ -239,6 +243,7 @@ async def open_client(
             local, containers = await persistent.open_cache(ports, cluster, capacity_bytes)
         elif mode.sessions:
             containers = await persistent.open_containers(ports.disk, cluster, capacity_bytes, None)
+        # Last: if the new position were stored first, a crash would make the old cache look valid.
         if own_history is not None:
             await own_history.adopt_other()
     except BaseException:
@@ -290,6 +295,7 @@ def assemble(
     """Create the other components of a client. ``starter`` gets their background tasks."""
     meta, cluster, local, containers, tasks, store, disk_cache = foundation
     mode = options.mode
+    # The lambdas here name components that need the servers, and so are created further down.
     servers = None if local is None else local.servers(ports, meta, lambda: parts, meta.history)
     overview, feed = None, FeedLink(meta, to_remote=int, is_logged=lambda inode: False)
     if local is not None and servers is not None:
@@ -401,7 +407,7 @@ def mount_parts(
         holds_ended=partial(persistent.holds_ended, core.files),
         held_changes=lambda: sender.pauses.holds.held,
         lack_of_space=sender.pauses.causes.lack_of_space,
-        written=lambda: {one.inode for one in core.files.all_open() if one.writers},
+        written=lambda: {file.inode for file in core.files.all_open() if file.writers},
         forget_names=core.metadata.forget_names,
         shared_directories=core.metadata.shared_directories,
     )
@@ -441,9 +447,9 @@ class ReintegrationSessions:
         """Why changes are not being sent. ``failure`` is the error of the last attempt. It is
         ignored, as are unreachable chunkservers, while a transfer is running, which may take
         long."""
-        if any(one.is_transferring for one in self._running):
+        if any(client.is_transferring for client in self._running):
             return ""
-        return failure or "; ".join(one.trouble for one in self._running if one.trouble)
+        return failure or "; ".join(client.trouble for client in self._running if client.trouble)
 
     @asynccontextmanager
     async def open(self) -> AsyncIterator[Core]:

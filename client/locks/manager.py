@@ -199,6 +199,7 @@ class LockManager:
         """Acquire a lock at once if the servers still count it as held. Return whether that was
         possible."""
         piece = Piece(wanted.start, wanted.end, wanted.exclusive)
+        # A request in flight may change what the servers hold, and so outdate the cache.
         if wanted.holder in self._mutexes or not self.cached.lock(
             wanted.holder, piece, wanted.handle
         ):
@@ -211,8 +212,9 @@ class LockManager:
         """Release a lock at once and report it later, if no attempt waits for the file. Return
         whether that was possible."""
         inode = holder.inode
+        # A local attempt may be queued on the servers behind this lock, and needs a real release.
         if holder in self._mutexes or any(
-            one.wanted.holder.inode == inode for one in self._attempts
+            attempt.wanted.holder.inode == inode for attempt in self._attempts
         ):
             return False
         if not self.cached.unlock(holder, start, end):
@@ -277,12 +279,14 @@ class LockManager:
         self._attempts[attempt] = None
         self._nursery.start_soon(self._run_attempt, attempt)
         try:
+            # A soft mount limits only the wait for the servers, not that for another holder.
             await self._wait_in_time(attempt.requested)
             await attempt.done.wait()
         except (TideError, trio.Cancelled) as error:
             if isinstance(attempt.outcome, LockAnswer):
                 return attempt.waited
             attempt.give_up()
+            # An interrupted call should return only after a late grant has been released.
             if isinstance(error, trio.Cancelled):
                 timeout_s = self._meta.round_trip().timeout_s(WITHDRAW_TIMEOUT_MS, 2)
                 with trio.move_on_after(timeout_s, shield=True):
@@ -295,8 +299,9 @@ class LockManager:
     async def wait_queued(self, handle: int, owner: int, start: int) -> None:
         """Return when such a request waits for a conflicting lock, and not just for the servers."""
         while not any(
-            (one.wanted.handle, one.wanted.holder.owner, one.wanted.start) == (handle, owner, start)
-            for one in self._tickets.values()
+            (attempt.wanted.handle, attempt.wanted.holder.owner, attempt.wanted.start)
+            == (handle, owner, start)
+            for attempt in self._tickets.values()
         ):
             await self._has_queued.wait()
 
@@ -367,6 +372,7 @@ class LockManager:
         self._lapsed &= {attempt.session for attempt in self._attempts}
         self._lapsed.add(session)
         self.inherited.clear()
+        # Their tickets have ended with the session, so no grant would wake them.
         for attempt in self._tickets.values():
             attempt.wakeup.set()
         for inode in sorted(self.held.inodes(LockKind.APPEND)):
@@ -408,7 +414,7 @@ class LockManager:
             holder = attempt.wanted.holder
             if holder.inode in held and holder.inode not in self.cached.known.files:
                 attempt.lose()
-        for holder in (one for inode in held for one in self.held.holders(inode)):
+        for holder in (holder for inode in held for holder in self.held.holders(inode)):
             if holder.kind is not LockKind.APPEND:
                 self.held.unlocked(holder, 0, LOCK_END)
         if inodes:
@@ -498,10 +504,16 @@ class LockManager:
         self.cached.known.inherit(record.known)
         self.cached.pids.update(zip(map(holder_of, record.known), record.pids, strict=True))
         for wait in record.waits:
-            one = wait.request
-            holder = Holder(one.inode, one.kind, one.owner)
+            request = wait.request
+            holder = Holder(request.inode, request.kind, request.owner)
             wanted = LockRequest(
-                holder, one.exclusive, one.start, one.end, one.wait, one.pid, wait.handle
+                holder,
+                request.exclusive,
+                request.start,
+                request.end,
+                request.wait,
+                request.pid,
+                wait.handle,
             )
             self.inherited.setdefault(wanted, []).append(wait)
 
@@ -535,6 +547,7 @@ class LockManager:
             attempt.check()
             if answer.token:
                 await attempt.prepare(answer)
+            # The caller may have been interrupted, or the session lost, during ``prepare``.
             attempt.check()
         except TideError:
             await self._restore(attempt)
@@ -547,9 +560,9 @@ class LockManager:
         answer = await self._request_serialised(attempt)
         while not answer.token:
             attempt.waited = True
-            found = await self._wait(attempt, answer.ticket)
-            if found is not None:
-                answer = found
+            outcome = await self._wait(attempt, answer.ticket)
+            if outcome is not None:
+                answer = outcome
                 break
             answer = await self._request_serialised(attempt)
         return answer
@@ -602,6 +615,7 @@ class LockManager:
             attempt.check()
             return None
         async with self._serialised(attempt.wanted.holder):
+            # Withdraw also collects a grant, so the servers decide its race with an interruption.
             request = Withdraw(attempt.wanted.holder.inode, ticket)
             try:
                 answer = await self._meta.call(request, session=attempt.session)
@@ -625,6 +639,8 @@ class LockManager:
         _record("lock acquired", wanted.holder, wanted.start, token=answer.token)
         self.held.granted(wanted.holder, piece, answer.token, wanted.handle)
         write_lease = self._write_lease(wanted.holder.inode, answer.generation)
+        # Not cached after a wait, or without a lease since the grant: a client may be queued behind
+        # the lock, and would not recall the lease to learn of its release.
         if attempt.waited or not (answer.generation or write_lease == attempt.write_lease):
             write_lease = 0
         self.cached.granted(wanted.holder, piece, answer.token, wanted.handle, write_lease)
@@ -679,6 +695,7 @@ class LockManager:
         while is_full:
             is_full = False
             try:
+                # The unlock must not overtake a change under the lock whose caller was cancelled.
                 await self._meta.settled()
                 await self._call_while_held(holder, Unlock(*holder, start, end))
             except TideError as error:
@@ -731,6 +748,8 @@ class LockManager:
             self._polling = False
 
     async def _check_tickets(self) -> None:
+        # A copy, because a ticket that is issued after the request may be missing from the reply,
+        # and would then count as granted.
         tickets = dict(self._tickets)
         for session in {attempt.session for attempt in tickets.values()}:
             held = await self._meta.call(GetSessionLocks(session), session=session)

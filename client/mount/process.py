@@ -92,6 +92,7 @@ class End:
             async for number in signals:
                 log.info("%s", signal.Signals(number).name)
                 if not self.mounted:
+                    # No program has written through this process yet, so nothing is lost.
                     self._abort.cancel()
                 elif number != signal.SIGHUP and (orders := orders + 1) == 2:
                     left_s = FORCED_UNMOUNT_MS / 1000
@@ -188,6 +189,7 @@ class _Process:
         request, clients = self._request, self._clients
         await self._start_disk_cache()
         await clients.open(request.options.mode)
+        # Left alone, they would stay silent for a day, and retain their deleted files.
         for dead in sessions_of_killed(request.point):
             self._nursery.start_soon(end_sessions, clients.own.meta, dead)
         self._start_metrics()
@@ -214,10 +216,12 @@ class _Process:
         try:
             yield
             progress.set_ending()
+            # Before the clients close, because their tasks do the sending.
             await self._send_offline_log()
         finally:
             progress.set_ending()
             await _close(clients, progress)
+            # After the close, which can still add changes to the offline log.
             await _note_end(self._request, clients)
 
     async def _send_offline_log(self) -> None:
@@ -271,9 +275,12 @@ class _Process:
                 try:
                     await (self._inherited or driver).serve_forever()
                 except TideError as error:
+                    # Raised below: the nursery would wrap it in a group, which ``_try_drivers``
+                    # does not catch.
                     unusable = error
                 nursery.cancel_scope.cancel()
         if unusable is not None:
+            # The mount point may belong to another mount by now.
             if mount is not None and mount == mountinfo.mount_at(point):
                 detach(point, lazy=True)
             raise unusable
@@ -313,6 +320,8 @@ class _Process:
 
         @contextmanager
         def unwatched() -> Iterator[None]:
+            # The successor continues with the connection and the sessions. Once this process exits,
+            # the watchdog would abort the former, and a later mount would end the latter.
             watching.close()
             status_file.set_sessions(None)
             try:
@@ -322,12 +331,15 @@ class _Process:
 
         def on_replaced() -> None:
             status_file.set_replaced()
+            # A note that is left behind would be reported as the loss of a killed mount.
             self._progress.losses.discard()
             if self._access_log is not None:
                 self._access_log.write_rest()
 
         async def announce_and_accept() -> None:
             if inherited is None:
+                # The feeds of -o inotify=/DIR must run before the mount is announced, or the first
+                # watch could miss changes.
                 await inotify.wait_started()
             await self._announce(name, driver, mount, warning)
             if listener is not None and isinstance(driver, KernelDriver):
@@ -345,7 +357,8 @@ class _Process:
         if self._progress.status_file is not None:
             self._progress.status_file.set_ending()
         try:
-            # Data that was written through a mapping may still be in the kernel.
+            # Data that was written through a mapping may still be in the kernel. The calls run in
+            # threads, because this event loop must answer the requests that they cause.
             await trio.to_thread.run_sync(helper_process.sync, point, abandon_on_cancel=True)
             await trio.to_thread.run_sync(
                 partial(detach, lazy=False), point, abandon_on_cancel=True

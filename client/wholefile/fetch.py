@@ -114,10 +114,10 @@ class Fetcher:
     def shared(self, file: File) -> Container | None:
         """The container that every change of the file must go through: the current one, if it has
         changes or other open files use it. The caller has the file open, without that container."""
-        found = self.find(file)
-        if found is None or found.changed:
-            return found
-        return found if found.openings and file.openings > 1 else None
+        container = self.find(file)
+        if container is None or container.changed:
+            return container
+        return container if container.openings and file.openings > 1 else None
 
     def find(self, file: File) -> Container | None:
         """The cached container for an open(2), if any: one with changes, or one of the current
@@ -143,9 +143,11 @@ class Fetcher:
     async def _open(self, file: File) -> Container:
         async with self._in_progress.setdefault(file.inode, trio.Lock()):
             if file.modified:  # by appends
+                # They have bypassed the container, so the fetch would lack them.
                 await self._writer.write_back(file)
             while True:
                 if (newest := self._current(file)) is not None:
+                    # Entered first, so that it is not evicted while it is verified.
                     self._containers.enter(newest)
                     is_intact = newest.verified or await self._containers.verify(newest)
                     if is_intact and self._containers.newest(file.inode) is newest:
@@ -189,11 +191,14 @@ class Fetcher:
         if not container.data:
             await self._catch_up.copy_previous(file, container)
         identity = self._emulation.to_remote(file.inode), file.version
+        # Pieces of an interrupted fetch are valid only for the same version of the same file. Any
+        # other data must be compared with the servers, by the rounds below.
         if not container.data or download.identity == identity:
             download.identity = identity
             transfer = partial(self._transfers.fetch, sums=download.sums)
             if await self._round(file, container, transfer):
                 return True
+        # From here on the container may mix versions, so a later fetch must not resume it.
         download.identity = None
         while await self._is_needed(file):
             if rounds.held == HELD_ROUNDS_MAX:
@@ -202,6 +207,7 @@ class Fetcher:
                 raise TideError(Code.BUSY, detail)
             is_held = rounds.holds_next(file.server_size - container.size)
             with self._held(file) if is_held else nullcontext():
+                # A hold delays only recalls, and the servers do not recall the emulator's leases.
                 if is_held and self._emulation.is_active:
                     await self._lease_remotely(file)
                 if await self._round(file, container, self._catch_up.run):
@@ -220,6 +226,7 @@ class Fetcher:
                 await trio.sleep_forever()
             file.data.read_ended(revocations)
 
+        # In its own task, so that the time limit frees the writers without ending the round.
         self._backend.nursery.start_soon(release)
         try:
             yield
@@ -238,6 +245,8 @@ class Fetcher:
             if lacks_chunk and await self._is_outdated(file, container):
                 return False
             raise
+        # The pieces were read at different times, so the version is confirmed after the last. A
+        # container that has become current meanwhile may have local writes, and must stay.
         if await self._is_outdated(file, container) or self._current(file) is not None:
             return False
         self._containers.settle(container, file.version, checksum)

@@ -179,6 +179,7 @@ class Containers:
         if self.offline is None or not self.offline.is_offline():
             return
         if not container.changed:
+            # The close must log this file, so a full log fails the first write instead.
             self.offline.reserve()
             self.keeps_ancestor(container)
         if not container.kept:
@@ -258,7 +259,7 @@ class Containers:
 
     def with_earlier_versions(self) -> list[int]:
         """The files that have more than one container."""
-        return [inode for inode, found in self._of.items() if found[1:]]
+        return [inode for inode, containers in self._of.items() if containers[1:]]
 
     def release_earlier_versions(self) -> None:
         """Delete the superseded containers that the hoard no longer needs."""
@@ -283,18 +284,20 @@ class Containers:
 
     def newest(self, inode: int) -> Container | None:
         """The container for the next open(2), if there is one."""
-        found = self._of.get(inode)
-        return found[-1] if found else None
+        containers = self._of.get(inode)
+        return containers[-1] if containers else None
 
     def is_old_open(self, inode: int, version: int) -> bool:
         """Whether the file is open with contents other than those that the next open(2) would get,
         given the remote ``version``."""
-        found = self._of.get(inode)
-        if not found:
+        containers = self._of.get(inode)
+        if not containers:
             return False
-        newest = found[-1]
+        newest = containers[-1]
         is_right = newest.changed or newest.version == version
-        return any(one.openings for one in (found[:-1] if is_right else found))
+        return any(
+            container.openings for container in (containers[:-1] if is_right else containers)
+        )
 
     def changed(self, inode: int) -> list[Container]:
         """The containers of a file that were changed."""
@@ -381,14 +384,15 @@ class Containers:
 
     def prefer(self, container: Container) -> None:
         """Make this the newest container of its file."""
-        found = self._of.setdefault(container.inode, [])
-        if found and found[-1] is container:
+        containers = self._of.setdefault(container.inode, [])
+        if containers and containers[-1] is container:
             return
-        if container in found:
-            found.remove(container)
-        needless = [one for one in found if not one.openings and not one.changed]
-        found.append(container)
+        if container in containers:
+            containers.remove(container)
+        needless = [other for other in containers if not other.openings and not other.changed]
+        containers.append(container)
         for other in needless:
+            # After a power loss, the offline log may still refer to the replaced version.
             self._supersede(other, later=self.is_offline() or is_local_only(container))
 
     def learn(self, inode: int, version: int, size: int, content: Buffer) -> None:
@@ -445,6 +449,7 @@ class Containers:
         unless a later write gets it published."""
         if container.kept or (container.changed and container.data.bytes):
             self._abandoned[container] = reason
+        # ``leave`` quarantines or deletes the container at once if no handle has it open.
         self.enter(container)
         self.settle(container, 0, None)
         self.leave(container)
@@ -468,10 +473,12 @@ class Containers:
         if checksum is not None and container.is_named_by(checksum):
             container.checksum = checksum
             if keeps_name:
+                # After a crash, the log on the disk would look for the data under the old name.
                 self.files.named_later[container] = None
             else:
                 self.files.name_whole(container, checksum)
         elif not container.path.startswith(NEW) and container not in self._abandoned:
+            # Under its old name, a restart would take it for a version or for unpublished writes.
             self.files.rename(container, self.files.new_path())
 
     def settle_unsent(self, container: Container, version: int, checksum: int) -> None:
@@ -503,6 +510,7 @@ class Containers:
 
     async def keep(self, container: Container) -> None:
         """Sync a container, and name it so that it is found after a restart."""
+        # The data first: after a power loss, the new name asserts that the data was synced.
         await container.sync()
         if not was_synced(container):
             container.kept = False
@@ -512,11 +520,14 @@ class Containers:
     async def keep_open(self) -> None:
         """Sync and rename, once, each container that is being written offline. After a power loss
         such a file has everything that was written up to the sync, and part of the later writes."""
-        unsynced = [one for one in self._changed if one.kept and not was_synced(one)]
+        unsynced = [
+            container for container in self._changed if container.kept and not was_synced(container)
+        ]
         for container in unsynced:
             if container not in self._changed:
                 continue  # it was closed while others were synced
             path = container.path
+            # Otherwise a program's close would close the descriptor during the sync.
             self.enter(container)
             try:
                 await container.sync()
@@ -550,10 +561,10 @@ class Containers:
         self._invalidated.pop(container, None)
         self._changed.pop(container, None)
         self.files.named_later.pop(container, None)
-        found = self._of.get(container.inode, [])
-        if container in found:
-            found.remove(container)
-        if not found:
+        containers = self._of.get(container.inode, [])
+        if container in containers:
+            containers.remove(container)
+        if not containers:
             self._of.pop(container.inode, None)
         container.close()
         self.bytes -= container.data.bytes
@@ -624,12 +635,17 @@ class Containers:
 
     def local_only(self) -> list[Container]:
         """All complete containers with local-only data."""
-        found = (one for containers in self._of.values() for one in containers)
-        return [one for one in found if is_local_only(one) and not one.changed]
+        cached = (container for containers in self._of.values() for container in containers)
+        return [
+            container for container in cached if is_local_only(container) and not container.changed
+        ]
 
     def has(self, inode: int, version: int) -> bool:
         """Whether a clean container of this version exists."""
-        return any(one.version == version and not one.changed for one in self._of.get(inode, ()))
+        return any(
+            container.version == version and not container.changed
+            for container in self._of.get(inode, ())
+        )
 
     def may_be_unsynced(self, inode: int) -> None:
         """Include in the next sync a file that an earlier process stored, possibly without
@@ -647,6 +663,7 @@ class Containers:
     async def sync(self) -> Callable[[], None]:
         """Implements ``Contents`` for the offline log."""
         await self.files.sync_quarantine()
+        # Copies, because later entries belong to log records that this sync may not cover.
         replaced, named_later = list(self.files.replaced), list(self.files.named_later)
         unsynced, self._unsynced = self._unsynced, {}
         is_renamed, self.files.is_renamed = self.files.is_renamed or bool(unsynced), False
@@ -656,6 +673,7 @@ class Containers:
             try:
                 await self._sync(container)
             except TideError as error:
+                # Raising would cancel the other syncs, whose containers have left ``_unsynced``.
                 failures.append(error)
                 self._unsynced[container] = None
 
@@ -667,6 +685,7 @@ class Containers:
             await self.files.sync_names()
 
         def synced() -> None:
+            # The log is durable now, so no power loss brings back a record that needs these paths.
             for path in replaced:
                 self.files.replaced.remove(path)
                 if not self._is_ancestor(path):
@@ -685,7 +704,7 @@ class Containers:
         if not before.size:
             self.ancestors.copy(inode, version, b"")
         # It stays a container until this mount has synced the log that replaced it.
-        live = [one.path for one in self._of.get(inode, ()) if not one.changed]
+        live = [container.path for container in self._of.get(inode, ()) if not container.changed]
         for path in live + self.files.replaced:
             parts = parts_of(path)
             if len(parts) == len(Whole._fields) and parts[:2] == [inode, version]:
@@ -699,17 +718,18 @@ class Containers:
         parts = parts_of(path)
         if self.ancestors is None or len(parts) != len(Whole._fields):
             return False
-        one = Ancestor(*parts[: len(Ancestor._fields)])
-        is_being_changed = any(new.version == one.version for new in self.changed(one.inode))
-        if not is_being_changed and not self.ancestors.is_based_on(one.inode, one.version):
+        base = Ancestor(*parts[: len(Ancestor._fields)])
+        is_being_changed = any(new.version == base.version for new in self.changed(base.inode))
+        if not is_being_changed and not self.ancestors.is_based_on(base.inode, base.version):
             return False
-        return self.ancestors.take(path, one)
+        return self.ancestors.take(path, base)
 
     async def _sync(self, container: Container) -> None:
         self.enter(container)
         try:
             await container.sync()
         except TideError:
+            # After a failure, a plain retry could succeed without writing the lost pages.
             await container.write_again()
             raise
         finally:
@@ -719,28 +739,38 @@ class Containers:
 
     def by_path(self) -> dict[str, Container]:
         """All containers that can be opened, oldest first for each file."""
-        return {one.path: one for found in self._of.values() for one in found}
+        return {
+            container.path: container
+            for containers in self._of.values()
+            for container in containers
+        }
 
     def export(self, in_use: Iterable[Container]) -> StoreRecord:
         """The containers that can be opened or are ``in_use``, without incomplete downloads."""
         listed = self.by_path()
-        listed = {one.path: one for one in in_use if one.path not in listed} | listed
+        listed = {
+            container.path: container for container in in_use if container.path not in listed
+        } | listed
 
         def paths(containers: Iterable[Container]) -> list[str]:
-            return [one.path for one in containers if one.path in listed]
+            return [container.path for container in containers if container.path in listed]
 
         return StoreRecord(
-            [one.export() for one in listed.values()],
+            [container.export() for container in listed.values()],
             self.files.number,
             *(paths([*self._idle, *self._earlier]), paths(self._unsent), paths(self._unsynced)),
             *(paths(self.files.named_later), paths(self._broken)),
-            {one.path: reason for one, reason in self._abandoned.items() if one.path in listed},
+            {
+                container.path: reason
+                for container, reason in self._abandoned.items()
+                if container.path in listed
+            },
             *(self.files.replaced, self.files.unsynced_quarantined),
         )
 
     def inherit(self, record: StoreRecord) -> None:
         """Adopt the containers of a predecessor, in place of ``find_all``."""
-        listed = {one.path: inherited_container(self, one) for one in record.containers}
+        listed = {entry.path: inherited_container(self, entry) for entry in record.containers}
         for container in listed.values():
             self._of.setdefault(container.inode, []).append(container)
             self.bytes += container.data.bytes
@@ -797,8 +827,8 @@ class Containers:
                 self._of.setdefault(container.inode, []).append(container)
                 self._idle.add(container)
                 self.by_size.add(container)
-        for found in self._of.values():
-            found.sort(key=lambda one: one.version)
+        for containers in self._of.values():
+            containers.sort(key=lambda container: container.version)
         for container in list(self._idle):
             if self.newest(container.inode) is not container and not is_local_only(container):
                 self._supersede(container, later=self.ancestors is not None)

@@ -100,6 +100,7 @@ class Transfers:
 
         await each(fetch_piece, todo, CONTAINER_PIECES_IN_FLIGHT)
         container.resize(size)
+        # ``sums`` covers neither holes nor ranges from a basis; with those, the file is read again.
         if remaining == whole:
             return sum(sums[piece] for piece in pieces(whole)) % CHECKSUM_END
         container.fill()
@@ -142,7 +143,9 @@ class Transfers:
                 return await self._publish_chunks(file, request, container, locked_in, sync)
             except TideError as error:
                 if in_doubt is not None and error.code is Code.LAYOUT_CHANGED:
+                    # The earlier attempt may have made that version, so it proves no conflict.
                     raise in_doubt from None
+                # Without a new session, no expiry has caused the error, so it is final.
                 if error.code not in _LOST or session == self._backend.meta.session:
                     raise
                 if file.lock_losses != losses:
@@ -202,8 +205,10 @@ class Transfers:
         source, remaining = await self.begin(container, beside)
         try:
             total = await self.write(container, source, remaining)
+            # ``write`` has not read the ranges that it had no need to send.
             if remaining != [(0, container.size)]:
                 total = await checksum_read(container)
+            # The Publish moves only the data that the servers have.
             await self._writer.flush(source, sync=sync)
         except BaseException:
             await self.drop(source)
@@ -241,9 +246,11 @@ class Transfers:
         async with AsyncExitStack() as unused:
             source = await self._create(container, remote.inode)
             unused.push_async_callback(self.drop, source)
-            found = await basis
+            prefix = await basis
             try:
-                remaining = await self._sender.extend(container, source, found, has_basis=has_basis)
+                remaining = await self._sender.extend(
+                    container, source, prefix, has_basis=has_basis
+                )
             except TideError as error:
                 log.info("inode %d is not sent as an append: %s", container.inode, error)
                 return None
@@ -271,6 +278,7 @@ class Transfers:
             total += checksum_of(start, [piece])
             if is_zeros(piece) and not (overwrites and overwrites.intersects(start, end)):
                 continue
+            # Without this wait, the whole file would pile up in memory as dirty data.
             if not self._writer.has_space(end - start):
                 await self._writer.wait_space(end - start)
             source.write(start, piece, self._backend.clock.wall_ns())
@@ -280,6 +288,7 @@ class Transfers:
     async def drop(self, source: File) -> None:
         """Close a staging file that is empty, or whose upload has ended. This does not wait for a
         slow or broken link."""
+        # Shielded, because a cancelled upload must release its staging file too.
         with trio.CancelScope(shield=True):
             if source.has_uncommitted:
                 await self._writer.abandon(source)

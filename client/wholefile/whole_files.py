@@ -165,14 +165,18 @@ class WholeFiles:
     async def _truncate_by_name(self, inode: int, new: NewAttributes, size: int) -> Known:
         """Truncate as if the file were opened, changed and closed. If a program is rewriting it,
         its close publishes the truncation too."""
+        # The truncation must apply to the recovered data, and not to the version before it.
         await self._recovery.ended(inode)
         known = await settled(self._pages.getattr(inode, None))
         file = self._files.get((self._attributes.peek(inode) or known).attributes)
         self._files.opened(file)
         try:
+            # The kernel does not wait for a release, whose publication must come first.
             await self._open_files.closing.wait_none(inode)
+            # A published copy replaces the whole file, so it needs other machines' appends.
             if size and self.publisher.sends_tails:
                 await self.appends.collect(file)
+            # An open in progress may start to use the container, which rules out a bypass.
             await self._copies.opening.wait_none(inode)
             if self._fetcher.shared(file) is None and not self.publisher.truncates_copy(
                 inode, size
@@ -189,6 +193,7 @@ class WholeFiles:
                 if not is_rewritten or container.openings == 1:
                     await self.publisher.publish(file, container)
             except TideError as error:
+                # No other handle is left whose close would publish the container.
                 if container.changed and container.openings == 1:
                     self.publisher.abandon(container, error)
                 raise
@@ -239,15 +244,15 @@ class WholeFiles:
         return self._open_current(file, flags)
 
     def _open_current(self, file: File, flags: int) -> MaybeAwaitable[Opened]:
-        found = self._fetcher.find(file)
-        if self._needs_servers(file, found):
+        container = self._fetcher.find(file)
+        if self._needs_servers(file, container):
             return self._open_later(file, flags)
-        if found is None:
+        if container is None:
             return self._begin(file, self._fetcher.new(file), flags)
-        self._containers.enter(found)
+        self._containers.enter(container)
         if file.inode in self._prefetch.unused:
             self._prefetch.hit(file.inode)
-        return self._begin(file, found, flags)
+        return self._begin(file, container, flags)
 
     def _needs_copy(self, flags: int) -> bool:
         only_appends = flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND
@@ -340,7 +345,8 @@ class WholeFiles:
 
     async def _wait_changeable(self, container: Container) -> None:
         """The caller changes the container before its next await, and so before the next holder of
-        the lock runs."""
+        the lock runs. Waiting until the lock is free would not work: it is fair, so the waiters
+        would pass it to each other forever."""
         if not self._is_changeable(container):
             async with container.write_lock:
                 await self._containers.read_ancestor(container)
@@ -361,6 +367,7 @@ class WholeFiles:
             container = opened.container
             async with container.write_lock:
                 await self._containers.read_ancestor(container)
+                # If the handle has moved during the wait, this is the lock of the wrong container.
                 if opened.container is not container:
                     continue
                 try:
@@ -407,6 +414,7 @@ class WholeFiles:
         if has_copy(opened):
             written = self._change(opened, partial(self._write, opened, offset, data, append))
             return then(written, lambda at: self._kernel.appended(file, offset, at, len(data)))
+        # An append needs no copy, but a container that is being opened would miss its data.
         if append and self._copies.opening.is_none(file.inode):
             return self._copies.bypass(
                 file.inode, self._pages.write(opened, offset, data, append=True)
@@ -421,6 +429,7 @@ class WholeFiles:
         container = opened.container
         if append:
             offset = container.size
+            # Before the write, because a tail can start only in an unchanged container.
             self._tails.before_append(container)
             self.appends.appended.set()
         container.write(offset, data, self._clock.wall_ns(), append=append)
@@ -531,12 +540,14 @@ class WholeFiles:
             return
         self._copies.move(opened, newest)
         self._containers.leave(newest)
+        # The kernel's size and pages are still those of the previous version.
         if before is not opened.container:
             await self._kernel.invalidate_inode(opened.file.inode)
 
     async def _renew(self, file: File, old: Container, newest: Container) -> None:
         """Copy the newest contents into the old container for all its handles, because the kernel
         reads that container directly until it is closed."""
+        # ``old`` is marked as clean below, so the contents that it gets must be published.
         if newest.changed:
             await self.publisher.publish(file, newest, is_paced=False)
         async with old.write_lock, newest.write_lock:
@@ -573,6 +584,8 @@ class WholeFiles:
         return await self._pages.write_back()
 
     async def close(self) -> list[TideError]:
+        # Publications may enter the write-back log, which ``_pages.close`` sends. Only then can
+        # their containers get their final names.
         await self._closing.publish_all()
         failures = await self._pages.close()
         await self.name_containers()

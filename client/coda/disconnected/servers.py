@@ -223,6 +223,7 @@ class DisconnectableServers:
             enter()
         else:
             enter()
+            # The emulator's leases do not expire, so stale replies would outlast their phase.
             if before.may_be_stale and not after.may_be_stale:
                 self.mount().interrupted()
                 self._invalidate_all()
@@ -230,6 +231,7 @@ class DisconnectableServers:
             return
         self._remote.set_offline(after is Phase.DISCONNECTED)
         if after is Phase.DISCONNECTED:
+            # Chunk requests are retried for a long time, so their callers would hang.
             for scope in self._working:
                 scope.cancel()
         self.changed.set()
@@ -241,15 +243,19 @@ class DisconnectableServers:
         self._events.linked()
 
     def _switch_emulation(self, after: State, enter: Callable[[], None]) -> None:
+        # First, while the cached attributes still describe the base versions of open files.
         self.mount().interrupted()
         if after.emulates:
             self._cancel_publications()
-            # requests in flight may still be applied in this session
+            # Requests in flight may still be applied in this session. After a crash, the next
+            # mount finds the session here, and closes it before it sends the log.
             if not self._emulator.log.sender:
                 self._emulator.log.set_sender(self.remote_session)
+            # The unsent changes build on the queued replies, so the tree needs those first.
             self.catch_up()
             self.mount().hand_over()
             self.mount().cut_off(is_disconnected=after is State.DISCONNECTED)
+            # Closes are not passed on during emulation. ``_open_again`` restores the counts.
             for inode, count in self._opened.items():
                 for _ in range(count):
                     self._remote.released(self.numbers.to_remote(inode))
@@ -322,6 +328,7 @@ class DisconnectableServers:
 
     def export(self) -> OfflineRecord:
         """Commit the journal, and return the state that is not in it."""
+        # The successor reads the tree from the journal, and gets no queued replies.
         self.catch_up()
         self._storage.commit()
         connectivity, emulator = self.connectivity, self._emulator
@@ -354,6 +361,7 @@ class DisconnectableServers:
     async def _learn_forever(self) -> None:
         while True:
             await trio.sleep(LEARN_MS / 1000)
+            # In portions, so that a burst of replies does not stall the mount's requests.
             while self._replies:
                 self._learn(LEARNED_AT_ONCE)
                 await trio.lowlevel.checkpoint()
@@ -377,9 +385,9 @@ class DisconnectableServers:
             self._storage.commit()
         except TideError as error:  # the next commit includes them
             log.warning("%d changes are not stored yet: %s", len(changes), error)
-        inodes = {one.inode for change in changes for one in change.after}
-        found = ((inode, self._emulator.tree.inode(inode)) for inode in inodes)
-        return {inode: known.attributes() for inode, known in found if known is not None}
+        inodes = {after.inode for change in changes for after in change.after}
+        entries = ((inode, self._emulator.tree.inode(inode)) for inode in inodes)
+        return {inode: known.attributes() for inode, known in entries if known is not None}
 
     def catch_up(self) -> None:
         """Apply all queued replies to the tree. A mount that is killed and then starts offline
@@ -418,6 +426,7 @@ class DisconnectableServers:
             self._orphans.inodes.discard(request.inode)
         if isinstance(request, DELAYED):
             self.connection.wake_sender()
+        # Where remote changes must be visible, a reply that no remote lease covers is not cached.
         if hasattr(reply, "leased") and (not self.emulates or self._reads.doubtful(request)):
             reply = replace(reply, leased=False)
         return reply  # type: ignore[no-any-return]
@@ -530,6 +539,7 @@ class DisconnectableServers:
     ) -> tuple[R, memoryview]:
         if self.emulates:
             await self._wait(request)
+            # The mount may have connected during the wait, which can replace the session.
             if self.state is State.CONNECTED and session not in (None, self.session):
                 raise TideError(Code.SESSION_EXPIRED, "the mount has connected")
         was_sent, doubt = not (self.emulates or self._orphans.concern(request)), None
@@ -548,7 +558,7 @@ class DisconnectableServers:
                 doubt = _doubt_of(request, error)
             else:
                 return self._learner(request)(reply), content
-        # the caller must learn that locks are now local
+        # The locks have moved to the emulator. This error makes the lock manager ask again.
         if was_sent and isinstance(request, SetLock) and not self._orphans.concern(request):
             raise TideError(Code.SESSION_EXPIRED, "no server can be reached")
         if self._reads.is_elsewhere(request):
@@ -783,6 +793,7 @@ class DisconnectableServers:
 
     def _end_leases(self) -> None:
         self.revalidation.reset()
+        # In these phases the emulator's leases rest on those of the servers, which have ended.
         if self.emulates and not self.connectivity.phase.may_be_stale:
             self._invalidate_all()
 
@@ -822,6 +833,7 @@ class DisconnectableServers:
         self.revalidation.recalled(local)
         if not self.connectivity.phase.may_be_stale:
             self.corrected(local)
+        # The vfs does not answer this recall, so a fetch that holds the file must delay it here.
         return self.mount().holds_ended(local)
 
     def _refreshed(self, inodes: list[int]) -> None:

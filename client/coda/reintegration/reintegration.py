@@ -137,13 +137,16 @@ class Reintegration:
                 if self._servers.state is State.CONNECTED:
                     with suppress(TideError):  # it is retried
                         await self._uploader.partial.discard_obsolete(self._servers)
+                # Changes also become due by ageing, which sets no event.
                 with trio.move_on_after(WRITE_BACK_MS / 1000):
                     await self._servers.changed.wait()
                 continue
             try:
-                await self._servers.settled()  # changes in doubt come first
+                # An abandoned request of the mount may still be applied, and precedes the log.
+                await self._servers.settled()
                 async with self._open_session() as core:
                     await self._run_session(core)
+                # Only after a clean end: after a failure, the next session must close this one.
                 self._local.log.set_sender(0)
             except Exception as error:  # even a bug must not end the mount
                 self._report_failure(first_error(error))
@@ -173,8 +176,10 @@ class Reintegration:
             while self._may_send():
                 self._report_closes()
                 await self._record_sender(core.meta.session)
+                # Outcomes in doubt are settled before any plan, or a change could apply twice.
                 await channel.recover()
                 ledger.settle(await in_doubt.settle(core.meta, local, self._servers.numbers))
+                # In each pass: other clients wait for locks, and a busy log may never be empty.
                 await self._servers.update_locks()
                 await self.pauses.causes.retry_due(queries)
                 await self.pauses.causes.follow_moves(self._servers.gate)
@@ -188,11 +193,15 @@ class Reintegration:
                     log.warning("%s", NO_TRANSACTIONS)
                 await self._uploader.partial.discard_obsolete(core.meta)
                 if not local.log:
+                    # Open files can have unlogged writes, whose conflicts must be known before the
+                    # mount connects.
                     await self.review.run(queries, sender)
                 if is_busy:
+                    # Remote changes that were hidden for the sake of sent changes can be shown now.
                     self._servers.revalidation.unpin()
                 if not (is_busy and local.log and self._may_send()):
                     await self._finish(core)
+                # No await after ``_finish``: its agreement is void once a program changes a lock.
                 self._servers.decide()
                 if local.log and not is_busy:
                     await self._servers.connection.wait_for_work(RETRY_MIN_S)
@@ -208,7 +217,8 @@ class Reintegration:
             await self._servers.agree_on_locks()
 
     async def _record_sender(self, session: int) -> None:
-        """Durably record the session before anything is sent in it."""
+        """Durably record the session before anything is sent in it. After a crash, the next mount
+        closes that session, so that none of its requests is applied late."""
         if session != self._local.log.sender:
             self._local.log.set_sender(session)
             await self._local.journal.sync()

@@ -145,6 +145,7 @@ class Sender:
         if not items:
             return False
         for item in items:
+            # Before any reference is sent: a loose one would hide the other side's packed entry.
             if git := self._git.at_risk(item.change):
                 await self._git.protect(git, item.change.time_ns)
                 return True
@@ -153,11 +154,12 @@ class Sender:
             state = LocalState(self._local)
             return plan(self._setting, state, facts, self._units(state, window, is_due), before)
 
-        inodes = {one for item in items for one in inodes_of(item.change, item.request)}
+        inodes = {inode for item in items for inode in inodes_of(item.change, item.request)}
         # The planner compares the directory of a written file, and would ask for it separately.
         inodes.update(entry[0] for item in items for entry in state.entries_affected(item))
         before = Progress(await self._channel.first_inode())
         async with AsyncExitStack() as held:
+            # Locked before the survey, so that no append falls between the plan and its sending.
             if items[0].change.is_append and self._attempts[items[0].number]:
                 await self._stop_appends(items[0].subject, held)
             made, lost_race = await self._survey.plan(inodes, planner), self._survey.lost_race
@@ -229,6 +231,7 @@ class Sender:
                 or uploaded_bytes > UPLOADED_MAX_BYTES
                 or awaited_bytes > self._awaited.bytes
             )
+            # The first unit is taken whatever its size, or it would block the log forever.
             if (
                 (units and is_full)
                 or not is_due(unit[0].number, unit[0].change)
@@ -247,14 +250,20 @@ class Sender:
         if _is_too_large(plan):
             self._shrink(plan)
             return False
-        sources = [one for step in plan.steps if (one := self._containers.newest(step.source))]
+        sources = [data for step in plan.steps if (data := self._containers.newest(step.source))]
+        # ``prepared`` must capture the data without yielding. Any wait may outdate the plan, so the
+        # caller makes a new one.
         for held in sources:
             if held.write_lock.locked():
                 async with held.write_lock:
                     return False
-        self._local.log.freeze(one for outcome in plan.outcomes for one in outcome.effects.changes)
+        # A later change that was merged into one of these would leave the log with it, unsent.
+        self._local.log.freeze(
+            number for outcome in plan.outcomes for number in outcome.effects.changes
+        )
         seen = {
-            one.inode: self._survey.facts.answers[Ask.ATTRIBUTES, one.inode] for one in plan.guards
+            guard.inode: self._survey.facts.answers[Ask.ATTRIBUTES, guard.inode]
+            for guard in plan.guards
         }
         try:
             with self._awaited.step(sum(map(_awaited_bytes, sources))):
@@ -270,10 +279,14 @@ class Sender:
             await self._refused(plan, error, began_s)
             return False
         finally:
+            # With stored effects the transaction is in doubt: its changes stay frozen until
+            # ``Channel.recover`` has its outcome.
             if not self._local.log.channel.effects:
                 self._local.log.sent()
         self._survey.applied(plan)
         planned = plan.outcomes[-1].unit + 1 if plan.outcomes else UNITS_MAX
+        # A unit can need several steps. Growing beyond what fits at this plan's ratio would make
+        # the next plan too large, and waste it.
         fitting = planned * REINTEGRATED_AT_ONCE_MAX // max(1, len(plan.steps))
         self._units_max = min(2 * self._units_max, max(self._units_max, fitting), UNITS_MAX)
         self._changes_max = CHANGES_MAX
@@ -298,8 +311,9 @@ class Sender:
         step = error.step if isinstance(error, RefusedError) else None
         if error.code in OUTDATED:
             self._survey.doubt()
+        # If the error names no step, repeated halving isolates the refused unit.
         unit = next(
-            (one.unit for one in plan.outcomes if step in one.steps),
+            (outcome.unit for outcome in plan.outcomes if step in outcome.steps),
             (plan.outcomes[-1].unit + 1) // 2,
         )
         self._units_max = max(1, unit)
@@ -320,9 +334,9 @@ class Sender:
                 await trio.sleep(PAUSE_MS / 1000 * 2 ** min(attempts, ATTEMPTS_MAX))
                 return
         made = [
-            one.request
-            for one in plan.steps
-            if one.change == change and isinstance(one.request, CREATING_CHANGES)
+            planned.request
+            for planned in plan.steps
+            if planned.change == change and isinstance(planned.request, CREATING_CHANGES)
         ]
         if error.code in NO_SPACE:
             self._postponed = 0
@@ -347,7 +361,7 @@ def _awaited_bytes(held: Container) -> int:
 
 def _near(plan: Plan, change: int) -> int:
     """An existing remote inode in the volume of a change."""
-    request: Any = next(one.request for one in plan.steps if one.change == change)
+    request: Any = next(step.request for step in plan.steps if step.change == change)
     return plan.existing_near(getattr(request, "parent", 0) or request.inode)
 
 
@@ -356,7 +370,7 @@ def _is_too_large(plan: Plan) -> bool:
     return (
         len(steps) > REINTEGRATED_AT_ONCE_MAX
         or sum(1 + len(guard.entries) for guard in plan.guards) > GUARDS_MAX
-        or sum(len(one.ancestors) for one in steps) > ANCESTORS_MAX
-        or sum(len(one.request.value) for one in steps if isinstance(one.request, SetXattr))
+        or sum(len(step.ancestors) for step in steps) > ANCESTORS_MAX
+        or sum(len(step.request.value) for step in steps if isinstance(step.request, SetXattr))
         > REINTEGRATED_BYTES_MAX // 2
     )
