@@ -672,17 +672,25 @@ class Containers:
         async def sync_one(container: Container) -> None:
             try:
                 await self._sync(container)
-            except TideError as error:
-                # Raising would cancel the other syncs, whose containers have left ``_unsynced``.
+            except TideError as error:  # raising would cancel the other syncs
                 failures.append(error)
-                self._unsynced[container] = None
+            else:
+                del unsynced[container]
 
-        await each(sync_one, unsynced, SYNCED_AT_ONCE)
-        if failures:
-            self.files.is_renamed = True
-            raise failures[0]
-        if is_renamed:  # otherwise a name could have an older version than the log
-            await self.files.sync_names()
+        try:
+            await each(sync_one, list(unsynced), SYNCED_AT_ONCE)
+            if failures:
+                raise failures[0]
+            if is_renamed:  # otherwise a name could have an older version than the log
+                await self.files.sync_names()
+        except BaseException:
+            # Also if a signal has interrupted the fsync(2). The next one would otherwise declare
+            # the log durable without this data.
+            for container in unsynced:
+                if container in self._of.get(container.inode, ()):
+                    self._unsynced[container] = None
+            self.files.is_renamed |= is_renamed
+            raise
 
         def synced() -> None:
             # The log is durable now, so no power loss brings back a record that needs these paths.

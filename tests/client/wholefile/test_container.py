@@ -1,6 +1,7 @@
 """Containers: contents, eviction order and crash recovery."""
 
 import random
+from copy import deepcopy
 
 import pytest
 import trio
@@ -8,6 +9,7 @@ from tidefs.client.cache_format import LOCAL_VERSIONS
 from tidefs.client.servers.future import settled
 from tidefs.client.wholefile import store
 from tidefs.client.wholefile.container import Container, checksum_read
+from tidefs.client.wholefile.container_files import ContainerFiles
 from tidefs.client.wholefile.idle import NO_HOARD
 from tidefs.client.wholefile.opening import open_containers
 from tidefs.client.wholefile.store import Containers
@@ -389,6 +391,26 @@ async def test_bytes_whose_sync_has_failed_are_written_again(crashing):
     crashing.crash(SimulatedRandomness("crash"))
     (found,) = (await opened(crashing)).local_only()
     assert await read(found) == b"work"
+
+
+@pytest.mark.parametrize("step", [(Container, "sync"), (ContainerFiles, "sync_names")])
+async def test_a_cancelled_sync_leaves_its_work_to_the_next(crashing, step, monkeypatch):
+    containers = await opened(crashing)
+    containers.leave(await fetched(containers, 7, b"work", version=LOCAL_VERSIONS + 1))
+
+    async def interrupted(_):
+        scope.cancel()
+        await trio.lowlevel.checkpoint()
+
+    with monkeypatch.context() as patch, trio.CancelScope() as scope:
+        patch.setattr(*step, interrupted)
+        await containers.sync()
+    assert scope.cancelled_caught
+    await containers.sync()
+    for seed in range(8):
+        disk = deepcopy(crashing)
+        disk.crash(SimulatedRandomness(f"crash {seed}"))
+        assert [await read(found) for found in (await opened(disk)).local_only()] == [b"work"]
 
 
 async def test_damaged_local_only_data_is_quarantined(disk):
