@@ -34,7 +34,6 @@ from __future__ import annotations
 
 import logging
 import math
-from collections import deque
 from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from typing import Any, TypeVar
 
@@ -49,13 +48,11 @@ from ...fs.limits import (
     BUFFERED_DELETION_DEPTH_MAX,
     BUFFERED_FILE_MAX_BYTES,
     FEED_WRITE_BACK_MS,
-    ROUND_TRIP_MAX_MS,
     WRITE_BACK_FREE_MIN_BYTES,
     WRITE_BACK_LOG_MAX_BYTES,
     WRITE_BACK_LOG_MAX_CHANGES,
     WRITE_BACK_LOG_RETENTION_MS,
     WRITE_BACK_MS,
-    WRITE_BACK_SPACE_TTL_MS,
 )
 from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Claim, ClaimFree, Scope
@@ -92,6 +89,7 @@ from ..servers.retry import NS_PER_MS
 from ..servers.write_window import WriteWindow
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
 from .chunks_ahead import ChunksAhead
+from .cluster_space import QUERY, ClusterSpace
 from .in_place_sync import InPlaceSyncs
 from .log import INODE_FIELDS, BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
 from .openings import opens_directory
@@ -107,8 +105,7 @@ R = TypeVar("R", bound=Message)
 _INODE_FIELDS = ("inode", "parent")
 """The fields of queries that name inodes. (Changes wait for all of the log.)"""
 _NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure, ReturnGrants, OpenTail, CloseTail)
-_SPACE_OF_CLUSTER = GetSpace(without_quotas=True)
-_ABOUT_SPACE = (GetSpace(), _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
+_ABOUT_SPACE = (GetSpace(), QUERY, GetSpace(was_refused=True))
 """Sent while the log is being sent."""
 _SENT_AGAIN = frozenset({Code.SESSION_EXPIRED, Code.LAYOUT_CHANGED})
 """After these errors a batch is resent: in another session, or with other chunks."""
@@ -135,7 +132,6 @@ class WriteBack:
 
     _overdue_ns = 0
     """When the log is overdue, by the wall clock, if it has changes."""
-    _patience_ns = OVERDUE_MS * NS_PER_MS
 
     def __init__(
         self,
@@ -158,7 +154,8 @@ class WriteBack:
         changes of file data. ``watched``: the volumes that have a change feed."""
         self.enabled = enabled
         self.closes = closes
-        self.window = WriteWindow(clock, self._round_trip_ms)
+        self._space = ClusterSpace(meta, clock, nursery)
+        self.window = WriteWindow(clock, self._space.round_trip_ms)
         self._users = users
         self._watched = watched
         self._meta = meta
@@ -185,7 +182,7 @@ class WriteBack:
         """Whether the same changes were in a previous log, which the servers forgot."""
         self._transmission = transmission = Transmission(
             *(meta, leases, changes, closes, self._sender, self._in_place, self.tails, users),
-            *(mispredicted, self._refresh_free_space),
+            *(mispredicted, self._space.refresh),
             only_whole_files=only_whole_files,
         )
         self.staging, self.void = transmission.staging, transmission.void
@@ -204,12 +201,6 @@ class WriteBack:
         self._is_awaited = False
         """Whether the log has a change or a close for a change feed."""
         self._is_urgent = False
-        self._space_queries = SingleFlight(nursery)
-        self._query_times_ms: deque[int] = deque(maxlen=2)
-        self._free_bytes = 0
-        self._free_until_ns = 0
-        self._is_free_space_wrong = False
-        """Whether the disks have been full since the free space was queried."""
         if enabled:
             meta.send_first(self)
 
@@ -342,7 +333,7 @@ class WriteBack:
     def may_buffer(self, file: BufferedFile, start: int, end: int) -> Attributes | None:
         """The attributes of a file, if data that needs chunks may be buffered: the file is under a
         write lease, the cluster has space, and the space that the data will take is known."""
-        if not self._accepts() or self._free_bytes < WRITE_BACK_FREE_MIN_BYTES:
+        if not self._accepts() or self._space.free_bytes < WRITE_BACK_FREE_MIN_BYTES:
             return None
         known = self._view.attributes(file.inode)
         if known is None:
@@ -468,8 +459,12 @@ class WriteBack:
             self._more.set()
             return False
         if not self._log.count:  # the caller may add the first change
-            self._overdue_ns = now_ns + self._patience_ns
+            self._expect_answer(now_ns)
         return now_ns <= self._overdue_ns and self._view.is_valid()
+
+    def _expect_answer(self, since_ns: int) -> None:
+        patience_ms = OVERDUE_MS + OVERDUE_ROUND_TRIPS * self._space.query_ms
+        self._overdue_ns = since_ns + patience_ms * NS_PER_MS
 
     # --- the content of the log ----------------------------------------------------------------
 
@@ -585,8 +580,8 @@ class WriteBack:
                 if self._needs_log:
                     await self.flush()  # the inodes with numbers of the previous range
                     await self._batches.start(self._begin)
-                if self._is_free_space_wrong:
-                    await self._query_free_space()
+                if self._space.is_wrong:
+                    await self._space.query()
                 if self._budgets.is_wanted or idle.cancelled_caught:
                     await self._reserve(anew=idle.cancelled_caught)
                 self._is_timed = True
@@ -613,7 +608,7 @@ class WriteBack:
         """Delay a large batch while a program adds data of new files, for at most as long as a
         further batch would take. The program must wait once its current file is being sent."""
         before_bytes = 0
-        pause_ms, taken = self._round_trip_ms() // 2, self._log.taken
+        pause_ms, taken = self._space.round_trip_ms() // 2, self._log.taken
         if pause_ms < GATHER_PAUSE_MIN_MS or not any(map(self.is_new, self._log.kept)):
             return
         for _ in range(GATHER_PAUSES_MAX):
@@ -642,7 +637,7 @@ class WriteBack:
     def unpark(self, inode: int) -> None:
         """Record that the parked data of a file is stored or dropped."""
         self._log.unpark(inode)
-        self._is_free_space_wrong = True
+        self._space.is_wrong = True
         self._more.set()
 
     def hurry(self) -> None:
@@ -683,12 +678,12 @@ class WriteBack:
     @property
     def _needs_servers(self) -> bool:
         """Whether ``run`` has a request to send."""
-        return self._needs_log or self._budgets.is_wanted or self._is_free_space_wrong
+        return self._needs_log or self._budgets.is_wanted or self._space.is_wrong
 
     async def _begin(self) -> None:
         """Begin a log in this session, unless a batch has just done so."""
         while self._needs_log:
-            space = self._space_queries.start(self._query_free_space)
+            space = self._space.start_query()
             # Session and time are read before the request. If the session changes meanwhile, the
             # loop begins another log; and ``_used_ns`` must be a lower bound.
             session = self._meta.session
@@ -723,32 +718,11 @@ class WriteBack:
         else:
             if self._sender.batch != batch:
                 self._used_ns, self._is_new_log = began_ns, False
-                self._overdue_ns = began_ns + self._patience_ns
+                self._expect_answer(began_ns)
             if self._sender.is_disk_full:
                 self._more.set()
         if self._transmission.replay is not None:
             await self._transmission.wait_saved(self._transmission.replay)
-
-    def _refresh_free_space(self) -> None:
-        """Query the free space beside a batch. After an error, the next batch repeats the query."""
-        if self._clock.monotonic_ns() >= self._free_until_ns:
-            self._space_queries.start(self._query_free_space)
-
-    async def _query_free_space(self) -> None:
-        self._is_free_space_wrong = False
-        began_ns = self._clock.monotonic_ns()
-        self._free_bytes = (await self._meta.call(_SPACE_OF_CLUSTER)).free_bytes
-        now_ns = self._clock.monotonic_ns()
-        self._free_until_ns = now_ns + WRITE_BACK_SPACE_TTL_MS * NS_PER_MS
-        self._query_times_ms.append(min((now_ns - began_ns) // NS_PER_MS, ROUND_TRIP_MAX_MS))
-        self._patience_ns = (
-            OVERDUE_MS + OVERDUE_ROUND_TRIPS * min(self._query_times_ms)
-        ) * NS_PER_MS
-
-    def _round_trip_ms(self) -> int:
-        """The round trip to the leader. The queries of the free space measure it just when the
-        mount writes."""
-        return min(self._query_times_ms, default=self._meta.round_trip().latest_ms)
 
     def end_exclusivity(self) -> None:
         """Record that the session and its budgets have ended, so that other clients may have
@@ -794,7 +768,7 @@ class WriteBack:
         """Remove all changes from the log, because emulation starts. Callers that wait for the log
         see it as sent. The returned function waits until all sending has stopped."""
         stopped = self._batches.stop()
-        self._space_queries.stop()
+        self._space.stop()
         # Before ``abandon``: with these numbers the offline log can ask whether the batch in flight
         # was executed.
         sent = SentBatch(self._sender.log, self._sender.batch, self._transmission.end_doubt())

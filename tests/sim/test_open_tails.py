@@ -42,7 +42,6 @@ def _predictions_hold(caplog):
 def no_write_back(monkeypatch):
     """No timer sends the log."""
     monkeypatch.setattr(write_back, "WRITE_BACK_MS", 600_000)
-    monkeypatch.setattr(write_back.WriteBack, "_patience_ns", 600 * 10**9)
     monkeypatch.setattr(write_back, "OVERDUE_MS", 600_000)
     monkeypatch.setattr(writer, "WRITE_BEHIND_AGE_MS", 600_000)
 

@@ -6,6 +6,7 @@ import pytest
 import trio
 from tidefs.chunkserver.storage.durability import FLUSH_S
 from tidefs.client.modlog import write_back
+from tidefs.client.modlog.cluster_space import ClusterSpace
 from tidefs.fs.limits import KIB, MIB, WRITE_BACK_SPACE_TTL_MS
 
 from .crash_disk import CrashDisk, CrashFile
@@ -80,7 +81,7 @@ def test_fsync_does_not_wait_for_the_free_space(monkeypatch):
             await trio.sleep_forever()
 
         await trio.sleep(2 * WRITE_BACK_SPACE_TTL_MS / 1000)
-        monkeypatch.setattr(write_back.WriteBack, "_query_free_space", unanswered)
+        monkeypatch.setattr(ClusterSpace, "query", unanswered)
         await synced_file(user, b"new")
         assert queried.is_set()
 
