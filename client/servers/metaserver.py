@@ -25,7 +25,7 @@ from ...fs.codec import Buffer
 from ...fs.discovery.members import Readdress
 from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
-from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
+from ...fs.limits import BACKOFF_MAX_MS, MOUNT_CONNECT_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
 from ...fs.messages.base import Done, Message, Notice, Request, from_wire, reply_type
 from ...fs.messages.leases import Recall
 from ...fs.messages.locks import LocksGranted
@@ -103,6 +103,7 @@ class MetaClient:
         """None in a client without a vfs, and until a mount has found its cluster."""
         self._unsent: UnsentChanges | None = None
         self._something_closed = trio.Event()
+        self._last_refusal = 0, ""
         self._refusals: dict[Backoff, TideError] = {}
         """The errors of requests that are about to be sent again."""
 
@@ -336,6 +337,11 @@ class MetaClient:
         return self.generations.checked(reply, epoch), content
 
     def _unanswered(self, what: str) -> str:
+        """A metaserver that keeps refusing a request has named the cause."""
+        refused_ns, refusal = self._last_refusal
+        is_recent = self._ports.clock.monotonic_ns() - refused_ns < 2 * BACKOFF_MAX_MS * 10**6
+        if refusal and is_recent and self.is_linked:
+            return f"{what}; the metaserver's last refusal: {refusal}"
         return f"{what}; {self._links.describe_failure()}"
 
     def opened(self, inode: int, *, known: bool = True) -> None:
@@ -673,6 +679,8 @@ class MetaClient:
         elif error.code in (Code.BUSY, Code.UNAVAILABLE, Code.TIMED_OUT):
             # After TIMED_OUT the keep-alive finds out whether the connection still works.
             self._refusals[backoff] = error
+            if error.code is not Code.TIMED_OUT:
+                self._last_refusal = self._ports.clock.monotonic_ns(), error.detail
             try:
                 await trio.sleep(backoff.next_ms(error.delay_ms) / 1000)
             finally:

@@ -454,6 +454,17 @@ def test_a_snapshot_of_its_volume_waits_without_blocking_other_files():
     play(scene, chunkservers=2)
 
 
+def test_a_soft_mount_names_the_cause():
+    async def scene(stage):
+        await lose_writer_and_replica(stage)
+        other = await stage.mount("c1")
+        other.vfs.core.meta._timeout_ms = 5_000
+        with pytest.raises(TideError, match=r"size of inode .* Start those chunkservers"):
+            await contents(other, LOG)
+
+    play(scene, chunkservers=2)
+
+
 def test_a_cut_off_writer_that_is_idle_is_recovered_without_a_change():
     async def scene(stage):
         logger = await ahead(stage)
