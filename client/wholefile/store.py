@@ -686,9 +686,7 @@ class Containers:
         except BaseException:
             # Also if a signal has interrupted the fsync(2). The next one would otherwise declare
             # the log durable without this data.
-            for container in unsynced:
-                if container in self._of.get(container.inode, ()):
-                    self._unsynced[container] = None
+            self._unsynced.update(dict.fromkeys(filter(self._is_listed, unsynced)))
             self.files.is_renamed |= is_renamed
             raise
 
@@ -703,6 +701,9 @@ class Containers:
                     self.files.name_whole(container, container.checksum)
 
         return synced
+
+    def _is_listed(self, container: Container) -> bool:
+        return container in self._of.get(container.inode, ())
 
     async def ancestor(self, inode: int, before: Attributes) -> str:
         """The path in the cache directory of a file's contents at ``before``; empty: not stored."""
