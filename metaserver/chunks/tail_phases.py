@@ -44,7 +44,7 @@ class Recovery(NamedTuple):
 
 
 def begin(token: int, *, may_hold_lease: bool) -> Recovery:
-    """``may_hold_lease``: the session of the writer has not expired."""
+    """``may_hold_lease``: false only while the end of the writer's session waits for this."""
     return Recovery(token, Phase.RECALLING if may_hold_lease else Phase.SETTLING)
 
 

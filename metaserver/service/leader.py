@@ -95,7 +95,7 @@ class Leader:
             leads=lambda: driver.term == term and driver.leads(),
         )
         self.recalls = Recalls(state, self.sessions, arbiter, self.connections, clock, view.recalls)
-        gate = TailGate(state.tables)
+        gate = TailGate(state.tables, leases.lost_tails)
         self.coherence = Coherence(
             state, leases, grace_period, arbiter, self.recalls, gate, self._recover_tails
         )

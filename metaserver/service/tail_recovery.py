@@ -7,6 +7,7 @@ reachable replica delays no other.
 import logging
 import math
 from collections.abc import Iterable
+from typing import NamedTuple
 
 import trio
 
@@ -30,6 +31,14 @@ BEFORE_BUDGETS_S = 2.0
 log = logging.getLogger(__name__)
 
 
+class _Attempt(NamedTuple):
+    """``gives_up``: close the tail even if its chunk is lost."""
+
+    tail: TailRecord
+    recalls: bool
+    gives_up: bool
+
+
 class TailRecovery:
     """The recoveries of one leader."""
 
@@ -47,30 +56,32 @@ class TailRecovery:
         self._sessions = sessions
         self._coherence = coherence
         self._chunks = chunks
-        self._attempts: dict[tuple[int, bool], trio.Event] = {}
-        """The attempts in progress, by token and by whether they begin with a recall."""
-        self._queue, self._queued = trio.open_memory_channel[tuple[TailRecord, bool]](math.inf)
+        self._attempts: dict[_Attempt, trio.Event] = {}
+        self._queue, self._queued = trio.open_memory_channel[_Attempt](math.inf)
+        self._repeated: set[int] = set()
+        """The tokens of the tails for which a task repeats the attempts."""
 
     async def run(self) -> None:
         """Make the attempts, until cancelled."""
         self.after_session_end()
         async with trio.open_nursery() as nursery:
-            async for tail, may_hold_lease in self._queued:
-                nursery.start_soon(self._attempt, tail, may_hold_lease)
+            async for attempt in self._queued:
+                nursery.start_soon(self._attempt, attempt)
 
     async def attempt(self, tails: Iterable[TailRecord]) -> None:
-        """Wait until each of these tails is closed or stuck."""
-        for ended in [self._start(tail) for tail in tails]:
+        """Wait until each of these tails is closed, stuck or lost. A tail that is lost already
+        obstructs only requests to write, and is given up for them."""
+        for ended in [self._start(tail, gives_up=tail.token in self._gate.lost) for tail in tails]:
             await ended.wait()
 
     async def before_expiry(self, session: int) -> None:
         """Log the sizes while the budgets that cover them are still reserved. Afterwards other
         sessions could use up the quota, which the recovery would then exceed."""
         if self._tables.quotas.budgets.of(session):
+            tails = [tail for tail in self._gate.open.values() if tail.session == session]
             with trio.move_on_after(BEFORE_BUDGETS_S):
-                await self.attempt(
-                    one for one in self._gate.open.values() if one.session == session
-                )
+                for ended in [self._start(tail) for tail in tails]:
+                    await ended.wait()
 
     def after_session_end(self) -> None:
         """Start to recover the tails of all ended sessions."""
@@ -78,56 +89,76 @@ class TailRecovery:
             if self._tables.sessions.get(tail.session) is None:
                 self._start(tail)
 
-    def _start(self, tail: TailRecord) -> trio.Event:
+    def _start(self, tail: TailRecord, *, gives_up: bool = False) -> trio.Event:
         """An attempt that recalls a lease waits for the end of a silent session, and that end may
         wait for ``before_expiry``. So a second attempt, without the recall, runs beside it."""
-        has_ended = self._tables.sessions.get(tail.session) is None
-        may_hold_lease = not (has_ended or tail.session in self._sessions.session_leases.expired())
-        key = tail.token, may_hold_lease
-        if key not in self._attempts:
-            self._attempts[key] = trio.Event()
-            self._queue.send_nowait((tail, may_hold_lease))
-        return self._attempts[key]
+        is_expiring = tail.session in self._sessions.session_leases.expired()
+        attempt = _Attempt(tail, not is_expiring, gives_up)
+        if attempt not in self._attempts:
+            self._attempts[attempt] = trio.Event()
+            self._queue.send_nowait(attempt)
+        return self._attempts[attempt]
 
-    async def _attempt(self, tail: TailRecord, may_hold_lease: bool) -> None:
+    async def _attempt(self, attempt: _Attempt) -> None:
         """Make one attempt. The first that fails also repeats the attempts until one succeeds."""
-        reason, stuck = stuck_reason(tail), self._gate.stuck
+        tail, gate = attempt.tail, self._gate
+        reason, is_lost = stuck_reason(tail), False
         try:
-            await self._recover(tail, may_hold_lease)
+            is_lost = await self._recover(attempt)
         except TideError as error:
             if error.code is Code.NOT_LEADER:
                 raise
             reason = f"{reason} ({error})"
-        self._attempts.pop((tail.token, may_hold_lease)).set()
-        if self._is_open(tail) and tail.token not in stuck:
-            log.warning("%s", reason)
-            stuck.add(tail.token)
-            while self._is_open(tail):
-                await trio.sleep(RETRY_S)
-                await self.attempt([tail])
-            stuck.remove(tail.token)
+        gate.stuck.discard(tail.token)
+        gate.lost.discard(tail.token)
+        if self._is_open(tail):
+            (gate.lost if is_lost else gate.stuck).add(tail.token)
+        self._attempts.pop(attempt).set()
+        if self._is_open(tail) and tail.token not in self._repeated:
+            log.warning("%s", _lost_reason(tail) if is_lost else reason)
+            await self._repeat(tail)
+
+    async def _repeat(self, tail: TailRecord) -> None:
+        gate = self._gate
+        self._repeated.add(tail.token)
+        while self._is_open(tail):
+            await trio.sleep(RETRY_S)
+            # Each attempt recalls the leases that the readers of a lost file may have.
+            is_needed = tail.token not in gate.lost or growing_file(self._tables, tail) is None
+            if is_needed or self._chunks.servers.holders(tail.handle):
+                await self._start(tail).wait()
+        for tokens in (self._repeated, gate.stuck, gate.lost):
+            tokens.discard(tail.token)
 
     def _is_open(self, tail: TailRecord) -> bool:
         return self._tables.tails.named(tail.inode, tail.token) is not None
 
-    async def _recover(self, tail: TailRecord, may_hold_lease: bool) -> None:
-        recovery = tail_phases.begin(tail.token, may_hold_lease=may_hold_lease)
+    async def _recover(self, attempt: _Attempt) -> bool:
+        """Return whether the tail stays open because its chunk is lost."""
+        tail, grants = attempt.tail, self._chunks.grants
+        recovery = tail_phases.begin(tail.token, may_hold_lease=attempt.recalls)
         with self._coherence.changing(NO_SESSION, KeepTail(tail.inode, tail.token)) as pending:
             if recovery.phase is Phase.RECALLING and self._is_open(tail):
                 await self._coherence.wait_free(pending)  # most writers close the tail meanwhile
                 recovery = tail_phases.recalled(recovery)
-            if self._is_open(tail):
-                await self._chunks.wait_settled()
-                await self._recover_size(tail, recovery)
+            if not self._is_open(tail):
+                return False
+            await self._chunks.wait_settled()
+            is_lost = await grants.search(tail.handle) and grants.is_lost(tail.handle)
+            if is_lost and growing_file(self._tables, tail) is not None:
+                if not attempt.gives_up:
+                    return True
+                log.warning("inode %d is written, so its lost end cannot return", tail.inode)
+            await self._recover_size(tail, tail_phases.obsolete(recovery) if is_lost else recovery)
+            return False
 
     async def _recover_size(self, tail: TailRecord, recovery: Recovery) -> None:
         grants = self._chunks.grants
-        is_lost = await grants.search(tail.handle) and grants.is_lost(tail.handle)
         # Under this lock, no replica is copied, deleted or granted between the phases.
         async with grants.exclusively(tail.handle):
             if not self._is_open(tail):
                 return
-            if is_lost or growing_file(self._tables, tail) is None:
+            if growing_file(self._tables, tail) is None:
                 recovery = tail_phases.obsolete(recovery)
             if recovery.phase is Phase.SETTLING:
                 version, servers = await grants.settle_locked(tail.handle)
@@ -140,3 +171,10 @@ class TailRecovery:
                 recovery = tail_phases.excluded(recovery, servers)
             if recovery.phase is Phase.KEEPING:
                 await self._driver.perform(tail_phases.entry(recovery, tail))
+
+
+def _lost_reason(tail: TailRecord) -> str:
+    return (
+        f"chunk {tail.handle:016x} is lost, so inode {tail.inode} may lack its last synced appends."
+        " It gets them if a disk with that chunk returns before the file is changed"
+    )

@@ -35,6 +35,7 @@ from ...fs.messages.locks import LockKind, SetLock
 from ...fs.messages.meta import (
     Change,
     Commit,
+    GetLayout,
     Publish,
     Punch,
     ReadDirectory,
@@ -134,7 +135,7 @@ class Coherence:
         tails: TailGate,
         recover: Callable[[list[TailRecord]], Awaitable[None]],
     ) -> None:
-        """``recover`` returns when each of the tails is closed or stuck."""
+        """``recover`` returns when each of the tails is closed, stuck or lost."""
         self._tails = tails
         self._recover = recover
         self._state = state
@@ -443,7 +444,8 @@ class Coherence:
 
     def _read_now(self, session: int, request: Request[Any], answer: Answering) -> Answered:
         """Answer a read without waiting, or raise _ObstructedError."""
-        self._check_readable(session, read_set(self._state, request))
+        writes = type(request) is GetLayout and request.write
+        self._check_readable(session, read_set(self._state, request), writes=writes)
         result = answer()
         # Only the reply shows which inodes it describes, such as the target of a name. Another
         # session may have unsent changes of those too.
@@ -451,12 +453,14 @@ class Coherence:
             self._check_readable(session, described, needs_size=False)
         return result
 
-    def _check_readable(self, session: int, inodes: Inodes, *, needs_size: bool = True) -> None:
+    def _check_readable(
+        self, session: int, inodes: Inodes, *, needs_size: bool = True, writes: bool = False
+    ) -> None:
         obstacle = self._arbiter.for_read(session, inodes)
         if obstacle is not None:
             raise _ObstructedError(obstacle, inodes)
         if self._tails.open and (
-            tails := self._tails.of_read(session, inodes, needs_size=needs_size)
+            tails := self._tails.of_read(session, inodes, needs_size=needs_size, writes=writes)
         ):
             self._tails.check_not_stuck(tails)
             raise _ObstructedError(Obstacle.TAILS, inodes)
@@ -477,7 +481,9 @@ class Coherence:
                 if obstacle is not None:
                     await self._wait(obstacle, session, (), inodes)
                 elif self._tails.open:
-                    await self._recover(self._tails.of_read(session, inodes, needs_size=False))
+                    writes = type(request) is GetLayout and request.write
+                    tails = self._tails.of_read(session, inodes, needs_size=False, writes=writes)
+                    await self._recover(tails)
                 result = self._read_now(session, request, answer)
             except _ObstructedError as error:
                 inodes = error.inodes
@@ -512,7 +518,9 @@ class Coherence:
                 while obstacle := self._for_write_lease(ticket, session, inode):
                     if obstacle is not Obstacle.TAILS:
                         await self._wait(obstacle, session, inodes, ())
-                    elif tails := self._tails.of_read(session, inodes, needs_size=False):
+                    elif tails := self._tails.of_read(
+                        session, inodes, needs_size=False, writes=True
+                    ):
                         await self._recover(tails)
                     else:  # no error, because a removal or a rename also works without the lease
                         await trio.sleep(STUCK_CLAIM_MS / 1000)

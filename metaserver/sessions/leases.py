@@ -105,6 +105,8 @@ class Leases:
         """``tails``: the open tails of the state, by inode."""
         self.most = most
         self._tails = {} if tails is None else tails
+        self.lost_tails: set[int] = set()
+        """The tokens of those that do not prevent shared leases: see `tail_gate.py`."""
         self.generation = 1
         """The generation of the leases that are granted now."""
         self.count = 0
@@ -148,12 +150,16 @@ class Leases:
             self.changing.any_by_others(session, inodes)
             or (not has_waited and self.awaiting_write_lease.any_by_others(session, inodes))
             or self.is_exclusive_elsewhere(session, inodes)
-            or (self._tails and self.has_tail_elsewhere(session, inodes))
+            or (self._tails and self.has_tail_elsewhere(session, inodes, but=self.lost_tails))
         )
 
-    def has_tail_elsewhere(self, session: int, inodes: Iterable[int]) -> bool:
-        """Whether another session has the open tail of one of these files, even without a lease."""
-        return any(self._tails[one].session != session for one in inodes if one in self._tails)
+    def has_tail_elsewhere(
+        self, session: int, inodes: Iterable[int], but: Collection[int] = ()
+    ) -> bool:
+        """Whether another session has the open tail of one of these files, even without a lease.
+        ``but``: the tokens to ignore."""
+        tails = (self._tails[inode] for inode in inodes if inode in self._tails)
+        return any(tail.session != session and tail.token not in but for tail in tails)
 
     def grant_write_lease(self, session: int, inode: int) -> None:
         """Grant a write lease. There must be no conflict."""

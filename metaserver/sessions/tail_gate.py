@@ -3,6 +3,9 @@
 The logged size of such a file may be too small. A request waits for one attempt at the recovery.
 If that fails, the tail is *stuck*: the requests that need the size are refused until the replicas
 return, and all others proceed with the logged size, but without a lease.
+
+If no chunkserver has the chunk any more, the tail is *lost*. It stays open, because a removed disk
+may return. The file has the logged size meanwhile, and the first request to write gives it up.
 """
 
 from collections.abc import Iterable
@@ -10,6 +13,7 @@ from typing import Any
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Request
+from ...fs.messages.locks import SetLock
 from ...fs.messages.meta import Link, Rename, Unlink
 from ...fs.messages.roles import SetRole
 from ...fs.messages.snapshots import CreateSnapshot
@@ -25,20 +29,26 @@ RETRY_MS = 500
 class TailGate:
     """The open tails under one leader."""
 
-    def __init__(self, tables: Tables) -> None:
+    def __init__(self, tables: Tables, lost: set[int] | None = None) -> None:
         self.open = tables.tails.open
         self.stuck: set[int] = set()
         """The tokens of the tails whose last recovery has failed."""
+        self.lost = set() if lost is None else lost
+        """The tokens of the tails whose last recovery has found the chunk lost."""
         self._tables = tables
 
-    def of_read(self, session: int, inodes: Iterable[int], *, needs_size: bool) -> list[TailRecord]:
+    def of_read(
+        self, session: int, inodes: Iterable[int], *, needs_size: bool, writes: bool = False
+    ) -> list[TailRecord]:
         """The tails that obstruct a read. A listing or a lookup does not need the size: Linux locks
-        the directory during that call, so its wait would delay the other files."""
+        the directory during that call, so its wait would delay the other files. ``writes``: the
+        answer permits a change of the data."""
         tails = (self.open[inode] for inode in inodes if inode in self.open)
         return [
             tail
             for tail in tails
             if tail.session != session and (needs_size or tail.token not in self.stuck)
+            if writes or tail.token not in self.lost
         ]
 
     def of_change(
@@ -52,11 +62,13 @@ class TailGate:
                 tail
                 for tail in self.open.values()
                 if tail.token not in self.stuck or volume_of(self._tables, tail.inode) == copied
+                if tail.token not in self.lost
             ]
         if session == NO_SESSION:
             return []
         needs_size = not isinstance(change, Unlink | Rename | Link)
-        return self.of_read(session, inodes, needs_size=needs_size)
+        writes = needs_size and not isinstance(change, SetLock)
+        return self.of_read(session, inodes, needs_size=needs_size, writes=writes)
 
     def _copied_volume(self, change: Request[Any]) -> int | None:
         """The volume whose sizes a change makes final. A metadata backup contains the open tails
