@@ -450,7 +450,8 @@ class Transmission:
         }
         if batch.decision is not None:
             differ.update(predicted)
-        if differ and was_exact and not refused:
+        # The leader closes a recalled tail itself if this batch has waited for a new replica.
+        if differ and was_exact and not refused and not differ <= self._tails.retired.keys():
             log_bug(log, f"inodes {sorted(differ)} are not as predicted")
         differ.update(one.inode for at in refused for one in records[at].after)
         self._after_batch(differ, {records[at].after[0].inode for at in refused})

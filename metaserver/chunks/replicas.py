@@ -8,6 +8,7 @@ batches, one per iteration of the event loop, so that other tasks are not delaye
 
 import contextlib
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -36,6 +37,7 @@ from ...fs.messages.chunk import (
 from ...fs.rpc.peer import Peer
 from ..replication.driver import Driver
 from ..state.tables.chunks import NO_CUT
+from ..state.tables.tails import TailRecord
 from .handle_sets import HandleSet
 from .locations import Chunkservers, Replica
 
@@ -120,9 +122,11 @@ class Replicas:
         self,
         servers: Chunkservers,
         connections: ChunkserverConnections,
-        has_open_tail: Callable[[int], bool],
+        open_tail: Callable[[int], TailRecord | None],
     ) -> None:
-        self._has_open_tail = has_open_tail
+        self._open_tail = open_tail
+        self._obstructs, self.obstructing_tails = trio.open_memory_channel[TailRecord](math.inf)
+        """The tails that have prevented a copy. The leader closes them."""
         self._servers = servers
         self._connections = connections
         self._unanswered: dict[int, int] = {}
@@ -207,9 +211,12 @@ class Replicas:
     ) -> list[int]:
         """Copy a locked chunk at a version that its sources have. Return the targets that
         succeeded."""
-        if self._has_open_tail(handle):  # the copy may become the only replica that has the size
-            capable = {one.server for one in self._servers.up() if one.stores_ends}
-            targets = [one for one in targets if one in capable]
+        if (tail := self._open_tail(handle)) is not None:
+            # The copy may become the only replica that has the size.
+            earlier = {one.server for one in self._servers.all() if not one.stores_ends}
+            if not earlier.isdisjoint(targets):
+                self._obstructs.send_nowait(tail)
+                targets = [one for one in targets if one not in earlier]
         request = CopyChunk(handle, version, self._servers.addresses(sources))
         copied: list[int] = []
         outcomes = await self._connections.call_all(targets, request, COPY_TIMEOUT_MS)
