@@ -91,8 +91,8 @@ class Log:
         found = (mount / self.NAME).read_bytes()
         self.data += self._in_doubt[: max(0, len(found) - len(self.data))]
         self._in_doubt = b""
-        assert len(found) == len(self.data)
-        assert found.split(b"\n") == self.data.split(b"\n")
+        assert len(found) == len(self.data), f"{len(found)} bytes instead of {len(self.data)}"
+        assert found == self.data, f"byte {first_difference(found, self.data)} differs"
 
 
 class Database:
@@ -120,8 +120,12 @@ class Database:
             assert database.execute("select count from total").fetchall() == [(len(found),)]
         self.rows += self._in_doubt[: max(0, len(found) - len(self.rows))]
         self._in_doubt = []
-        assert len(found) == len(self.rows)
-        assert found == self.rows
+        assert len(found) == len(self.rows), f"{len(found)} rows instead of {len(self.rows)}"
+        assert found == self.rows, f"row {first_difference(found, self.rows)} differs"
+
+
+def first_difference(found, expected):
+    return next(at for at, one in enumerate(found) if one != expected[at])
 
 
 def kill(pids):

@@ -112,12 +112,10 @@ def test_a_few_kills_lose_nothing(cluster):
 
 @pytest.mark.timeout(1_200)
 @pytest.mark.parametrize("seed", [1])
-def test_100_kills_lose_nothing(cluster, seed, record_property):
+def test_100_kills_lose_nothing(cluster, seed):
     rounds, chance = Rounds(cluster, seed), random.Random(f"servers {seed}")
     for number in range(100):
         servers = choose_servers(chance) if number % 3 == 2 else []
         rounds.play(servers, asks_witness=chance.random() < 0.2, is_concurrent=number % 4 == 3)
-    recoveries = rounds.count_recoveries()
-    record_property("recoveries", recoveries)
-    assert recoveries > 50
+    assert rounds.count_recoveries() > 50
     rounds.check_cluster()
