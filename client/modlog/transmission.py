@@ -464,8 +464,9 @@ class Transmission:
         }
         if batch.decision is not None:
             differ.update(predicted)
-        # Under write leases no other client can have changed the inodes.
-        if differ and was_exact and not refused:
+        # Under write leases no other client can have changed the inodes. But the leader closes a
+        # recalled tail itself if this batch has waited for a new replica.
+        if differ and was_exact and not refused and not differ <= self._tails.retired.keys():
             log_bug(log, f"inodes {sorted(differ)} are not as predicted")
         differ.update(after.inode for at in refused for after in records[at].after)
         self._after_batch(differ, {records[at].after[0].inode for at in refused})
