@@ -5,6 +5,7 @@ import subprocess
 import sys
 import time
 from collections import deque
+from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from json import dumps, loads
@@ -35,6 +36,7 @@ class Campaign:
         self._failed: list[int] = []
         self._passed = 0
         self._excuses: list[Usage] = []
+        self._tails: Counter[str] = Counter()
         self._began_s = time.monotonic()
 
     def run(self, seeds: range, jobs: int, twice_every: int) -> bool:
@@ -64,6 +66,7 @@ class Campaign:
             return
         del self._outcomes[outcome.seed]
         self._excuses = summed([*self._excuses, *outcome.excuses])
+        self._tails.update(outcome.tails)
         problem = _problem(outcome.seed, same)
         if self._as_json:
             click.echo(_json_line(outcome, outcome.violation or problem))
@@ -88,6 +91,9 @@ class Campaign:
     def _say_end(self, twice: int) -> None:
         gone_s = time.monotonic() - self._began_s
         self._say("\n".join(excuses_in_words(self._excuses)))
+        if self._tails:
+            opened, recovered = self._tails["opened"], self._tails["recovered"]
+            self._say(f"{opened} tails were opened, and {recovered} recovered with a larger size")
         if self._failed:
             self._say(f"{len(self._failed)} seeds failed: {sorted(self._failed)}")
         self._say(

@@ -5,6 +5,7 @@ one leader per term (election safety), and the same entry applied at an index on
 times (state machine safety), across crashes, snapshots and replays.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -29,6 +30,8 @@ class GroupWatch:
     def __init__(self, trace: Trace) -> None:
         self.locks = LockWatch(trace)
         self.expiries = Expiries()
+        self.tails: Counter[str] = Counter()
+        """How many tails were ``opened``, and how many were ``recovered`` with a larger size."""
         self._trace = trace
         self._leaders: dict[int, str] = {}
         self._applied: dict[int, Applied] = {}

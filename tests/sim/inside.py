@@ -12,6 +12,7 @@ from tidefs.fs.codec import checksum, convert, pack
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.locks import SetLock, Unlock, Withdraw
+from tidefs.fs.messages.tails import KeptTail, TailOpened
 from tidefs.metaserver.raft.contract import Role
 from tidefs.metaserver.raft.core import Member
 from tidefs.metaserver.replication.driver import Driver
@@ -23,6 +24,7 @@ from tidefs.metaserver.state.entries import (
     Entry,
     GrantOutOfOrder,
     InheritSession,
+    KeepTail,
     Reap,
     RevokeLocks,
     SilenceSession,
@@ -61,6 +63,7 @@ def observed(watch: GroupWatch) -> Iterator[None]:
         applied = apply(self, entry)
         if first:
             _tell_of_sessions(watch.expiries, self, applied)
+            _count_tails(watch, entry, applied)
             for subject in changed:
                 watch.expiries.changed(entry.session, subject)
         if not again:
@@ -142,6 +145,14 @@ def _tell_of_sessions(expiries: Expiries, state: State, applied: Applied) -> Non
         expiries.happened(effect)
 
 
+def _count_tails(watch: GroupWatch, entry: Entry, applied: Applied) -> None:
+    match applied.reply:
+        case TailOpened(token=entry.index):
+            watch.tails["opened"] += 1
+        case KeptTail(size=size) if size and entry.method == KeepTail.METHOD:
+            watch.tails["recovered"] += 1
+
+
 def _is_repeated(state: State, entry: Entry) -> bool:
     """Whether the entry has no effect, because it is a duplicate or its session has ended."""
     if not entry.session:
@@ -213,6 +224,13 @@ def _leaders_state(cluster: Cluster) -> State:
     return cluster.watch.drivers[cluster.watch.leader].state
 
 
+def tail_writers(cluster: Cluster) -> set[str]:
+    """The hosts whose live sessions have open tails."""
+    state = _leaders_state(cluster)
+    sessions = (state.tables.sessions.get(one.session) for one in state.tables.tails.open.values())
+    return {one.host for one in sessions if one is not None}
+
+
 def orphans(cluster: Cluster) -> list[int]:
     """Files without a name."""
     return list(_leaders_state(cluster).orphans())
@@ -229,6 +247,8 @@ def what_is_left(cluster: Cluster) -> str:
     locks = [*state.tables.locks.all_held(), *state.tables.locks.all_waiting()]
     if locks or cluster.watch.locks.ledger.held or cluster.watch.locks.ledger.waiting:
         return f"locks that nobody can have any more: {locks[:5]}"
+    if tails := list(state.tables.tails.open.values()):
+        return f"tails that nobody writes: {tails[:5]}"
     known = {handle for handle, _ in state.tables.chunks.all()}
     for other in cluster.chunkservers:
         garbage = other.chunks() - known

@@ -39,6 +39,7 @@ from .mutations_progress import BROKEN_PROGRESS
 from .mutations_sessions import BROKEN_SESSIONS
 from .mutations_sharing import BROKEN_SHARING
 from .mutations_silence import BROKEN_SILENCE
+from .mutations_tails import BROKEN_TAILS
 from .options import Timeout
 from .taste import Taste
 from .watched_disk import NEVER, Lie
@@ -204,4 +205,5 @@ MUTATIONS: dict[str, Mutation] = {
     **BROKEN_SESSIONS,
     **BROKEN_SHARING,
     **BROKEN_SILENCE,
+    **BROKEN_TAILS,
 }

@@ -15,6 +15,8 @@ The faults, and why each is survivable:
   loses only what another client has needed. For other clients, a call in progress ends in doubt.
 - ``outage``: a client is suspended or partitioned from all servers until its session has expired,
   often with a request in flight, and sometimes again during its return.
+- ``kill_tail_writer``, ``silence_tail_writer``: a death or an outage of a client that has an open
+  tail, at one of its next packets. The leader recovers the synced size from the replicas.
 - ``evict_silent``: the administrator ends a silent session. Its calls in progress end in doubt, its
   locks are lost, and its open orphans are deleted.
 - ``kill_metaserver``, ``kill_leader``, ``kill_chunkserver``: kill -9. The machine's page cache

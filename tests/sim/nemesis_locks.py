@@ -1,5 +1,6 @@
 """Faults that only applications that share files under locks must survive: see ``nemesis.py``."""
 
+from collections.abc import Container
 from typing import TYPE_CHECKING
 
 import trio
@@ -90,15 +91,16 @@ class LockFaults(GroupFaults):
 
         self._for_a_while(LOST_FOR_MAX_S, join)
 
-    def _lose_session(self) -> "Process | None":
+    def _lose_session(self, hosts: Container[str] | None = None) -> "Process | None":
         """Choose a client whose session may end; most clients keep theirs. The membership does not
-        change meanwhile, or the client could not find the members."""
+        change meanwhile, or the client could not find the members. ``hosts``: one of these."""
         clients = self._clients()
         few = len(self._stranded) < max(1, len(clients) // 2)
         if not few or not self._cluster.admin.idle or trio.current_time() < self._quiet_until_s:
             return None
         up = [one for one in clients if one.up and not one.paused]
         possible = [one for one in up if one.host not in self._stranded]
+        possible = [one for one in possible if hosts is None or one.host in hosts]
         if not possible:
             return None
         client = self._random.choice(possible)

@@ -1,16 +1,23 @@
 """Faults that make sessions silent, and disturb their return: see ``nemesis.py``."""
 
+from collections.abc import Callable
+from functools import partial
+
 from tidefs.fs.limits import SESSION_LEASE_MS
 
 from .cluster import Process
+from .inside import tail_writers
+from .nemesis_base import LOOK_AGAIN_S
 from .nemesis_disconnection import DisconnectionFaults
 
 OUTAGE, EVICTION = "outage", "evict_silent"
+TAIL_FAULTS = ("kill_tail_writer", "silence_tail_writer")
 OUTAGE_S = (1.1 * SESSION_LEASE_MS / 1000, 1.5 * SESSION_LEASE_MS / 1000)
 BEGINS_WITHIN_S = 2.0
 PACKETS_MAX = 12
 RELAPSES_IN = 0.3
 EVICTS_IN = 0.3
+LOOKS = 10
 
 
 class OutageFaults(DisconnectionFaults):
@@ -20,15 +27,42 @@ class OutageFaults(DisconnectionFaults):
         if (process := self._lose_session()) is not None:
             self._begin_soon(process)
 
+    def _silence_tail_writer(self) -> None:
+        self._strike_tail_writer(self._begin_outage)
+
+    def _kill_tail_writer(self) -> None:
+        self._strike_tail_writer(self._kill_writer)
+
+    def _strike_tail_writer(self, strike: Callable[[Process], None], looks: int = LOOKS) -> None:
+        """Wait a while for a client with an open tail, and strike it soon."""
+        hosts = tail_writers(self._cluster)
+        if self._is_healed or not looks:
+            return
+        if not hosts or (process := self._lose_session(hosts)) is None:
+            again = partial(self._strike_tail_writer, strike, looks - 1)
+            self._cluster.postman.after(LOOK_AGAIN_S, again)
+        else:
+            self._soon(process.host, partial(strike, process))
+
+    def _kill_writer(self, process: Process) -> None:
+        self._is_back(process.host)
+        if process.up and not self._is_healed:
+            machine = self._random.random() < 0.5
+            self._note(f"{'crash' if machine else 'kill'} {process.host}")
+            process.stop(machine=machine)
+
     def _begin_soon(self, process: Process) -> None:
-        """Begin an outage at one of the client's next packets, or after a while."""
-        traps, host = self._cluster.network.on_sent, process.host
+        self._soon(process.host, partial(self._begin_outage, process))
+
+    def _soon(self, host: str, fault: Callable[[], None]) -> None:
+        """Inject a fault at one of the client's next packets, or after a while."""
+        traps = self._cluster.network.on_sent
         left = self._random.randint(1, PACKETS_MAX)
 
         def begin() -> None:
             if traps.get(host) is sent:
                 del traps[host]
-                self._begin_outage(process)
+                fault()
 
         def sent(_frames: list[str]) -> None:
             nonlocal left

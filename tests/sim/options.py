@@ -11,7 +11,7 @@ from tidefs.fs.limits import RAFT_PATIENCE_MS
 from .nemesis import CHUNK_FAULTS, FAULTS, POWER_FAULTS
 from .nemesis_disconnection import DISCONNECTION_FAULTS
 from .nemesis_locks import LOCK_FAULTS
-from .nemesis_outages import EVICTION, OUTAGE
+from .nemesis_outages import EVICTION, OUTAGE, TAIL_FAULTS
 
 KIB = 1024
 LOCKS_IN = 0.3
@@ -37,6 +37,9 @@ OUTAGES_IN = 0.1
 
 CLONES_IN = 0.1
 """The share of the runs after those that clone files."""
+
+LOGGERS_IN, STRICT_LOGGERS_IN = 0.1, 0.25
+"""The share of all runs that have synced loggers instead, and of the runs for mode ``strict``."""
 
 STRANDED_IN = 0.5
 """The share of runs that end with calls that wait for chunkservers."""
@@ -70,7 +73,7 @@ OFFLINE_FEATURES = {
 WORKERS = (
     *("callers", "lock_callers", "applications", "rivals", "lockers", "counters", "appenders"),
     *("name_witnesses", "byte_witnesses", "attribute_witnesses", "home_witnesses", "visitors"),
-    *("mappers", "travellers", "authors", "walkers", "movers"),
+    *("mappers", "travellers", "authors", "walkers", "movers", "synced_loggers"),
 )
 
 COHERENT = tuple(name for name, mode in MODES.items() if not mode.disconnects)
@@ -130,7 +133,9 @@ class Options:
     counters: int = 0
     appenders: int = 0
     logs_emptied: bool = False
-    """Appenders empty the file now and then, as log rotation does."""
+    """Appenders and synced loggers empty the file now and then, as log rotation does."""
+    synced_loggers: int = 0
+    """Applications that sync their appends to logs, on mounts in mode ``strict``."""
     mailers: int = 0
     passersby: int = 0
     """Short sessions that send one request each, for as long as applications run."""
@@ -187,7 +192,7 @@ class Options:
     @property
     def sharers(self) -> int:
         """Applications that share files under locks."""
-        return self.lockers + self.counters + self.appenders + self.mailers
+        return self.lockers + self.counters + self.appenders + self.mailers + self.synced_loggers
 
     @property
     def witnesses(self) -> int:
@@ -446,6 +451,28 @@ class Options:
             faults=tuple(one for one in _draw_faults(chance, mounting=True) if one not in never),
         )
 
+    def with_synced_loggers(self, chance: random.Random) -> "Options":
+        """A run with only synced loggers. Their mounts die or fall silent, beside other faults."""
+        clients = chance.choice((2, 2, 3))
+        others = _draw_faults(chance, mounting=True)
+        aimed = chance.choice((TAIL_FAULTS, TAIL_FAULTS[:1], TAIL_FAULTS[1:], TAIL_FAULTS[1:]))
+        lost = chance.sample((*LOCK_FAULTS, OUTAGE, EVICTION), chance.choice((0, 0, 1, 2)))
+        return replace(
+            self,
+            **dict.fromkeys(WORKERS, 0)
+            | {"synced_loggers": clients * chance.choice((1, 1, 2, 3)) + chance.choice((0, 1))},
+            mode="strict",
+            members=chance.choice((1, 1, 3)),
+            chunkservers=self.replicas + chance.choice((0, 0, 1)),
+            clients=clients,
+            logs_emptied=chance.random() < 0.4,
+            volumes=chance.random() < 0.3,
+            steps=chance.choice((10, 20)),
+            think_max_s=chance.choice((0.1, 0.5)),
+            pause_max_s=chance.choice((2.0, 4.0)),  # a tail needs some seconds without a fault
+            faults=(*others, *lost, *aimed * (1 + len(others) // 3)),
+        )
+
     def _with_deaths(self, chance: random.Random) -> "Options":
         """In some write-back runs, kill clients instead of partitioning them for long."""
         mode = mode_named(self.mode)
@@ -477,7 +504,8 @@ class Options:
         """Use only these faults (names, or ``power`` for all machines at once), with a short think
         time."""
         faults = POWER_FAULTS if names == "power" else tuple(names.split(","))
-        unknown = {*faults} - {*FAULTS, *LOCK_FAULTS, OUTAGE, EVICTION, *DISCONNECTION_FAULTS}
+        known = {*FAULTS, *LOCK_FAULTS, OUTAGE, EVICTION, *TAIL_FAULTS, *DISCONNECTION_FAULTS}
+        unknown = {*faults} - known
         assert not unknown, f"unknown: {unknown}"
         return replace(self, faults=faults, think_max_s=0.1)
 

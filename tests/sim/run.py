@@ -40,6 +40,7 @@ SEED_CPU_MAX_S = 120
     "--mode", type=click.Choice(sorted(MODES)), help="Only mounts of this mode, on the same files."
 )
 @click.option("--clones", is_flag=True, help="Only runs that clone files from snapshots.")
+@click.option("--loggers", is_flag=True, help="Only runs with synced appends to logs.")
 @click.option("--faults", help="Only these, by name and comma; power: all machines at once.")
 @click.option("--set", "changes", help="Options as they should be: members=1,callers=3.")
 @click.option("--trace", type=click.Path(dir_okay=False), help="Write the trace of --seed here.")
@@ -58,6 +59,7 @@ def main(
     keep_going: bool,
     mode: str | None,
     clones: bool,
+    loggers: bool,
     faults: str | None,
     changes: str | None,
     trace: str | None,
@@ -75,7 +77,9 @@ def main(
         raise click.UsageError("--control needs --mutation")
     if clones and mode not in (None, *PAGED):
         raise click.UsageError(f"--clones needs one of the modes {', '.join(PAGED)}")
-    how = How(mode, faults, changes, mutation, control, clones=clones)
+    if loggers and (clones or mode not in (None, "strict")):
+        raise click.UsageError("--loggers needs mode strict, and excludes --clones")
+    how = How(mode, faults, changes, mutation, control, clones=clones, loggers=loggers)
     if worker:
         tune_memory()
         for line in sys.stdin:
@@ -90,6 +94,7 @@ def main(
     chosen = range(first, first + seeds) if seed is None else range(seed, seed + 1)
     arguments = ["--mode", mode] if mode else []
     arguments += ["--clones"] if clones else []
+    arguments += ["--loggers"] if loggers else []
     arguments += ["--faults", faults] if faults else []
     arguments += ["--set", changes] if changes else []
     arguments += ["--mutation", mutation] if mutation else []

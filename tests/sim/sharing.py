@@ -12,6 +12,7 @@ from .nemesis_locks import LOCK_FAULTS
 from .nemesis_outages import OUTAGE
 from .options import DEATHS, Options
 from .sharers import Sharer
+from .synced_loggers import make_synced_loggers
 from .tallies import Counter, Tally
 
 POWER_LOSSES = frozenset({"crash_chunkserver", "crash_chunkservers"})
@@ -48,3 +49,4 @@ def make_sharers(cluster: Cluster, options: Options, chance: random.Random) -> I
     sync = not UNSAFE.isdisjoint(options.faults)
     for number in range(options.mailers):
         yield Mailer(cluster, f"p{number}", number, spool, length_max, sync=sync)
+    yield from make_synced_loggers(cluster, options, chance)

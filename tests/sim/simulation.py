@@ -22,11 +22,13 @@ from .mutations import MUTATIONS
 from .options import (
     CLONES_IN,
     ELECTION_PATIENCES_MS,
+    LOGGERS_IN,
     MAIL_IN,
     MAPPINGS_IN,
     OUTAGES_IN,
     RANDOM_LINKS_IN,
     STRANDED_IN,
+    STRICT_LOGGERS_IN,
     VOLUMES_IN,
     Options,
 )
@@ -47,6 +49,8 @@ class Outcome:
     violation: str
     tail: list[str]
     excuses: list[Usage]
+    tails: dict[str, int]
+    """See ``GroupWatch.tails``."""
 
     def to_plain(self) -> dict[str, Any]:
         return msgspec.to_builtins(self)
@@ -91,6 +95,7 @@ class How(NamedTuple):
     control: bool = False
     explains: bool = True
     clones: bool = False
+    loggers: bool = False
 
 
 def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
@@ -129,6 +134,7 @@ def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
         violation=violation,
         tail=list(trace.tail),
         excuses=scenario.excuses.usages(),
+        tails=dict(watch.tails),
     )
 
 
@@ -137,7 +143,12 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
     of_locks = None if how.mutation else random.Random(f"{seed} locks")
     of_mounts = None if how.mutation else random.Random(f"{seed} mounts")
     of_clones = random.Random(f"{seed} clones")
-    if how.clones:
+    of_loggers = random.Random(f"{seed} loggers")
+    share = {None: LOGGERS_IN, "strict": STRICT_LOGGERS_IN}.get(how.mode, 0)
+    has_loggers = (of_loggers.random() < share and not (how.mutation or how.clones)) or how.loggers
+    if has_loggers:
+        options = Options.draw(chance, None).with_synced_loggers(of_loggers)
+    elif how.clones:
         options = Options.draw(chance, None).with_clones(of_clones, how.mode)
     elif how.mode:
         options = Options.of_mode(how.mode, chance, random.Random(f"{seed} mounts"))
@@ -145,7 +156,7 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
         options = replace(options, kernels=how.mode == "strict")
     else:
         options = Options.draw(chance, of_locks, of_mounts)
-    is_fixed = how.mutation or how.clones
+    is_fixed = how.mutation or how.clones or has_loggers
     if options.applications and not (is_fixed or mode_named(options.mode).disconnects):
         options = replace(options, volumes=random.Random(f"{seed} volumes").random() < VOLUMES_IN)
     of_mail = random.Random(f"{seed} mail")

@@ -25,6 +25,8 @@ def shrink() -> None:
     limits.WRITE_BEHIND_MAX_BYTES = 256 * KIB
     limits.CONTAINER_PIECE_BYTES = 128 * KIB
     replicated_limits.CHUNKS_DROPPED_MAX = 1
+    replicated_limits.TAIL_MAX_BYTES = CHUNK_BYTES // 4
+    replicated_limits.OPEN_TAILS_PER_SESSION_MAX = 2
     limits.FRAME_PAYLOAD_MAX_BYTES = 256 * KIB
     limits.FETCH_MAX_BYTES = limits.CACHE_BLOCK_BYTES
     limits.READ_AHEAD_BYTES = 4 * limits.CACHE_BLOCK_BYTES
