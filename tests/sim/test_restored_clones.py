@@ -111,7 +111,6 @@ async def restore(cluster, pieces):
     disk, scratch = server.disk, Scratch(server.disk, MemoryKeyValue())
     await founding.clear_restoration(disk)
     state = await founding.load(scratch, read())
-    assert list(state.tables.aliases.all()), "the backup has clones"
     cluster.watch.lose_entries_after(state.totals.applied_index)
     plan = Founding(server.place, (), cluster.watch.term, server.clock.wall_ns())
     await founding.found_group(disk, scratch, state, plan, lambda: None)
@@ -119,6 +118,7 @@ async def restore(cluster, pieces):
     await founding.finish_restoration(disk, identity, server.place)
     server.lost = False
     server.start()
+    return state
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -133,7 +133,8 @@ def test_a_restored_backup_has_its_clones_and_leaks_no_chunk(seed):
         await delete_everything(user, snapshots_first=seed % 2)
         await trio.sleep(SWEPT_S)  # only the pin of the backup retains chunks
         stage.kill("c0")
-        await restore(stage.cluster, pieces)
+        state = await restore(stage.cluster, pieces)
+        assert list(state.tables.aliases.all()), "the backup has clones"
 
         user, files.model = await stage.mount("c1", "nfs"), backed_up
         await files.verify(user)
