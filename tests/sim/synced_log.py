@@ -89,16 +89,19 @@ class SyncedLog:
         for append in self._appends.values():
             if not _is_acknowledged(append, to_s):
                 append.closed = None
-        for rotation in self._rotations:
-            rotation.is_certain &= rotation.ended_s < to_s
 
     # --- checks --------------------------------------------------------------------------------
+
+    def synced_size(self, since_s: float | None = None) -> int:
+        """The size that the log has had at least, since this time or now."""
+        now_s = self.now_s()
+        due = (one for one in self._appends.values() if self._is_due(one, since_s or now_s, now_s))
+        return len(self.header) + sum(one.size for one in due)
 
     def check_size(self, size: int, began_s: float, host: str) -> None:
         """Check the result of an fstat(2) that has begun at this time, and returns now."""
         now_s = self.now_s()
-        due = [one for one in self._appends.values() if self._is_due(one, began_s, now_s)]
-        if size < (least := len(self.header) + sum(one.size for one in due)):
+        if size < (least := self.synced_size(began_s)):
             raise ViolationError(f"{self._name} has {size} bytes on {host}, but {least} are synced")
         for step, seen in self._sizes:
             if size < seen and step.ended_s < began_s and not self._rotates(step.began_s, now_s):
