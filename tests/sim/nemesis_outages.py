@@ -18,6 +18,8 @@ PACKETS_MAX = 12
 RELAPSES_IN = 0.3
 EVICTS_IN = 0.3
 LOOKS = 10
+REPLICA_FIRST_IN = 0.3
+"""A chunkserver is killed just before the writer of a tail, which thus asks for a new grant."""
 
 
 class OutageFaults(DisconnectionFaults):
@@ -42,6 +44,9 @@ class OutageFaults(DisconnectionFaults):
             again = partial(self._strike_tail_writer, strike, looks - 1)
             self._cluster.postman.after(LOOK_AGAIN_S, again)
         else:
+            if self._random.random() < REPLICA_FIRST_IN:
+                server = self._random.choice(self._cluster.chunkservers)
+                self._stop_server(server, machine=False)
             self._soon(process.host, partial(strike, process))
 
     def _kill_writer(self, process: Process) -> None:

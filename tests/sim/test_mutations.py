@@ -25,6 +25,7 @@ EARLY_EXPIRY = "is ended for its silence"
 NO_ORDER = "the history is not linearizable"
 NOWHERE = r"update \d+ of c\d is nowhere"
 WRONG_TREE = "the tree is not what it must be"
+UNSYNCED = rf"{COMPLETE}|but \d+ are synced"
 
 CAUGHT_BY = {
     "metaserver-replies-early": (1, LOST_ENTRY),
@@ -100,6 +101,12 @@ CAUGHT_BY = {
     "never-revalidates": (1, "has not seen a colleague's changes .* it is weakly connected"),
     "fixed-handshake-timeout": (1, "has not mounted"),
     "ages-for-an-hour": (1, "has not sent its changes .* it is weakly connected"),
+    "recovers-no-end": (1, UNSYNCED),
+    "shows-the-logged-size": (5, UNSYNCED),
+    "cuts-open-tails": (1, UNSYNCED),
+    "appends-synced-data-again": (1, r"record \d+ is in .* twice"),
+    "reports-synced-data": (1, "the loss of synced data"),
+    "conflicts-with-its-recovery": (1, "without a revocation or a conflict"),
 }
 """The first seed, and a pattern for the violation."""
 
