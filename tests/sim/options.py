@@ -38,7 +38,7 @@ OUTAGES_IN = 0.1
 CLONES_IN = 0.1
 """The share of the runs after those that clone files."""
 
-LOGGERS_IN, STRICT_LOGGERS_IN = 0.1, 0.25
+LOGGERS_IN, STRICT_LOGGERS_IN = 0.1, 0.2
 """The share of all runs that have synced loggers instead, and of the runs for mode ``strict``."""
 
 STRANDED_IN = 0.5

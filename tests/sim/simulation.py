@@ -153,9 +153,9 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
     elif how.mode:
         options = Options.of_mode(how.mode, chance, random.Random(f"{seed} mounts"))
         options = options.with_offline_features(random.Random(f"{seed} offline"))
-        options = replace(options, kernels=how.mode == "strict")
     else:
         options = Options.draw(chance, of_locks, of_mounts)
+    options = replace(options, kernels=how.mode == "strict" and not how.clones)
     is_fixed = how.mutation or how.clones or has_loggers
     if options.applications and not (is_fixed or mode_named(options.mode).disconnects):
         options = replace(options, volumes=random.Random(f"{seed} volumes").random() < VOLUMES_IN)

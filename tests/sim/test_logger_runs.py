@@ -45,7 +45,8 @@ FATES = ("killed", "silent", "running")
 @pytest.mark.full
 def test_the_random_runs_open_and_recover_tails():
     cheap = "members=1,steps=10,progress=0,stranded=0,random_links=0"
-    done = run("--loggers", "--seeds", str(deep(3)), "--set", cheap, "--twice-every", "0")
+    seeds = "--first", "4", "--seeds", str(deep(3)), "--jobs", "1", "--twice-every", "0"
+    done = run("--loggers", *seeds, "--set", cheap)
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
     assert re.search(r"tails were opened, and [1-9]\d* recovered", done.stdout), done.stdout
 
