@@ -34,7 +34,6 @@ from __future__ import annotations
 
 import logging
 import math
-from collections import deque
 from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from typing import Any, TypeVar
 
@@ -49,13 +48,11 @@ from ...fs.limits import (
     BUFFERED_DELETION_DEPTH_MAX,
     BUFFERED_FILE_MAX_BYTES,
     FEED_WRITE_BACK_MS,
-    ROUND_TRIP_MAX_MS,
     WRITE_BACK_FREE_MIN_BYTES,
     WRITE_BACK_LOG_MAX_BYTES,
     WRITE_BACK_LOG_MAX_CHANGES,
     WRITE_BACK_LOG_RETENTION_MS,
     WRITE_BACK_MS,
-    WRITE_BACK_SPACE_TTL_MS,
 )
 from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Claim, ClaimFree, Scope
@@ -82,7 +79,7 @@ from ...fs.messages.modlog import (
     BeginLog,
     Reintegrate,
 )
-from ...fs.messages.tails import CloseTail
+from ...fs.messages.tails import CloseTail, OpenTail
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
 from ..leases import LeaseTable
@@ -91,6 +88,8 @@ from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
 from ..servers.write_window import WriteWindow
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
+from .chunks_ahead import ChunksAhead
+from .cluster_space import QUERY, ClusterSpace
 from .in_place_sync import InPlaceSyncs
 from .log import INODE_FIELDS, BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
 from .openings import opens_directory
@@ -105,9 +104,8 @@ log = logging.getLogger(__name__)
 R = TypeVar("R", bound=Message)
 _INODE_FIELDS = ("inode", "parent")
 """The fields of queries that name inodes. (Changes wait for all of the log.)"""
-_NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure, ReturnGrants, CloseTail)
-_SPACE_OF_CLUSTER = GetSpace(without_quotas=True)
-_ABOUT_SPACE = (GetSpace(), _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
+_NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure, ReturnGrants, OpenTail, CloseTail)
+_ABOUT_SPACE = (GetSpace(), QUERY, GetSpace(was_refused=True))
 """Sent while the log is being sent."""
 _SENT_AGAIN = frozenset({Code.SESSION_EXPIRED, Code.LAYOUT_CHANGED})
 """After these errors a batch is resent: in another session, or with other chunks."""
@@ -134,7 +132,6 @@ class WriteBack:
 
     _overdue_ns = 0
     """When the log is overdue, by the wall clock, if it has changes."""
-    _patience_ns = OVERDUE_MS * NS_PER_MS
 
     def __init__(
         self,
@@ -157,7 +154,8 @@ class WriteBack:
         changes of file data. ``watched``: the volumes that have a change feed."""
         self.enabled = enabled
         self.closes = closes
-        self.window = WriteWindow(clock, self._round_trip_ms)
+        self._space = ClusterSpace(meta, clock, nursery)
+        self.window = WriteWindow(clock, self._space.round_trip_ms)
         self._users = users
         self._watched = watched
         self._meta = meta
@@ -173,6 +171,8 @@ class WriteBack:
         self.tails = Tails(meta, changes, nursery, is_enabled=not only_whole_files)
         self._budgets = Budgets(clock)
         self._sender = BatchSender(meta)
+        # Mode coda does not translate the inode numbers within a Compound.
+        self.ahead = ChunksAhead(meta, nursery, self._sender, enabled=not only_whole_files)
         self._begun_in = 0
         """The session in which the log was begun; 0: the servers may have forgotten the log."""
         self._used_ns = 0
@@ -182,7 +182,7 @@ class WriteBack:
         """Whether the same changes were in a previous log, which the servers forgot."""
         self._transmission = transmission = Transmission(
             *(meta, leases, changes, closes, self._sender, self._in_place, self.tails, users),
-            *(mispredicted, self._refresh_free_space),
+            *(mispredicted, self._space.refresh),
             only_whole_files=only_whole_files,
         )
         self.staging, self.void = transmission.staging, transmission.void
@@ -201,20 +201,16 @@ class WriteBack:
         self._is_awaited = False
         """Whether the log has a change or a close for a change feed."""
         self._is_urgent = False
-        self._space_queries = SingleFlight(nursery)
-        self._query_times_ms: deque[int] = deque(maxlen=2)
-        self._free_bytes = 0
-        self._free_until_ns = 0
-        self._is_free_space_wrong = False
-        """Whether the disks have been full since the free space was queried."""
         if enabled:
             meta.send_first(self)
 
     # --- making changes ------------------------------------------------------------------------
 
-    def do(self, request: Change[R], payload: Sequence[Buffer] = ()) -> R | None:
+    def do(
+        self, request: Change[R], payload: Sequence[Buffer] = (), *, is_plain_write: bool = False
+    ) -> R | None:
         """Apply a change locally and return the predicted reply; None if it must be sent
-        instead."""
+        instead. ``is_plain_write``: see ``WriteBackLog.merge_write``."""
         predictor = PREDICTORS.get(type(request))
         is_excluded = self._only_whole_files and _is_partial(request)
         is_stale = self._stale_locks.unseen and self._stale_locks.concern(request)
@@ -222,8 +218,9 @@ class WriteBack:
             return None
         now_ns = self._clock.wall_ns()
         predicted = predictor(self._view, request, now_ns, self._sender.next_inode)
+        # A change in flight will raise the versions of its inode, so a prediction would be wrong.
         busy = self._bypassing
-        if predicted is None or (busy and any(one.inode in busy for one in predicted.after)):
+        if predicted is None or (busy and any(after.inode in busy for after in predicted.after)):
             return None
         record = _record_of(request, payload, now_ns, predicted)
         if not (predicted.before is None or self._add_surroundings(record, predicted.before)):
@@ -235,17 +232,20 @@ class WriteBack:
             if not self._is_covered(charges):
                 return None
             self._spend(charges)
-        elif type(request) is SetAttributes and (merged := self._log.merge(request, record)):
+        elif (is_plain_write and (merged := self._log.merge_write(record))) or (
+            type(request) is SetAttributes and (merged := self._log.merge(request, record))
+        ):
             return Node(merged)  # type: ignore[return-value]
         if creates:
             self._sender.take_inodes(1)
             if not self._sender.next_inode:
+                # The inode numbers are used up: ``run`` begins a log with a new range.
                 self._more.set()
         self._log.add(record)
         self._wake_if_due()
         if scope.volume in self._watched:
             self._send_soon()
-        return predicted.reply  # type: ignore[return-value]  # to cast is a call
+        return predicted.reply  # type: ignore[return-value]  # cast() would cost a call
 
     def _add_surroundings(self, record: Record, before: Attributes) -> bool:
         """Record the inodes that a change concerns without naming them. Return whether leases
@@ -256,7 +256,7 @@ class WriteBack:
                 return True
             below = self._view.below(before)
             record.opened = below or ()
-            return below is not None and not any(one.inode in self._bypassing for one in below)
+            return below is not None and not any(inner.inode in self._bypassing for inner in below)
         if directory := record.deletes_in:
             record.ancestors, unleased = self._view.ancestors(directory)
             return not unleased
@@ -284,8 +284,8 @@ class WriteBack:
         0: none."""
         if self._view.attributes(directory) is None or not self._meta.is_linked:
             return 0
-        found, unleased = self._view.ancestors(directory)
-        return unleased if len(found) < BUFFERED_DELETION_DEPTH_MAX else 0
+        ancestors, unleased = self._view.ancestors(directory)
+        return unleased if len(ancestors) < BUFFERED_DELETION_DEPTH_MAX else 0
 
     def log_close(self, inode: int) -> None:
         """Report a closed file with the log, which must not be empty."""
@@ -308,7 +308,9 @@ class WriteBack:
         is_removal = isinstance(record.request, Unlink | RemoveDirectory | Rename)
         if not is_removal:
             return charges_of(scope, record.before, first)
-        return charges_of(scope, next((one for one in record.after if not one.links), None), None)
+        return charges_of(
+            scope, next((after for after in record.after if not after.links), None), None
+        )
 
     def _is_covered(self, charges: Charges) -> bool:
         if not charges or self._budgets.cover(charges):
@@ -331,11 +333,12 @@ class WriteBack:
     def may_buffer(self, file: BufferedFile, start: int, end: int) -> Attributes | None:
         """The attributes of a file, if data that needs chunks may be buffered: the file is under a
         write lease, the cluster has space, and the space that the data will take is known."""
-        if not self._accepts() or self._free_bytes < WRITE_BACK_FREE_MIN_BYTES:
+        if not self._accepts() or self._space.free_bytes < WRITE_BACK_FREE_MIN_BYTES:
             return None
         known = self._view.attributes(file.inode)
         if known is None:
             return None
+        # The new ``stored_bytes`` must be predictable, which it is not if a write may fill a hole.
         if self._log.is_new(file.inode):
             is_certain = end <= BUFFERED_FILE_MAX_BYTES
         else:
@@ -372,6 +375,7 @@ class WriteBack:
         now."""
         inode, size = file.inode, file.size
         record = self._log.written(inode)
+        # All writes of one record share a Commit, which raises the versions once.
         new_versions = 1 if record is None else 0
         after = replace(
             known,
@@ -449,13 +453,18 @@ class WriteBack:
         if not accepts:
             return False
         now_ns = self._clock.wall_ns()
+        # If the clock was set back, the age of the log is unknown.
         if not 0 <= now_ns - self._used_ns < RENEWED_MS * NS_PER_MS:
             self._begun_in = 0
             self._more.set()
             return False
         if not self._log.count:  # the caller may add the first change
-            self._overdue_ns = now_ns + self._patience_ns
+            self._expect_answer(now_ns)
         return now_ns <= self._overdue_ns and self._view.is_valid()
+
+    def _expect_answer(self, since_ns: int) -> None:
+        patience_ms = OVERDUE_MS + OVERDUE_ROUND_TRIPS * self._space.query_ms
+        self._overdue_ns = since_ns + patience_ms * NS_PER_MS
 
     # --- the content of the log ----------------------------------------------------------------
 
@@ -502,6 +511,7 @@ class WriteBack:
             return True
         if not self._log.count and self._transmission.replay is None:
             return bool(self.parked) and isinstance(request, Rename | Link)
+        # Such a request would wait for the log, while the log waits for its reply.
         if self._is_for_sending(request):
             return False
         if self._log.is_late and isinstance(request, Claim | ClaimFree):
@@ -535,6 +545,7 @@ class WriteBack:
             if not self.precedes(request):  # sending the log may wait for this very request
                 return
         transmission = self._transmission
+        # Only a replay that ends during this wait can have changed what the request meant.
         earlier = transmission.aftermath
         await self.flush()
         while transmission.replay is not None:  # its losses are being saved
@@ -548,8 +559,10 @@ class WriteBack:
             self._stale_locks.check(request)
         if (aftermath := transmission.aftermath) is not earlier:
             entry = aftermath.entry_to_resolve(request)
-            found = 0 if entry is None else (await self._meta.call(Lookup(*entry))).attributes.inode
-            aftermath.check(request, found)
+            resolved = (
+                0 if entry is None else (await self._meta.call(Lookup(*entry))).attributes.inode
+            )
+            aftermath.check(request, resolved)
         if self.parked and isinstance(request, Rename | Link):
             await self._users.store_parked(request)
 
@@ -561,13 +574,14 @@ class WriteBack:
             with trio.move_on_after(IDLE_MS / 1000 if self._budgets.is_any else math.inf) as idle:
                 await self._more.wait()
             await self._may_send.wait()
+            # Replaced before the conditions are read, so that no wake-up during the work is lost.
             self._more = trio.Event()
             try:
                 if self._needs_log:
                     await self.flush()  # the inodes with numbers of the previous range
                     await self._batches.start(self._begin)
-                if self._is_free_space_wrong:
-                    await self._query_free_space()
+                if self._space.is_wrong:
+                    await self._space.query()
                 if self._budgets.is_wanted or idle.cancelled_caught:
                     await self._reserve(anew=idle.cancelled_caught)
                 self._is_timed = True
@@ -577,6 +591,7 @@ class WriteBack:
                         await self._more.wait()
                         self._more = trio.Event()
                     await self._gather()
+                # Reset before the flush: a change made during it needs a timer of its own.
                 self._is_timed = self._is_urgent = self._is_awaited = False
                 await self.flush()
                 if self._needs_servers:
@@ -584,6 +599,8 @@ class WriteBack:
             except TideError as error:
                 if self._log.count:
                     log.warning("%d changes cannot be sent yet: %s", self._log.count, error)
+                # The changes stay in the log. The pause keeps a lasting error from causing a busy
+                # loop.
                 await trio.sleep(WRITE_BACK_MS / 1000)
                 self._more.set()
 
@@ -591,7 +608,7 @@ class WriteBack:
         """Delay a large batch while a program adds data of new files, for at most as long as a
         further batch would take. The program must wait once its current file is being sent."""
         before_bytes = 0
-        pause_ms, taken = self._round_trip_ms() // 2, self._log.taken
+        pause_ms, taken = self._space.round_trip_ms() // 2, self._log.taken
         if pause_ms < GATHER_PAUSE_MIN_MS or not any(map(self.is_new, self._log.kept)):
             return
         for _ in range(GATHER_PAUSES_MAX):
@@ -620,7 +637,7 @@ class WriteBack:
     def unpark(self, inode: int) -> None:
         """Record that the parked data of a file is stored or dropped."""
         self._log.unpark(inode)
-        self._is_free_space_wrong = True
+        self._space.is_wrong = True
         self._more.set()
 
     def hurry(self) -> None:
@@ -636,6 +653,8 @@ class WriteBack:
     async def flush(self) -> None:
         """Wait until all earlier changes are on stable storage on the servers, and the review that
         ends their replay is complete."""
+        # The end is fixed now, so that a program that keeps writing cannot starve the caller. A run
+        # that is joined may have begun before the caller's changes, hence the loop.
         end, transmission = self._log.end, self._transmission
         while self._log.taken < end or (transmission.replay and transmission.must_review):
             await self._batches.start(self._send)
@@ -659,17 +678,20 @@ class WriteBack:
     @property
     def _needs_servers(self) -> bool:
         """Whether ``run`` has a request to send."""
-        return self._needs_log or self._budgets.is_wanted or self._is_free_space_wrong
+        return self._needs_log or self._budgets.is_wanted or self._space.is_wrong
 
     async def _begin(self) -> None:
         """Begin a log in this session, unless a batch has just done so."""
         while self._needs_log:
-            space = self._space_queries.start(self._query_free_space)
+            space = self._space.start_query()
+            # Session and time are read before the request. If the session changes meanwhile, the
+            # loop begins another log; and ``_used_ns`` must be a lower bound.
             session = self._meta.session
             if not self._sender.log or self._begun_in != session:
                 self._in_place.forget()
             began_ns = self._clock.wall_ns()
             await self._sender.begin()
+            # The log accepts changes from here on, and ``may_buffer`` needs the free space.
             await space
             await end_if_stopped()
             self._begun_in, self._used_ns = session, began_ns
@@ -691,36 +713,16 @@ class WriteBack:
                 raise
             elif self._transmission.writes_again:
                 await trio.sleep(SEND_AGAIN_MS / 1000)
+            # The reservations or versions under which the data was pushed may be void.
             self._transmission.writes_again = True
         else:
             if self._sender.batch != batch:
                 self._used_ns, self._is_new_log = began_ns, False
-                self._overdue_ns = began_ns + self._patience_ns
+                self._expect_answer(began_ns)
             if self._sender.is_disk_full:
                 self._more.set()
         if self._transmission.replay is not None:
             await self._transmission.wait_saved(self._transmission.replay)
-
-    def _refresh_free_space(self) -> None:
-        """Query the free space beside a batch. After an error, the next batch repeats the query."""
-        if self._clock.monotonic_ns() >= self._free_until_ns:
-            self._space_queries.start(self._query_free_space)
-
-    async def _query_free_space(self) -> None:
-        self._is_free_space_wrong = False
-        began_ns = self._clock.monotonic_ns()
-        self._free_bytes = (await self._meta.call(_SPACE_OF_CLUSTER)).free_bytes
-        now_ns = self._clock.monotonic_ns()
-        self._free_until_ns = now_ns + WRITE_BACK_SPACE_TTL_MS * NS_PER_MS
-        self._query_times_ms.append(min((now_ns - began_ns) // NS_PER_MS, ROUND_TRIP_MAX_MS))
-        self._patience_ns = (
-            OVERDUE_MS + OVERDUE_ROUND_TRIPS * min(self._query_times_ms)
-        ) * NS_PER_MS
-
-    def _round_trip_ms(self) -> int:
-        """The round trip to the leader. The queries of the free space measure it just when the
-        mount writes."""
-        return min(self._query_times_ms, default=self._meta.round_trip().latest_ms)
 
     def end_exclusivity(self) -> None:
         """Record that the session and its budgets have ended, so that other clients may have
@@ -735,6 +737,7 @@ class WriteBack:
         """Move the changes of a log that the servers have forgotten to a new log, in which new
         inodes have different numbers."""
         self._transmission.end_doubt()
+        # The changes are moved only once, or a batch that is always INVALID would never end.
         if self._is_new_log:
             self._give_up(error)
             return
@@ -745,6 +748,7 @@ class WriteBack:
         await end_if_stopped()
         self._begun_in, self._used_ns, self._is_new_log = session, began_ns, True
         numbers = {inode: inode + shift for inode in self._log.made()}
+        # Before the renumbering, because the caches know the inodes by their old numbers.
         self._mispredicted(self._log.touched(), None)
         self._log.renumber(numbers)
         self.closes.renumber(numbers)
@@ -764,7 +768,9 @@ class WriteBack:
         """Remove all changes from the log, because emulation starts. Callers that wait for the log
         see it as sent. The returned function waits until all sending has stopped."""
         stopped = self._batches.stop()
-        self._space_queries.stop()
+        self._space.stop()
+        # Before ``abandon``: with these numbers the offline log can ask whether the batch in flight
+        # was executed.
         sent = SentBatch(self._sender.log, self._sender.batch, self._transmission.end_doubt())
         self._sender.abandon()
         self._begun_in = 0

@@ -21,10 +21,10 @@ pytestmark = pytest.mark.smoke
 
 ROLES = ("mount", "metaserver", "chunkserver")
 CALLS = {
-    "reread": (94, 0, 0),
-    "read": (31, 0, 0),
-    "overwrite": (423, 636, 138),
-    "append": (230, 128, 157),
+    "reread": (86, 0, 0),
+    "read": (30, 0, 0),
+    "overwrite": (419, 635, 138),
+    "append": (187, 1, 159),
     "create": (336, 377, 0),
     "rename": (206, 255, 0),
     "unlink": (181, 222, 0),
