@@ -4,8 +4,7 @@ import os
 import subprocess
 import sys
 import time
-from collections import deque
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Container, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from json import dumps, loads

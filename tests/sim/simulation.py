@@ -177,7 +177,10 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
             options, election_patience_ms=patience_ms, random_links=has_links, progress=True
         )
         options = replace(options, stranded=random.Random(f"{seed} strands").random() < STRANDED_IN)
-    options = replace(options, **broken.options)
+    return _as_requested(replace(options, **broken.options), how)
+
+
+def _as_requested(options: Options, how: How) -> Options:
     if how.faults:
         options = options.with_faults(how.faults)
     if how.changes:

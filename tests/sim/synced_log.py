@@ -15,7 +15,7 @@ from tidefs.deploy.fstest.stress.checkers.exposure import Change, Exposure
 from tidefs.deploy.fstest.stress.model import Mount, Step
 
 from .conditions import ViolationError
-from .expiries import Expiries
+from .expiries import Expiries, Loss
 from .model import Path
 from .steps import Steps
 from .user import as_text
@@ -136,15 +136,18 @@ class SyncedLog:
         for host, losses in expiries.losses.items():
             for loss in losses:
                 change = loss.change
-                if (change.inode, change.what, change.outcome) != (self.inode, "write", Outcome.LOST):
-                    continue
-                report = f"{host} reports at {loss.at_s:.3f} s the loss of synced data of {self._name}"
-                if not self._has_unsynced(host, loss.at_s):
-                    raise ViolationError(f"{report}: it has written nothing else")
-                for data, append in self._appends.items():
-                    is_saved = any(data in piece for _, piece in change.pieces)
-                    if is_saved and _is_acknowledged(append, loss.at_s):
-                        raise ViolationError(f"{report}: record {append.number}")
+                is_lost = change.what == "write" and change.outcome is Outcome.LOST
+                if is_lost and change.inode == self.inode:
+                    self._check_report(host, loss)
+
+    def _check_report(self, host: str, loss: Loss) -> None:
+        report = f"{host} reports at {loss.at_s:.3f} s the loss of synced data of {self._name}"
+        if not self._has_unsynced(host, loss.at_s):
+            raise ViolationError(f"{report}: it has written nothing else")
+        for data, append in self._appends.items():
+            is_saved = any(data in piece for _, piece in loss.change.pieces)
+            if is_saved and _is_acknowledged(append, loss.at_s):
+                raise ViolationError(f"{report}: record {append.number}")
 
     @property
     def _name(self) -> str:
