@@ -239,8 +239,15 @@ class Appender:
             if not self._writer.may_buffer(file, length):
                 await self._writer.wait_to_buffer(file, length)
             await self._lease_under_locks(file, losses)
-            if self.has_append_lock(file):
+            if not self.has_append_lock(file):
+                continue
+            if not file.has_deferred:
                 return
+            append.offset = self._write_deferred(file, append.data)
+            if append.offset is None:
+                # After an outage, the replay moves only the data of its log to the new end. It
+                # would discard this append with the rest of the file's changes.
+                await self._writer.store_deferred(file)
 
     async def _lease_under_locks(self, file: File, losses: int) -> None:
         """Acquire the write lease, unless a lock of the caller is lost meanwhile."""

@@ -12,6 +12,7 @@ from tidefs.fs.limits import KIB, LOCK_END
 from tidefs.tests.cancellation import cancelled_at_each_step
 from tidefs.tests.tiers import full
 
+from .outage_scenes import APPEND, A, buffering, contents, outage
 from .stage import Stage, play
 
 PATH = (b"log",)
@@ -134,3 +135,30 @@ def reintegrated_beside(mode, pause_s, size):
 @pytest.mark.parametrize("mode", ["nfs", "uncached", *map(full, ["strict", "afs", "coda"])])
 def test_an_offline_append_merges_beside_a_busy_appender(mode, pause_s, size):
     assert reintegrated_beside(mode, pause_s, size) == [PATH[0]]
+
+
+@pytest.mark.parametrize("syncs", [False, True])
+def test_an_append_that_waits_behind_a_buffered_one_follows_it_to_the_new_end(syncs):
+    async def scene(stage: Stage) -> None:
+        user, other = await buffering(stage, size=20 * KIB), await stage.mount("c1")
+        theirs, ours = await other.open(A, APPEND), await user.open(A, APPEND)
+        await theirs.write(0, b"<0>")
+        await theirs.fsync()
+        await trio.sleep(1)
+        await ours.write(0, b"<1>")
+        await ours.fsync()
+        await ours.write(0, b"<buffered>")  # under the append lock, because c1 also writes
+        assert user.vfs.core.write_back.is_any
+        async with trio.open_nursery() as nursery, outage(stage):
+            if syncs:
+                nursery.start_soon(ours.fsync)
+                await trio.sleep(0.001)
+            stage.break_connections("c0", "m1")  # so the mount buffers nothing more
+            await trio.sleep(0.001)
+            nursery.start_soon(ours.write, 0, b"<waiting>")
+            await theirs.write(0, b"<2>")
+            await theirs.fsync()
+        await ours.fsync()
+        assert (await contents(other, A))[20 * KIB :] == b"<0><1><2><buffered><waiting>"
+
+    play(scene)
