@@ -531,7 +531,7 @@ async def test_volume_with_a_quota_limits_write_back(server):
 
 
 async def test_oldest_leases_are_recalled_to_free_space(tmp_path, nursery, monkeypatch):
-    monkeypatch.setattr(session_manager, "Leases", lambda: Leases(most=4))
+    monkeypatch.setattr(session_manager, "Leases", functools.partial(Leases, most=4))
     monkeypatch.setattr(recalls_module, "LEASES_RECALLED_AT_ONCE", 2)
     server = await Metaserver(tmp_path, nursery).start()
     bob, ann = await server.client(), await LeaseHolder.begin(server)
