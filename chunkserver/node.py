@@ -60,8 +60,14 @@ async def run_node(
     identity = Identity(config.cluster, CHUNKSERVER, config.server)
     settings = Settings(config.server, config.capacity, config.journal_segment, files_max)
     setup = DiskSetup(
-        *(identity, settings, config.data, config.disks, config.disk_table, config.scrub),
-        *(directories, run_blocking),
+        identity,
+        settings,
+        config.data,
+        config.disks,
+        config.disk_table,
+        config.scrub,
+        directories,
+        run_blocking,
     )
     pending = PendingReports()
     disks = DiskSet(setup, ports, Observer(pending.found, pending.chunk_changed, pending.wake))

@@ -314,7 +314,10 @@ def assemble(
         )
     connections = Connections(ports, identity.host, cluster, tasks)
     chunks = ChunkClient(
-        *(ports, servers or meta, connections, identity.host),
+        ports,
+        servers or meta,
+        connections,
+        identity.host,
         paces=mode.sessions or write_leases,
         meter=meta.transfer_meter,
         disk_cache=disk_cache if mode.cache_data else None,

@@ -175,7 +175,13 @@ class _Node:
         self._handover = SpaceHandover(self._transport, driver, config.server)
         self._upgrade = Upgrade(self._transport, driver, config.server, config.session_lease)
         self._view = MemberView(
-            *(config, driver, self._checkpointer, self._sender, ports.clock, self.addresses, pid),
+            config,
+            driver,
+            self._checkpointer,
+            self._sender,
+            ports.clock,
+            self.addresses,
+            pid,
             duplicates=self._transport.duplicates,
         )
         self._admission, self._guard = None, None
@@ -184,7 +190,12 @@ class _Node:
             self._guard = Guard(config.cluster, ports.clock, self._admission.access)
         self._monitor = Monitor(config, ports, driver, self._view)
         self._router = Router(
-            *(driver, self._transport, receiver, self._view, ports.clock, self._admission),
+            driver,
+            self._transport,
+            receiver,
+            self._view,
+            ports.clock,
+            self._admission,
             monitor=self._monitor,
         )
 

@@ -55,7 +55,11 @@ class Net:
         run("ip", "netns", "add", namespace)
         run(
             *self.inside("hub", "ip", "link", "add", port, "type", "veth"),
-            *("peer", "name", "eth0", "netns", namespace),
+            "peer",
+            "name",
+            "eth0",
+            "netns",
+            namespace,
         )
         run(*self.inside("hub", "ip", "link", "set", port, "master", "bridge", "up"))
         run(*self.inside(part, "ip", "address", "add", f"{self.address(part)}/24", "dev", "eth0"))

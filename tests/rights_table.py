@@ -51,8 +51,12 @@ def asked():
 
 
 AT_CHUNKSERVERS = {one for one in asked().values() if one.__module__ == chunk.__name__} - {
-    *(chunk.Register, chunk.ReportChunks, chunk.Heartbeat, chunk.ReportBad),
-    *(chunk.VerifyReplicas, chunk.EndVerification),
+    chunk.Register,
+    chunk.ReportChunks,
+    chunk.Heartbeat,
+    chunk.ReportBad,
+    chunk.VerifyReplicas,
+    chunk.EndVerification,
 }
 """Their rows are checked with a chunkserver, and all others with a metaserver."""
 

@@ -212,7 +212,8 @@ class DiskSet:
                 log.warning(
                     "cannot record that %s is formatted (%s), so a start without its disk would"
                     " format the mount point: set disk_table to a writable file",
-                    *(setup.data, error),
+                    setup.data,
+                    error,
                 )
 
     async def _open_all(self) -> None:

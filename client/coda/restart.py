@@ -312,7 +312,11 @@ class Leftovers:
         if not self._is_as_before(Ancestor(inode, version, size, checksum)):
             doubt = self._doubt_of(container)
             reply = self._emulator.store(
-                *(inode, size, container.data.bytes, None, doubt.origin if doubt else None),
+                inode,
+                size,
+                container.data.bytes,
+                None,
+                doubt.origin if doubt else None,
                 doubt=doubt,
                 is_append=doubt is not None and doubt.append_at is not None,
             )

@@ -353,7 +353,10 @@ class Pusher:
             # void, and is not mistaken for one of the new session.
             session = self._backend.meta.session
             reply = await fetch_layout(
-                *(self._backend, file.inode, index, 1),
+                self._backend,
+                file.inode,
+                index,
+                1,
                 write=True,
                 grows_to=grows_to,
                 exclusive=exclusive,

@@ -80,8 +80,14 @@ def _mask(signals: Iterable[signal.Signals]) -> int:
 _KILL = _mask([signal.SIGKILL])
 _HARMLESS = _mask(
     [
-        *(signal.SIGCHLD, signal.SIGURG, signal.SIGWINCH, signal.SIGCONT),
-        *(signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU),
+        signal.SIGCHLD,
+        signal.SIGURG,
+        signal.SIGWINCH,
+        signal.SIGCONT,
+        signal.SIGSTOP,
+        signal.SIGTSTP,
+        signal.SIGTTIN,
+        signal.SIGTTOU,
     ]
 )
 """The signals whose default action does not terminate a process (signal(7))."""
@@ -278,8 +284,25 @@ _AT_EMPTY_PATH = 0x1000
 _RENAME_CALLS = {"x86_64": (82, 264, 316), "aarch64": (38, 276)}
 _HOLDING_CALLS = {
     "x86_64": (
-        *(2, 49, *range(82, 89), 133, *range(257, 260), *range(263, 267), 316, 437),
-        *(132, 188, 189, 197, 198, 235, 261, 280, 426, 463, 466),
+        2,
+        49,
+        *range(82, 89),
+        133,
+        *range(257, 260),
+        *range(263, 267),
+        316,
+        437,
+        132,
+        188,
+        189,
+        197,
+        198,
+        235,
+        261,
+        280,
+        426,
+        463,
+        466,
     ),
     "aarch64": (*range(33, 39), 56, 200, 276, 437, 5, 6, 14, 15, 88, 426, 463, 466),
 }

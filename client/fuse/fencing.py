@@ -32,10 +32,23 @@ from .served_mode import ServedMode
 
 _COPIES = (Opcode.COPY_FILE_RANGE, Opcode.COPY_FILE_RANGE_64)
 CHANGING = (
-    *(Opcode.MKNOD, Opcode.MKDIR, Opcode.SYMLINK, Opcode.LINK, Opcode.CREATE, Opcode.TMPFILE),
-    *(Opcode.UNLINK, Opcode.RMDIR, Opcode.RENAME, Opcode.RENAME2),
-    *(Opcode.SETATTR, Opcode.SETXATTR, Opcode.REMOVEXATTR),
-    *(Opcode.OPEN, Opcode.WRITE, Opcode.FALLOCATE, *_COPIES),
+    Opcode.MKNOD,
+    Opcode.MKDIR,
+    Opcode.SYMLINK,
+    Opcode.LINK,
+    Opcode.CREATE,
+    Opcode.TMPFILE,
+    Opcode.UNLINK,
+    Opcode.RMDIR,
+    Opcode.RENAME,
+    Opcode.RENAME2,
+    Opcode.SETATTR,
+    Opcode.SETXATTR,
+    Opcode.REMOVEXATTR,
+    Opcode.OPEN,
+    Opcode.WRITE,
+    Opcode.FALLOCATE,
+    *_COPIES,
 )
 
 

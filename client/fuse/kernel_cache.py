@@ -211,7 +211,10 @@ class KernelCache:
             listing = KernelListing(set(), may_be_kept=False) if node.has_listing else None
             names = set(node.names) if node.names else None
             self.inodes[node.inode] = KernelInode(
-                *(node.lookups, True, names, node.pages),
+                node.lookups,
+                True,
+                names,
+                node.pages,
                 has_pages=True,
                 names_until_s=inf if names else 0.0,
                 listing=listing,

@@ -23,8 +23,12 @@ from .protocol.opcodes import Opcode
 from .served_mode import ServedMode
 
 _ON_READ_ONLY_FILES = (
-    *(Opcode.READ, Opcode.LSEEK, Opcode.FSYNC),
-    *(Opcode.GETLK, Opcode.SETLK, Opcode.SETLKW),
+    Opcode.READ,
+    Opcode.LSEEK,
+    Opcode.FSYNC,
+    Opcode.GETLK,
+    Opcode.SETLK,
+    Opcode.SETLKW,
 )
 """The requests with a handle that the kernel sends to a read-only mount."""
 

@@ -17,8 +17,14 @@ from .protocol.requests import NODEID, OPCODE, Arguments, Header
 _RECORDED = {
     int(opcode): (f"kernel sends {opcode.name}", f"reply to {opcode.name}")
     for opcode in (
-        *(Opcode.GETATTR, Opcode.SETATTR, Opcode.OPEN, Opcode.READ, Opcode.WRITE),
-        *(Opcode.FALLOCATE, Opcode.FSYNC, Opcode.FLUSH),
+        Opcode.GETATTR,
+        Opcode.SETATTR,
+        Opcode.OPEN,
+        Opcode.READ,
+        Opcode.WRITE,
+        Opcode.FALLOCATE,
+        Opcode.FSYNC,
+        Opcode.FLUSH,
     )
 }
 _SHOWN = {"offset", "size", "flags"}

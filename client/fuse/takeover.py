@@ -87,7 +87,9 @@ def export(driver: KernelDriver) -> DriverRecord:
     assert negotiated is not None, "it has served requests"
     numbers = {served.coherence: served.number for served in driver.served_modes}
     return DriverRecord(
-        *(negotiated.minor, int(negotiated.flags), negotiated.max_readahead_bytes),
+        negotiated.minor,
+        int(negotiated.flags),
+        negotiated.max_readahead_bytes,
         [
             ModeRecord(
                 served.mode,

@@ -28,8 +28,15 @@ _OPENING = (Opcode.CREATE, Opcode.TMPFILE)
 _RENAMES = (Opcode.RENAME, Opcode.RENAME2)
 _ATTRIBUTES = (Opcode.GETATTR, Opcode.SETATTR)
 _TRACKED = (
-    *(Opcode.LOOKUP, Opcode.MKNOD, Opcode.MKDIR, Opcode.SYMLINK, Opcode.LINK, Opcode.READDIRPLUS),
-    *(*_OPENING, *_RENAMES, *_ATTRIBUTES),
+    Opcode.LOOKUP,
+    Opcode.MKNOD,
+    Opcode.MKDIR,
+    Opcode.SYMLINK,
+    Opcode.LINK,
+    Opcode.READDIRPLUS,
+    *_OPENING,
+    *_RENAMES,
+    *_ATTRIBUTES,
 )
 _AWAITED = {*_TRACKED, Opcode.UNLINK, Opcode.RMDIR, Opcode.SETXATTR, Opcode.REMOVEXATTR}
 """The requests that may cache an old reply: a repeated change gets its original reply."""

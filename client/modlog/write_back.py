@@ -181,8 +181,16 @@ class WriteBack:
         self._is_new_log = False
         """Whether the same changes were in a previous log, which the servers forgot."""
         self._transmission = transmission = Transmission(
-            *(meta, leases, changes, closes, self._sender, self._in_place, self.tails, users),
-            *(mispredicted, self._space.refresh),
+            meta,
+            leases,
+            changes,
+            closes,
+            self._sender,
+            self._in_place,
+            self.tails,
+            users,
+            mispredicted,
+            self._space.refresh,
             only_whole_files=only_whole_files,
         )
         self.staging, self.void = transmission.staging, transmission.void

@@ -226,7 +226,12 @@ class ConflictControl:
             path = shown(versions.name.path) or path
             ours = ours if versions.copy is None else shown(versions.copy.path) or ours
         return ConflictEntry(
-            *(number, conflict.kind, path, ours, conflict.detail, conflict.time_ns),
+            number,
+            conflict.kind,
+            path,
+            ours,
+            conflict.detail,
+            conflict.time_ns,
             f"{self._directory}/{conflict.kept}" if conflict.kept else "",
             f"{self._directory}/{conflict.base}" if conflict.base else "",
         )

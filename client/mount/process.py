@@ -344,8 +344,16 @@ class _Process:
             await self._announce(name, driver, mount, warning)
             if listener is not None and isinstance(driver, KernelDriver):
                 served = Served(
-                    *(request, self._snapshot, namespace, clients, driver, inotify),
-                    *(self._ports.clock, self._end.requested.is_set, unwatched, on_replaced),
+                    request,
+                    self._snapshot,
+                    namespace,
+                    clients,
+                    driver,
+                    inotify,
+                    self._ports.clock,
+                    self._end.requested.is_set,
+                    unwatched,
+                    on_replaced,
                 )
                 await Predecessor(served).serve(listener)
 

@@ -498,7 +498,10 @@ class ChunkClient:
             for replica, failure in failures:
                 try:
                     await self._exchange(
-                        *(replica, request, buffers, mutation),
+                        replica,
+                        request,
+                        buffers,
+                        mutation,
                         timeout_ms=CALL_TIMEOUT_MS,
                         failure=failure,
                     )
@@ -554,7 +557,10 @@ class ChunkClient:
         """Write through the primary. ``failure`` is the error of the first attempt, if any."""
         try:
             await self._exchange(
-                *(location.replicas[0], request, buffers, mutation),
+                location.replicas[0],
+                request,
+                buffers,
+                mutation,
                 timeout_ms=WRITE_TIMEOUT_MS,
                 failure=failure,
             )

@@ -202,8 +202,16 @@ class _Flight:
     """One request in flight. ``change``: its slot. ``since``: see ``OpenInodes.begin_opening``."""
 
     __slots__ = (
-        *("cancelled", "change", "epoch", "link", "payload", "request"),
-        *("result", "scope", "select", "since"),
+        "cancelled",
+        "change",
+        "epoch",
+        "link",
+        "payload",
+        "request",
+        "result",
+        "scope",
+        "select",
+        "since",
     )
 
     def __init__(

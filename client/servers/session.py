@@ -27,8 +27,12 @@ from ...fs.rpc.connection import Mutation
 
 REPEATED = frozenset(
     {
-        *(Code.DISCONNECTED, Code.NOT_LEADER, Code.SESSION_EXPIRED),
-        *(Code.BUSY, Code.UNAVAILABLE, Code.TIMED_OUT),
+        Code.DISCONNECTED,
+        Code.NOT_LEADER,
+        Code.SESSION_EXPIRED,
+        Code.BUSY,
+        Code.UNAVAILABLE,
+        Code.TIMED_OUT,
     }
 )
 """After these errors a request is sent again. All others are final."""

@@ -70,8 +70,15 @@ class OpenFile:
     have pages written back. ``paged``: the kernel caches the data read through it."""
 
     __slots__ = (
-        *("append", "file", "lost", "mappable", "paged", "writable"),
-        *("stream", "read_at_change", "no_atime"),
+        "append",
+        "file",
+        "lost",
+        "mappable",
+        "no_atime",
+        "paged",
+        "read_at_change",
+        "stream",
+        "writable",
     )
 
     def __init__(

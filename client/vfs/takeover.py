@@ -54,7 +54,10 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
     open_directories = tables.directories.by_handle() if directories else {}
     errors = [
         ErrorRecord(
-            *(inodes, loss.error.code, loss.error.detail, is_reported),
+            inodes,
+            loss.error.code,
+            loss.error.detail,
+            is_reported,
             [handle for handle, one in open_files.items() if one in waiting],
             [handle for handle, one in open_directories.items() if one in waiting],
             list(loss.inodes),
@@ -68,8 +71,14 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
         ],
         [
             OpenFileRecord(
-                *(handle, one.file.inode, one.append, one.lost),
-                *(one.mappable, one.no_atime, one.paged, one.writable),
+                handle,
+                one.file.inode,
+                one.append,
+                one.lost,
+                one.mappable,
+                one.no_atime,
+                one.paged,
+                one.writable,
             )
             for handle, one in open_files.items()
         ],
@@ -89,9 +98,16 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
 def _export_file(core: Core, file: File) -> FileRecord:
     cached, unsynced = core.metadata.attributes.peek(file.inode), file.writes.unsynced
     return FileRecord(
-        *(file.inode, file.server_size, file.server_mtime_ns, file.seen_change),
-        *(file.version, file.kernel_version, file.inline, file.is_removed_locally),
-        *(file.locks.session, file.locks.fence),
+        file.inode,
+        file.server_size,
+        file.server_mtime_ns,
+        file.seen_change,
+        file.version,
+        file.kernel_version,
+        file.inline,
+        file.is_removed_locally,
+        file.locks.session,
+        file.locks.fence,
         None if cached is None else cached.attributes,
         [(chunk.location, chunk.since) for chunk in unsynced.chunks.values()],
         list(unsynced.ranges),
@@ -138,8 +154,20 @@ def _inherit_file(core: Core, record: FileRecord) -> File:
     size, mtime_ns = record.size, record.mtime_ns
     file = core.files.get(
         Attributes(
-            *(record.inode, Kind.FILE, 0, 1, 0, 0, 0, size, size),
-            *(0, mtime_ns, 0, record.change, record.version),
+            record.inode,
+            Kind.FILE,
+            0,
+            1,
+            0,
+            0,
+            0,
+            size,
+            size,
+            0,
+            mtime_ns,
+            0,
+            record.change,
+            record.version,
         )
     )
     file.kernel_version, file.inline = record.kernel_version, record.inline

@@ -128,7 +128,10 @@ def _register(parent: str, point: str, default: str) -> None:
     log.warning(
         "%s cannot be recorded in %s (%s): commands find unsent work in it only if it is named, as"
         " in `tidefs salvage %s`",
-        *(parent, links, reason, parent),
+        parent,
+        links,
+        reason,
+        parent,
     )
 
 

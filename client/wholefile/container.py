@@ -69,21 +69,26 @@ class Container:
     """One container. Only async methods block."""
 
     __slots__ = (
-        *("_space", "changed", "checksum", "data", "file", "inode", "kept", "mtime_ns"),
-        *(
-            "openings",
-            "path",
-            "size",
-            "written_ns",
-            "write_lock",
-            "verified",
-            "version",
-            "version_size",
-            "on_deleted",
-        ),
+        "_space",
         "_watchers",
-        "is_append",
+        "changed",
+        "checksum",
+        "data",
+        "file",
         "has_own_node",
+        "inode",
+        "is_append",
+        "kept",
+        "mtime_ns",
+        "on_deleted",
+        "openings",
+        "path",
+        "size",
+        "verified",
+        "version",
+        "version_size",
+        "write_lock",
+        "written_ns",
     )
 
     def __init__(self, space: Space, inode: int, version: int, size: int, path: str) -> None:
@@ -267,9 +272,17 @@ class Container:
     def export(self) -> ContainerRecord:
         """The state of the container, for a successor."""
         return ContainerRecord(
-            *(self.path, self.inode, self.version, self.version_size, self.size),
-            *(f"{self.checksum:x}", list(self.data), self.mtime_ns),
-            *(self.changed, self.kept, self.verified),
+            self.path,
+            self.inode,
+            self.version,
+            self.version_size,
+            self.size,
+            f"{self.checksum:x}",
+            list(self.data),
+            self.mtime_ns,
+            self.changed,
+            self.kept,
+            self.verified,
             self.written_ns,
         )
 

@@ -767,14 +767,18 @@ class Containers:
         return StoreRecord(
             [container.export() for container in listed.values()],
             self.files.number,
-            *(paths([*self._idle, *self._earlier]), paths(self._unsent), paths(self._unsynced)),
-            *(paths(self.files.named_later), paths(self._broken)),
+            paths([*self._idle, *self._earlier]),
+            paths(self._unsent),
+            paths(self._unsynced),
+            paths(self.files.named_later),
+            paths(self._broken),
             {
                 container.path: reason
                 for container, reason in self._abandoned.items()
                 if container.path in listed
             },
-            *(self.files.replaced, self.files.unsynced_quarantined),
+            self.files.replaced,
+            self.files.unsynced_quarantined,
         )
 
     def inherit(self, record: StoreRecord) -> None:

@@ -135,7 +135,9 @@ def _long(entries: list[Entry]) -> list[str]:
     width = max((len(str(one.st_size)) for one in found), default=0)
     rows = [
         [
-            *(stat.filemode(one.st_mode), str(one.st_nlink), *owner_names(one.st_uid, one.st_gid)),
+            stat.filemode(one.st_mode),
+            str(one.st_nlink),
+            *owner_names(one.st_uid, one.st_gid),
             str(one.st_size).rjust(width),
             time.strftime("%Y-%m-%d %H:%M", time.localtime(one.st_mtime_ns // NS_PER_S)),
         ]

@@ -39,8 +39,16 @@ from .meta import (
 )
 
 LOGGABLE_CHANGES = (
-    *(Create, MakeDirectory, MakeSymlink, Link),
-    *(Unlink, RemoveDirectory, Rename, SetAttributes, Commit, Publish),
+    Create,
+    MakeDirectory,
+    MakeSymlink,
+    Link,
+    Unlink,
+    RemoveDirectory,
+    Rename,
+    SetAttributes,
+    Commit,
+    Publish,
 )
 """The changes that a client may make before it reports them."""
 

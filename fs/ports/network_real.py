@@ -243,7 +243,8 @@ class RealNetwork:
             log.warning(
                 "no other machine can reach %s, which resolves to the loopback address %s here:"
                 " check /etc/hosts",
-                *(address, bound[0]),
+                address,
+                bound[0],
             )
         host = f"[{parsed.host}]" if ":" in parsed.host else parsed.host
         return RealListener(listening, f"tcp:{host}:{listening[0].getsockname()[1]}", "")

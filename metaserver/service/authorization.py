@@ -37,8 +37,12 @@ from ..state.rights import Rights, inodes_of
 from .validation import validate
 
 _SESSIONS = (
-    *(meta.ResumeSession, meta.KeepAlive, meta.CloseSession),
-    *(locks.GetSessionLocks, locks.TestLock, locks.ReclaimSession),
+    meta.ResumeSession,
+    meta.KeepAlive,
+    meta.CloseSession,
+    locks.GetSessionLocks,
+    locks.TestLock,
+    locks.ReclaimSession,
 )
 
 

@@ -227,7 +227,9 @@ class Recalls:
                 log.warning(
                     "session %d cannot commit its changes, so other clients wait for %d inodes,"
                     " such as %d: see the log of that client",
-                    *(recall.session, len(recall.inodes), recall.inodes[0]),
+                    recall.session,
+                    len(recall.inodes),
+                    recall.inodes[0],
                 )
             self._post(recall, peer, self._clock.now_ns(), delays)
             return

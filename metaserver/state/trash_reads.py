@@ -145,13 +145,14 @@ def _index(tables: Tables, number: int, cookie: int) -> TrashIndex:
         deletion = entry if below is None else below
         entries.append(
             IndexEntry(
-                *(name, entry.original or name, entry.cookie, entry.is_directory),
-                *(
-                    deletion.deleted_ns > 0,
-                    entry.is_replaced,
-                    deletion.deleted_ns,
-                    deletion.process,
-                ),
+                name,
+                entry.original or name,
+                entry.cookie,
+                entry.is_directory,
+                deletion.deleted_ns > 0,
+                entry.is_replaced,
+                deletion.deleted_ns,
+                deletion.process,
             )
         )
     return TrashIndex(entries[:INDEXED_AT_ONCE], end=len(entries) <= INDEXED_AT_ONCE)

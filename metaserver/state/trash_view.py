@@ -54,10 +54,19 @@ def of_directory(tables: Tables, directory: TrashDirectory) -> Attributes:
     return Attributes(
         inode_in(TRASH_DIRECTORIES, directory.number),
         Kind.DIRECTORY,
-        *(directory.mode, 2 + directory.subdirectories, directory.uid, directory.gid),
-        *(0, directory.entries, 0),
-        *(directory.atime_ns, directory.mtime_ns, directory.ctime_ns),
-        *(directory.version, directory.version, directory.has_xattrs),
+        directory.mode,
+        2 + directory.subdirectories,
+        directory.uid,
+        directory.gid,
+        0,
+        directory.entries,
+        0,
+        directory.atime_ns,
+        directory.mtime_ns,
+        directory.ctime_ns,
+        directory.version,
+        directory.version,
+        directory.has_xattrs,
     )
 
 

@@ -28,10 +28,27 @@ from .trash_view import inode_with_acl
 SWITCHING = (VolumeState.FROZEN, VolumeState.PREPARED)
 
 _OF_FILES = (
-    *(meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.CreateUnnamed, meta.Link, Replace),
-    *(meta.Unlink, meta.RemoveDirectory, meta.Rename, trash.Restore, trash.RestoreEntries),
-    *(meta.SetAttributes, meta.SetXattr, meta.RemoveXattr, meta.Commit, meta.Punch, meta.Publish),
-    *(locks.SetLock, leases.Claim, meta.GetLayout, tails.OpenTail),
+    meta.Create,
+    meta.MakeDirectory,
+    meta.MakeSymlink,
+    meta.CreateUnnamed,
+    meta.Link,
+    Replace,
+    meta.Unlink,
+    meta.RemoveDirectory,
+    meta.Rename,
+    trash.Restore,
+    trash.RestoreEntries,
+    meta.SetAttributes,
+    meta.SetXattr,
+    meta.RemoveXattr,
+    meta.Commit,
+    meta.Punch,
+    meta.Publish,
+    locks.SetLock,
+    leases.Claim,
+    meta.GetLayout,
+    tails.OpenTail,
 )
 _OF_ONE_INODE: dict[type[Request[Any]], str] = {
     meta.ShareData: "inode",  # its source is only read

@@ -51,13 +51,41 @@ BUFFERED_BYTES = MIB
 """How much of the clients' buffered changes is accepted without the reserve."""
 
 _ESSENTIAL = (
-    *(Unlink, RemoveDirectory, RemoveXattr, Unlock, Withdraw, RemoveSnapshot, RemoveAccess),
-    *(RemoveVolume, Reap, ReleaseBudgets, EmptyBin, EndPins, PurgeHour, TrimFeed),
+    Unlink,
+    RemoveDirectory,
+    RemoveXattr,
+    Unlock,
+    Withdraw,
+    RemoveSnapshot,
+    RemoveAccess,
+    RemoveVolume,
+    Reap,
+    ReleaseBudgets,
+    EmptyBin,
+    EndPins,
+    PurgeHour,
+    TrimFeed,
     # A leader begins its term, and clients come and go.
-    *(NameTerm, Noop, ReserveHandles, AdmitServer, StartSession, EndSession),
-    *(SilenceSession, InheritSession, RevokeLocks, EndProtection, GrantOutOfOrder),
+    NameTerm,
+    Noop,
+    ReserveHandles,
+    AdmitServer,
+    StartSession,
+    EndSession,
+    SilenceSession,
+    InheritSession,
+    RevokeLocks,
+    EndProtection,
+    GrantOutOfOrder,
     # Readers wait until the chunks of failed writers and of truncations are settled.
-    *(AddWriter, DropWriter, DoubtChunks, CutTail, GrantChunk, CopyOnWrite, KeepTail, CloseTail),
+    AddWriter,
+    DropWriter,
+    DoubtChunks,
+    CutTail,
+    GrantChunk,
+    CopyOnWrite,
+    KeepTail,
+    CloseTail,
 )
 
 

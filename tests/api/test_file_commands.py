@@ -79,7 +79,13 @@ def test_ls(run, url, fs, live, root):
     assert run("ls", "--cluster", live.directory, f"{root}/to").out == b""
     lines = run("ls", "-l", url).out.decode().splitlines()
     assert [line.split("  ")[-1] for line in lines] == [
-        *("-r", "a #?%20*", "empty", "end ", r"line\nbreak\x1b[2J", "to -> empty", r"\xff")
+        "-r",
+        "a #?%20*",
+        "empty",
+        "end ",
+        r"line\nbreak\x1b[2J",
+        "to -> empty",
+        r"\xff",
     ]
     assert lines[0].startswith("-rw-r-----  1")
     out, err = run("ls", "--json", f"{url}/-r", f"{url}/none", f"{url}/to", code=Exit.PARTIAL)

@@ -93,8 +93,18 @@ def test_a_failed_connection_is_no_missing_file(missing, live, tmp_path):
     tide = fsspec.filesystem("tidefs", source=sources[missing], volume="none")
     mapper = tide.get_mapper("/")
     for ask in (
-        *(tide.exists, tide.lexists, tide.isfile, tide.isdir, tide.info, tide.ls, tide.find),
-        *(tide.glob, tide.open, tide.cat_file, mapper.get, mapper.__contains__),
+        tide.exists,
+        tide.lexists,
+        tide.isfile,
+        tide.isdir,
+        tide.info,
+        tide.ls,
+        tide.find,
+        tide.glob,
+        tide.open,
+        tide.cat_file,
+        mapper.get,
+        mapper.__contains__,
         lambda key: mapper.getitems([key], on_error="omit"),
     ):
         with pytest.raises(ConnectionError, match=r"no cluster|no such volume"):
@@ -373,7 +383,10 @@ def test_a_mapper_takes_no_error_for_a_missing_key(number, tide, root, fs, monke
     with monkeypatch.context() as patch:
         patch.setattr(tide.connection._connected().loop, "run", fail)
         for ask in (
-            *(mapper.get, mapper.__contains__, mapper.__delitem__, lambda _: mapper.clear()),
+            mapper.get,
+            mapper.__contains__,
+            mapper.__delitem__,
+            lambda _: mapper.clear(),
             lambda key: mapper.getitems([key], on_error="omit"),
         ):
             with pytest.raises(OSError, match="failure"):

@@ -30,9 +30,16 @@ OPCODE = struct.Struct("4xI")
 NAMES = {int(opcode): opcode.name for opcode in Opcode}
 BACKGROUND, THREADS = "background", "threads"
 POLLING = (
-    *("client/fuse/loop.py:", "Device.receive", "fs/ports/reactor.py:", "fs/ports/rounds.py:"),
-    *("current_time", "deadline_to_sleep_time", "next_deadline"),
-    *("readv", "select.epoll", "perf_counter"),
+    "client/fuse/loop.py:",
+    "Device.receive",
+    "fs/ports/reactor.py:",
+    "fs/ports/rounds.py:",
+    "current_time",
+    "deadline_to_sleep_time",
+    "next_deadline",
+    "readv",
+    "select.epoll",
+    "perf_counter",
 )
 """Parts of the names of functions that run between requests, as often as timing dictates."""
 

@@ -109,8 +109,15 @@ def _measure(place: Place, number: int, count: int) -> list[float]:
     _, again_s = _cpu_us(place, ENTRIES, lambda: _list(place.point / "many"))
     reads_per_s = _read_directly(place.point / "file")
     return [
-        *(create_us, count / create_s, stat_us, count / stat_s, alone_us),
-        *(ENTRIES / list_s, list_us, ENTRIES / again_s, reads_per_s),
+        create_us,
+        count / create_s,
+        stat_us,
+        count / stat_s,
+        alone_us,
+        ENTRIES / list_s,
+        list_us,
+        ENTRIES / again_s,
+        reads_per_s,
     ]
 
 

@@ -169,8 +169,12 @@ def main() -> None:
             if asked.profile:
                 profile.dump_stats(f"{asked.profile}.{name}.{count}")
             tell(
-                *(name, f"{cost.changes:,}", f"{cost.conflicts:,}", f"{cost.cpu_s:.2f}"),
-                *(f"{cost.cpu_s / cost.changes * 1e6:,.0f}", f"{cost.requests.total():,}"),
+                name,
+                f"{cost.changes:,}",
+                f"{cost.conflicts:,}",
+                f"{cost.cpu_s:.2f}",
+                f"{cost.cpu_s / cost.changes * 1e6:,.0f}",
+                f"{cost.requests.total():,}",
                 ", ".join(f"{times:,} {kind}" for kind, times in cost.requests.most_common(4)),
             )
 

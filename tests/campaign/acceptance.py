@@ -164,8 +164,14 @@ def everything(options: argparse.Namespace) -> None:
     """kill -9 of all servers at once and of clients, and power loss: no synced data is lost."""
     s.stress(
         options.mode,
-        *("--workload", "durability", "--fault", "kill-servers,kill-client,power-loss"),
-        *("--duration", "5m", "--seed", str(options.seed)),
+        "--workload",
+        "durability",
+        "--fault",
+        "kill-servers,kill-client,power-loss",
+        "--duration",
+        "5m",
+        "--seed",
+        str(options.seed),
     )
 
 
@@ -174,8 +180,14 @@ def cut_off(options: argparse.Namespace) -> None:
     """Partitions, also of the leader with one client: no read is stale, and no change is lost."""
     s.stress(
         "uncached",
-        *("--workload", "registers,namespace,durability", "--fault", "partition"),
-        *("--duration", "5m", "--seed", str(options.seed)),
+        "--workload",
+        "registers,namespace,durability",
+        "--fault",
+        "partition",
+        "--duration",
+        "5m",
+        "--seed",
+        str(options.seed),
     )
 
 

@@ -101,9 +101,20 @@ class Load:
         directory = self.point / f"fio-{number}"
         directory.mkdir()
         self._run(
-            *("fio", directory, "fio", "--name=verify", f"--directory={directory}", "--rw=randrw"),
-            *("--bsrange=4k-64k", "--size=64m", "--ioengine=psync", "--verify=crc32c"),
-            *("--verify_fatal=1", "--do_verify=1", f"--randseed={number}", "--fallocate=none"),
+            "fio",
+            directory,
+            "fio",
+            "--name=verify",
+            f"--directory={directory}",
+            "--rw=randrw",
+            "--bsrange=4k-64k",
+            "--size=64m",
+            "--ioengine=psync",
+            "--verify=crc32c",
+            "--verify_fatal=1",
+            "--do_verify=1",
+            f"--randseed={number}",
+            "--fallocate=none",
         )
         shutil.rmtree(directory)
 
@@ -111,8 +122,16 @@ class Load:
         directory = self.point / f"names-{number}"
         directory.mkdir()
         self._run(
-            *("names", directory.parent, *TIDEFS, "stress", "--path", directory),
-            *("--workload", "namespace", "--duration", NAMES_DURATION),
+            "names",
+            directory.parent,
+            *TIDEFS,
+            "stress",
+            "--path",
+            directory,
+            "--workload",
+            "namespace",
+            "--duration",
+            NAMES_DURATION,
         )
         directory.rmdir()
 

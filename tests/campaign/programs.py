@@ -137,8 +137,16 @@ def _class_members() -> list[str]:
 def _stress(name: str, point: Path) -> _Verdict:
     process = subprocess.Popen(
         [
-            *("stress-ng", f"--{name}", "1", "--timeout", f"{STRESS_S}s", "--verify"),
-            *("--temp-path", str(point), "--metrics-brief", "--oomable"),
+            "stress-ng",
+            f"--{name}",
+            "1",
+            "--timeout",
+            f"{STRESS_S}s",
+            "--verify",
+            "--temp-path",
+            str(point),
+            "--metrics-brief",
+            "--oomable",
         ],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -190,10 +198,23 @@ def _fio(point: Path, engine: str, direct: int, seed: int) -> None:
     directory = point / f"{engine}-{direct}"
     directory.mkdir()
     run(
-        *("fio", "--name=verify", f"--directory={directory}", "--rw=randrw", "--size=64m"),
-        *("--bsrange=4k-256k", "--blockalign=4k", f"--ioengine={engine}", f"--direct={direct}"),
-        *("--iodepth=8", "--numjobs=4", "--verify=crc32c", "--verify_fatal=1", "--do_verify=1"),
-        *(f"--randseed={seed}", "--fallocate=posix", "--group_reporting"),
+        "fio",
+        "--name=verify",
+        f"--directory={directory}",
+        "--rw=randrw",
+        "--size=64m",
+        "--bsrange=4k-256k",
+        "--blockalign=4k",
+        f"--ioengine={engine}",
+        f"--direct={direct}",
+        "--iodepth=8",
+        "--numjobs=4",
+        "--verify=crc32c",
+        "--verify_fatal=1",
+        "--do_verify=1",
+        f"--randseed={seed}",
+        "--fallocate=posix",
+        "--group_reporting",
         cwd=directory,
     )
     shutil.rmtree(directory)

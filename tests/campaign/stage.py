@@ -261,8 +261,13 @@ def manifest(top: Path, leave_out: frozenset[str] = frozenset()) -> dict[str, tu
             links = seen.st_nlink if not stat.S_ISDIR(seen.st_mode) else None
             when = seen.st_mtime_ns
             found[os.path.relpath(path, top)] = (
-                *(stat.S_IFMT(seen.st_mode), stat.S_IMODE(seen.st_mode)),
-                *(seen.st_uid, seen.st_gid, when, links, content),
+                stat.S_IFMT(seen.st_mode),
+                stat.S_IMODE(seen.st_mode),
+                seen.st_uid,
+                seen.st_gid,
+                when,
+                links,
+                content,
             )
     return found
 

@@ -79,9 +79,12 @@ def test_the_summary_counts_by_mode_and_lists_violations():
         "nfs simulator 1 0 1 0 0 0 2",
         "afs stress 0 0 0 0 0 0 0",
         "afs simulator 1 1 0 1 0 0 2",
-        *("BROKEN nfs-stress-2-busy", "hung"),
-        *("VIOLATED nfs-stress-1-quiet", "data: holds: no"),
-        *("VIOLATED afs-simulator-4-busy", "lost"),
+        "BROKEN nfs-stress-2-busy",
+        "hung",
+        "VIOLATED nfs-stress-1-quiet",
+        "data: holds: no",
+        "VIOLATED afs-simulator-4-busy",
+        "lost",
     ]
 
 

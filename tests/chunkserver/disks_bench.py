@@ -108,8 +108,14 @@ class Machine:
         """Run the disks for the duration of the block, then cut the power."""
         settings = Settings(self.identity.server, self.capacity_bytes, 5 * MIB)
         setup = DiskSetup(
-            *(self.identity, settings, FIRST, self.configured),
-            *("/etc/config.disks", 0, self, run_inline),
+            self.identity,
+            settings,
+            FIRST,
+            self.configured,
+            "/etc/config.disks",
+            0,
+            self,
+            run_inline,
         )
         self.damage = []
         observer = Observer(self.damage.append, lambda handle: None, lambda: None)

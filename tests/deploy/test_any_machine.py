@@ -123,8 +123,12 @@ def test_each_machine_describes_and_administers_the_whole_cluster(hosts, first, 
     delta.join(gamma, "--chunkserver")
     wait_until(lambda: delta.all_work(7))
     assert {(one["name"], one["host"]) for one in beta.servers()} == {
-        *(("meta-1", "beta"), ("alpha:meta-1", "alpha"), ("gamma:meta-1", "gamma")),
-        *(("chunk-1", "beta"), ("alpha:chunk-1", "alpha"), ("gamma:chunk-1", "gamma")),
+        ("meta-1", "beta"),
+        ("alpha:meta-1", "alpha"),
+        ("gamma:meta-1", "gamma"),
+        ("chunk-1", "beta"),
+        ("alpha:chunk-1", "alpha"),
+        ("gamma:chunk-1", "gamma"),
         ("delta:chunk-1", "delta"),
     }
     assert re.search(r"ADDRESS +HOST\n", delta.run("status DIR", check=False).stdout)

@@ -244,8 +244,13 @@ def test_nothing_that_was_synced_is_lost(site):
     site.set_up()
     site.wait_healthy(site.servers[2])
     disasters = (
-        *(kill_each_machine, cut_the_power_of_all, replace_the_disks_of_a_machine),
-        *(lose_two_metaservers, lose_all_metaservers, fail_a_disk, replace_the_authority),
+        kill_each_machine,
+        cut_the_power_of_all,
+        replace_the_disks_of_a_machine,
+        lose_two_metaservers,
+        lose_all_metaservers,
+        fail_a_disk,
+        replace_the_authority,
     )
     for disaster, server in zip(disasters, itertools.cycle(site.servers)):
         site.work.errors.clear()

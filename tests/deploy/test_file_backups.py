@@ -158,7 +158,12 @@ def settings(cluster):
     with admin.connect(cluster.directory) as connection:
         return [(one.path, one.daily) for one in connection.list_schedules()], [
             (
-                *(one.name, one.path, one.bytes_max, one.inodes_max, one.replicas, one.mode),
+                one.name,
+                one.path,
+                one.bytes_max,
+                one.inodes_max,
+                one.replicas,
+                one.mode,
                 raw[one.name].trash_s,
                 [
                     (q.kind, q.id, q.bytes_max, q.inodes_max)
@@ -388,8 +393,15 @@ def test_the_timer_of_the_manual(cluster, stage):
     assert "backup-tidefs" not in follow(["systemd-analyze verify units/*"], stage)
     start = re.search("ExecStart=(.*)", (units / "backup-tidefs.service").read_text())[1]
     assert shlex.split(start)[4:] == [
-        *("backup", "run", str(cluster.directory), "--", shutil.which("restic")),
-        *("backup", "--tag", "{part},{run}", "."),
+        "backup",
+        "run",
+        str(cluster.directory),
+        "--",
+        shutil.which("restic"),
+        "backup",
+        "--tag",
+        "{part},{run}",
+        ".",
     ]
     follow([install.replace("--backup", "--undo --backup")], stage)
     assert os.listdir(units) == []

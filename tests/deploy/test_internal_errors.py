@@ -46,7 +46,13 @@ def test_an_internal_error_fails_a_test(tmp_path):
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     lines = [line for line in done.stdout.splitlines() if line.startswith("ERROR test_it.py")]
     assert {line.split()[1].removeprefix("test_it.py::test_") for line in lines} == {
-        *("crash", "unraisable", "clean_up", "in_process", "log", "marked[other]", "marked[pass]")
+        "crash",
+        "unraisable",
+        "clean_up",
+        "in_process",
+        "log",
+        "marked[other]",
+        "marked[pass]",
     }, done.stdout + done.stderr
 
 

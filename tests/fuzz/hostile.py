@@ -29,10 +29,23 @@ NUMBERS = sorted(
 )
 EXTREMES = (-(1 << 63), -1, 0, (1 << 63) - 1, 1 << 63, (1 << 64) - 1)
 NAMES = (
-    *(b"", b".", b"..", b"/", b"a/b", b"a\0b", b"\xff\xfe", b"\n", b"a.~1~", b"a.~0~", b"%s{}"),
+    b"",
+    b".",
+    b"..",
+    b"/",
+    b"a/b",
+    b"a\0b",
+    b"\xff\xfe",
+    b"\n",
+    b"a.~1~",
+    b"a.~0~",
+    b"%s{}",
     *sorted(views.HIDDEN),
     *(b"n" * length for length in (254, 255, 256, 495, 503, 512, 4096, 70_000)),
-    *(b"user.", b"user." + b"x" * 250, b"user." + b"x" * 600, b"security.capability"),
+    b"user.",
+    b"user." + b"x" * 250,
+    b"user." + b"x" * 600,
+    b"security.capability",
 )
 TEXTS = ("", " ", "a/b", "\0", "é" * 64, "\U0001f30a" * 200, "t" * 70_000, "tcp:x", "unix:")
 XATTRS = (b"user.a", b"user.b", b"trusted.a", MODE_XATTR, *sorted(acl.NAMES))
@@ -44,8 +57,18 @@ _DIRECTORIES = {"parent", "new_parent", "directory", "root", "volume"}
 _INODES = {"inode", "inodes", "source", "open_inodes", "claims", "overwritten"}
 _RECORDS = inspect.StructType | inspect.NamedTupleType
 _SMALL = {
-    *("first", "index", "flags", "serial", "fence", "base"),
-    *("cookie", "umask", "start", "ended", "device", "offset"),
+    "first",
+    "index",
+    "flags",
+    "serial",
+    "fence",
+    "base",
+    "cookie",
+    "umask",
+    "start",
+    "ended",
+    "device",
+    "offset",
 }
 
 

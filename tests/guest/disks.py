@@ -88,8 +88,13 @@ def make_disk(tree, name, size):
 
 def mirrors():
     lines = call(
-        *("apt-get", "indextargets", "--format", "deb $(REPO_URI) $(RELEASE) main"),
-        *("Identifier: Packages", "Origin: Debian", "Component: main"),
+        "apt-get",
+        "indextargets",
+        "--format",
+        "deb $(REPO_URI) $(RELEASE) main",
+        "Identifier: Packages",
+        "Origin: Debian",
+        "Component: main",
     ).splitlines()
     return [line for line in lines if SUITE in line]
 
@@ -102,12 +107,18 @@ def build_system(work):
         path.chmod(0o755 if text.startswith("#!") else 0o644)
     root = work / "root"
     call(
-        *("unshare", "-m", "mmdebstrap", "--variant=apt", "--dpkgopt=force-unsafe-io"),
+        "unshare",
+        "-m",
+        "mmdebstrap",
+        "--variant=apt",
+        "--dpkgopt=force-unsafe-io",
         "--include=" + ",".join([*PACKAGES.split(), *KERNELS.values()]),
         *(f"--dpkgopt=path-exclude={pattern}" for pattern in UNUSED),
         f"--essential-hook=sync-in {work / 'files'} /",
         f'--customize-hook=chroot "$1" sh -ec "{SET_UP}"',
-        *(SUITE, root, *mirrors()),
+        SUITE,
+        root,
+        *mirrors(),
     )
     for version in KERNELS:
         for kind in ("vmlinuz", "initrd.img"):

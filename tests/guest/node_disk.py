@@ -53,11 +53,17 @@ def add_tidefs(archive, work):
     root = work / "tidefs"
     built = image.build(work / "stage", Path(sys.executable))
     call(
-        *("unshare", "-m", "mmdebstrap", "--variant=essential", "--dpkgopt=force-unsafe-io"),
+        "unshare",
+        "-m",
+        "mmdebstrap",
+        "--variant=essential",
+        "--dpkgopt=force-unsafe-io",
         "--include=python3,passwd,libstdc++6",
         *(f"--dpkgopt=path-exclude={pattern}" for pattern in UNUSED),
         f'--customize-hook=chroot "$1" {image.SETTINGS["RUN"]}',
-        *(SUITE, root, *mirrors()),
+        SUITE,
+        root,
+        *mirrors(),
     )
     built.environment.rename(f"{root}{image.PREFIX}")
     common = {"Env": image.SETTINGS["ENV"].split(), "User": image.SETTINGS["USER"]}

@@ -138,7 +138,11 @@ def fs(plane, stage):
         files = [f"--from-file={identity / name}" for name in FILES]
         plane.run("kubectl", "create", "secret", "generic", "identity", *files)
         plane.run(
-            *("helm", "install", "tidefs", CHART, f"--set=image.repository={IMAGE}"),
+            "helm",
+            "install",
+            "tidefs",
+            CHART,
+            f"--set=image.repository={IMAGE}",
             f"--set=existingCluster.metaservers={{{invitation[1]}}}",
             "--set=existingCluster.identitySecret=identity",
             "--set=csi.controller.nodeSelector.role=none",  # its sidecars have no images

@@ -13,18 +13,46 @@ LONG = 2_100
 ROOT = ""
 
 TREE = (
-    *("write a", "write b", "chmod b 600", "fill g", "mkdir d 700", "write d/c", "mkdir e 755"),
-    *("mkdir z 755", "write z/old", "write z/lock"),
+    "write a",
+    "write b",
+    "chmod b 600",
+    "fill g",
+    "mkdir d 700",
+    "write d/c",
+    "mkdir e 755",
+    "mkdir z 755",
+    "write z/old",
+    "write z/lock",
 )
 BYSTANDER = "write z/new", "rm z/old"
 """The calls of an unrelated program, which follow each local history."""
 
 CALLS = (
-    *("write a", "patch a", "append a", "empty a", "rm a", "chmod a 600", "chmod b 644"),
-    *("mv a n", "mv a b", "mv n a", "mv d/c a", "ln a n"),
-    *("write n", "fill n", "mkdir n 755", "write n/c", "chmod n 700", "rmdir n"),
-    *("write d/c", "chmod d 755", "rmdir e", "mv a e/a"),
-    *("patch g", "cover g", "extend g"),
+    "write a",
+    "patch a",
+    "append a",
+    "empty a",
+    "rm a",
+    "chmod a 600",
+    "chmod b 644",
+    "mv a n",
+    "mv a b",
+    "mv n a",
+    "mv d/c a",
+    "ln a n",
+    "write n",
+    "fill n",
+    "mkdir n 755",
+    "write n/c",
+    "chmod n 700",
+    "rmdir n",
+    "write d/c",
+    "chmod d 755",
+    "rmdir e",
+    "mv a e/a",
+    "patch g",
+    "cover g",
+    "extend g",
 )
 """``write`` and ``fill`` create or rewrite a file, with little data or with a chunk. ``append`` and
 ``extend`` do the same with O_APPEND. ``patch`` overwrites the first token, and ``cover`` all."""

@@ -13,8 +13,14 @@ from .silent_leader import SilentLeader
 from .states import States
 
 FAULTS = (
-    *("late-reply", "overtaking", "repetition", "eviction"),
-    *("disconnection", "expiry", "failover", "snapshot"),
+    "late-reply",
+    "overtaking",
+    "repetition",
+    "eviction",
+    "disconnection",
+    "expiry",
+    "failover",
+    "snapshot",
 )
 LEADER = -1
 

@@ -199,8 +199,13 @@ def leaves(top):
                 for name in os.listxattr(path, follow_symlinks=False)
             }
             found[os.path.relpath(path, os.fsencode(top))] = (
-                *(seen.st_mode, seen.st_uid, seen.st_gid, seen.st_mtime_ns, links),
-                *(content, sorted(xattrs.items())),
+                seen.st_mode,
+                seen.st_uid,
+                seen.st_gid,
+                seen.st_mtime_ns,
+                links,
+                content,
+                sorted(xattrs.items()),
             )
     return found
 

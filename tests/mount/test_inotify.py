@@ -26,8 +26,14 @@ pytestmark = pytest.mark.mount
 MODES = ["strict", "afs", "nfs"]
 READS = {
     "ReadLink",
-    *("Lookup", "GetAttributes", "GetXattr", "ReadDirectory", "KeepAlive"),
-    *("ListVolumes", "OpenFeed", "ReadFeed"),
+    "Lookup",
+    "GetAttributes",
+    "GetXattr",
+    "ReadDirectory",
+    "KeepAlive",
+    "ListVolumes",
+    "OpenFeed",
+    "ReadFeed",
 }
 STAT_LOOP = """
 import os, sys
@@ -155,8 +161,10 @@ def test_a_watch_on_the_inode_itself_follows_it_until_its_removal(standing, mode
         marker.take(there)
         events = [event for event in watcher.read() if "_SELF" in event]
     assert events == [
-        *("MOVE_SELF directory", "DELETE_SELF directory"),
-        *("DELETE_SELF log", "DELETE_SELF saved"),
+        "MOVE_SELF directory",
+        "DELETE_SELF directory",
+        "DELETE_SELF log",
+        "DELETE_SELF saved",
     ]
     assert (here / "saved").read_text() == "other"
 
@@ -196,10 +204,18 @@ def test_changes_are_reported_in_directories_that_have_since_moved_or_disappeare
             subprocess.run(["rm", "-r", there / "removed"], check=True)
             (there / "removed").mkdir()
         assert watcher.take(there) == [
-            *("MOVED_FROM m/file", "MOVED_TO m/last", "MOVED_FROM r/file", "MOVED_TO r/last"),
-            *("MOVED_FROM|ISDIR moved", "MOVED_TO|ISDIR elsewhere", "CREATE|ISDIR moved"),
-            *("DELETE r/last", "DELETE_SELF r", "IGNORED r"),
-            *("DELETE|ISDIR removed", "CREATE|ISDIR removed"),
+            "MOVED_FROM m/file",
+            "MOVED_TO m/last",
+            "MOVED_FROM r/file",
+            "MOVED_TO r/last",
+            "MOVED_FROM|ISDIR moved",
+            "MOVED_TO|ISDIR elsewhere",
+            "CREATE|ISDIR moved",
+            "DELETE r/last",
+            "DELETE_SELF r",
+            "IGNORED r",
+            "DELETE|ISDIR removed",
+            "CREATE|ISDIR removed",
         ]
     assert os.listdir(here / "removed") == os.listdir(here / "moved/inner") == []
     assert (here / "elsewhere/inner/last").exists()

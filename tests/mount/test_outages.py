@@ -44,10 +44,15 @@ PROGRAMS = {
 }
 """The command that writes, and the command that shows its results."""
 AS_USER = [
-    *("setpriv", f"--reuid={OTHER_USER}", f"--regid={OTHER_USER}", "--clear-groups"),
+    "setpriv",
+    f"--reuid={OTHER_USER}",
+    f"--regid={OTHER_USER}",
+    "--clear-groups",
     # The interpreter can be in root's home directory.
     *(f"--{one}-caps=+dac_read_search" for one in ("inh", "ambient")),
-    *("--securebits=+no_setuid_fixup", "sh", "-ec"),
+    "--securebits=+no_setuid_fixup",
+    "sh",
+    "-ec",
 ]
 OUTPUT = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
 PACE_S = 0.2

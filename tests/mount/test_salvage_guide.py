@@ -114,7 +114,9 @@ def test_the_guide_works_on_the_same_mount():
         (copy,) = shell(laptop, "cd files; ls -d *conflict*").splitlines()
         expected = {
             *(("lost", name) for name in ("drafts/report", "app.log", "table", "stays")),
-            *(("merged", "out"), ("copied", copy), ("restricted", "private/secret")),
+            ("merged", "out"),
+            ("copied", copy),
+            ("restricted", "private/secret"),
         }
         assert recorded(pair) == expected
         status = laptop.tidefs("status", pair.source).stdout

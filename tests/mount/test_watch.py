@@ -195,8 +195,11 @@ def test_the_command(make_cluster):
         (there / "top" / "tree").rename(there / "top" / "moved")
         escaped = r"a\nb\x1b\\\xff -\x3e c"
         assert lines_until(process, "move tree/ -> moved/") == [
-            *(f"create {escaped}", f"close-write {escaped}"),
-            *("create tree/", "create tree/leaf/", "move tree/ -> moved/"),
+            f"create {escaped}",
+            f"close-write {escaped}",
+            "create tree/",
+            "create tree/leaf/",
+            "move tree/ -> moved/",
         ]
         process.stdout.close()
         assert (process.wait(), process.stderr.read()) == (0, "")

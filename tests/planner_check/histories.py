@@ -11,8 +11,20 @@ from tidefs.fs.messages import meta
 OWNER = 1000, 1000
 TREE = "write a", "write b", "chmod b 600", "mkdir d 700", "write d/c", "mkdir e 755"
 CALLS = (
-    *("write a", "append a", "write d/c", "write n", "rm a", "rm d", "mv a n", "mv b a"),
-    *("mv d/c a", "mv d n", "ln a n", "mkdir n 700", "chmod a 600", "chmod d 755"),
+    "write a",
+    "append a",
+    "write d/c",
+    "write n",
+    "rm a",
+    "rm d",
+    "mv a n",
+    "mv b a",
+    "mv d/c a",
+    "mv d n",
+    "ln a n",
+    "mkdir n 700",
+    "chmod a 600",
+    "chmod d 755",
 )
 """The calls of the exhaustive check."""
 PATHS = "a", "a", "b", "n", "a~", "d", "e", "d/c", "d/c", "d/n", "e/c", "n/c", "e/n", "b-wal"

@@ -38,7 +38,7 @@ IN_A_ROW_MAX = 12
 PAUSE_IN = 0.2
 PAUSE_MAX_S = 0.05
 
-DOINGS = (*("load", "load", "store", "store", "read", "write", "write"), "sync")
+DOINGS = ("load", "load", "store", "store", "read", "write", "write", "sync")
 
 
 class Place(NamedTuple):

@@ -21,8 +21,17 @@ OPEN_MAX = 3
 
 LOOKS = ("stat", "stat", "stat", "list", "list")
 DOINGS = (
-    *("create", "create", "create", "unlink", "unlink", "rename", "rename", "rename"),
-    *("link", "link", *LOOKS),
+    "create",
+    "create",
+    "create",
+    "unlink",
+    "unlink",
+    "rename",
+    "rename",
+    "rename",
+    "link",
+    "link",
+    *LOOKS,
 )
 
 
@@ -32,8 +41,10 @@ class NameWitness(Witness):
 
     _directories = DIRECTORIES
     _rename_flags = (
-        *(RenameFlags.NONE, RenameFlags.NONE),
-        *(RenameFlags.NOREPLACE, RenameFlags.EXCHANGE),
+        RenameFlags.NONE,
+        RenameFlags.NONE,
+        RenameFlags.NOREPLACE,
+        RenameFlags.EXCHANGE,
     )
 
     async def prepare(self, user: User) -> None:

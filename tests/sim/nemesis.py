@@ -92,8 +92,17 @@ CHUNK_FAULTS = ("kill_chunkserver", "crash_chunkserver", "crash_chunkservers", "
 """The faults that affect chunkservers."""
 
 FAULTS = (
-    *("weather", "reset", "partition", "isolate", "slow_disk", "full_disk", "jump_clock"),
-    *("kill_metaserver", "kill_client", "crash_metaserver", "crash_client"),
+    "weather",
+    "reset",
+    "partition",
+    "isolate",
+    "slow_disk",
+    "full_disk",
+    "jump_clock",
+    "kill_metaserver",
+    "kill_client",
+    "crash_metaserver",
+    "crash_client",
     *CHUNK_FAULTS,
     *GROUP_FAULTS,
 )

@@ -18,9 +18,17 @@ STEP_S = 0.0003
 """Long enough to process a received message, but shorter than a sync."""
 
 GROUP_FAULTS = (
-    *("split_members", "cut_leader", "cut_leader_from_clients", "pause", "drift_clock"),
-    *("kill_leader", "crash_leader", "crash_metaservers", "crash_after_promise"),
-    *("crash_new_leader", "change_members"),
+    "split_members",
+    "cut_leader",
+    "cut_leader_from_clients",
+    "pause",
+    "drift_clock",
+    "kill_leader",
+    "crash_leader",
+    "crash_metaservers",
+    "crash_after_promise",
+    "crash_new_leader",
+    "change_members",
 )
 
 BINDING_MESSAGES = ("VoteReply", "AppendReply", "Append", "RequestVote", "reply")

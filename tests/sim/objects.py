@@ -73,8 +73,14 @@ class List(NamedTuple):
 
 ON_NAMES = (Create, Unlink, Rename, Link, Look, Stat, List)
 LOOKS = (
-    *(Look, Stat, List, Read, lock_objects.Holders),
-    *(byte_objects.Get, byte_objects.Size, attribute_objects.Show),
+    Look,
+    Stat,
+    List,
+    Read,
+    lock_objects.Holders,
+    byte_objects.Get,
+    byte_objects.Size,
+    attribute_objects.Show,
 )
 """The read-only operations."""
 

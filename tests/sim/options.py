@@ -71,9 +71,24 @@ OFFLINE_FEATURES = {
 """The options of such a run, each with the share of runs that have it."""
 
 WORKERS = (
-    *("callers", "lock_callers", "applications", "rivals", "lockers", "counters", "appenders"),
-    *("name_witnesses", "byte_witnesses", "attribute_witnesses", "home_witnesses", "visitors"),
-    *("mappers", "travellers", "authors", "walkers", "movers", "synced_loggers"),
+    "callers",
+    "lock_callers",
+    "applications",
+    "rivals",
+    "lockers",
+    "counters",
+    "appenders",
+    "name_witnesses",
+    "byte_witnesses",
+    "attribute_witnesses",
+    "home_witnesses",
+    "visitors",
+    "mappers",
+    "travellers",
+    "authors",
+    "walkers",
+    "movers",
+    "synced_loggers",
 )
 
 COHERENT = tuple(name for name, mode in MODES.items() if not mode.disconnects)

@@ -226,6 +226,24 @@ def hash_of(name: str) -> int:
 
 
 OPERATIONS = (
-    *("create", "create", "open", "open", "write", "write", "write", "read", "read", "fsync"),
-    *("close", "close", "truncate", "mkdir", "rmdir", "unlink", "link", "rename", "rename", "list"),
+    "create",
+    "create",
+    "open",
+    "open",
+    "write",
+    "write",
+    "write",
+    "read",
+    "read",
+    "fsync",
+    "close",
+    "close",
+    "truncate",
+    "mkdir",
+    "rmdir",
+    "unlink",
+    "link",
+    "rename",
+    "rename",
+    "list",
 )

@@ -6,10 +6,34 @@ from dataclasses import dataclass
 from tidefs.fs.limits import INLINE_MAX_BYTES
 
 OPERATIONS = (
-    *("create", "mkdir", "mknod", "symlink", "readlink", "link", "unlink", "rmdir", "rename"),
-    *("list", "stat", "chmod", "utime", "set_xattr", "get_xattr", "list_xattrs", "remove_xattr"),
-    *("forget", "open", "write", "read", "truncate", "fsync", "close"),
-    *("punch", "zero", "seek", "copy"),
+    "create",
+    "mkdir",
+    "mknod",
+    "symlink",
+    "readlink",
+    "link",
+    "unlink",
+    "rmdir",
+    "rename",
+    "list",
+    "stat",
+    "chmod",
+    "utime",
+    "set_xattr",
+    "get_xattr",
+    "list_xattrs",
+    "remove_xattr",
+    "forget",
+    "open",
+    "write",
+    "read",
+    "truncate",
+    "fsync",
+    "close",
+    "punch",
+    "zero",
+    "seek",
+    "copy",
 )
 ONLY_BYTES = OPERATIONS[OPERATIONS.index("open") :]
 WITH_CLONES = {

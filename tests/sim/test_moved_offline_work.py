@@ -30,7 +30,11 @@ RESCUED = {
     "large": LARGE * 2,
 }
 LISTED = [
-    *("move /v/a to /v/old", "move /v/d to /v/g", "remove /v/b", "remove /v/e/f", "remove /v/e\n"),
+    "move /v/a to /v/old",
+    "move /v/d to /v/g",
+    "remove /v/b",
+    "remove /v/e/f",
+    "remove /v/e\n",
     "set the attributes of /v/old, mode 600",
 ]
 

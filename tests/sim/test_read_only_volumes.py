@@ -80,8 +80,15 @@ def test_changes_fail_at_once_and_reads_continue(mode, role):
         assert before["v/d/buffered"] == b"text"
         with trio.fail_after(WAIT_S):
             for script in (
-                *("write v/a x", "write v/large x", "write v/d/0 x", "write v/d/new x"),
-                *("mkdir v/d/sub", "rm v/b", "chmod v/d/c", "mv v/e v/g", "ln v/a v/link"),
+                "write v/a x",
+                "write v/large x",
+                "write v/d/0 x",
+                "write v/d/new x",
+                "mkdir v/d/sub",
+                "rm v/b",
+                "chmod v/d/c",
+                "mv v/e v/g",
+                "ln v/a v/link",
             ):
                 await refused(Code.READ_ONLY, shell(laptop, script))
             assert await files(laptop, "v") == before

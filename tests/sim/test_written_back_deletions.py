@@ -151,7 +151,7 @@ def test_a_deletion_that_outlives_its_leases_keeps_its_permissions(deletion, fau
     play(scene)
 
 
-ACL = struct.pack("<I" + "HHi" * 5, 2, *(1, 7, -1, 2, 7, 7, 4, 5, -1, 16, 5, -1, 32, 5, -1))
+ACL = struct.pack("<I" + "HHi" * 5, 2, 1, 7, -1, 2, 7, 7, 4, 5, -1, 16, 5, -1, 32, 5, -1)
 """Mode 755, with an entry for user 7."""
 
 

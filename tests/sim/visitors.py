@@ -36,8 +36,17 @@ IN_A_ROW_MAX = 4
 FORGET_IN = 0.1
 
 DOINGS = (
-    *("visit", "visit", "visit", "change_time", "see_time", "see_time"),
-    *("make", "remove", "see_name", "see_name", "list"),
+    "visit",
+    "visit",
+    "visit",
+    "change_time",
+    "see_time",
+    "see_time",
+    "make",
+    "remove",
+    "see_name",
+    "see_name",
+    "list",
 )
 
 

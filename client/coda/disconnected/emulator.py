@@ -303,7 +303,8 @@ class Emulator:
             self._log_whiteout(request, reply.whiteout, now_ns, target, displaced)
             return reply
         self.log.add(
-            *(request, now_ns),
+            request,
+            now_ns,
             made=made,
             target=target,
             displaced=displaced,
@@ -470,7 +471,12 @@ class Emulator:
         self._storage.reserve(accepted=True)
         now_ns, end = self._clock.wall_ns(), self.log.end
         reply = self._store(
-            *(number, size, stored_bytes, mtime_ns, base, now_ns),
+            number,
+            size,
+            stored_bytes,
+            mtime_ns,
+            base,
+            now_ns,
             is_in_doubt=doubt is not None,
             is_append=is_append,
             written_ns=written_ns,
@@ -551,7 +557,11 @@ class Emulator:
         request, after = change.whole_file_request, change.after[0]
         if isinstance(request, Publish):
             self._store(
-                *(after.inode, after.size, after.stored_bytes, after.mtime_ns, None),
+                after.inode,
+                after.size,
+                after.stored_bytes,
+                after.mtime_ns,
+                None,
                 change.time_ns,
                 is_sent=is_sent,
                 is_append=change.is_append,

@@ -312,7 +312,12 @@ class OfflineLog:
         self.tree.undo.made(request, made or target or getattr(request, "inode", 0), displaced)
         directory = deletes_in(request, displaced)
         change = LoggedChange(
-            *(request.METHOD, fields, time_ns, made, target, displaced),
+            request.METHOD,
+            fields,
+            time_ns,
+            made,
+            target,
+            displaced,
             is_in_doubt=is_in_doubt,
             is_append=is_append,
             ancestors=pack(self.deletions.ancestors(directory)) if directory else b"",

@@ -14,8 +14,14 @@ from .local_locks import REQUESTS
 from .tree import Tree
 
 _SERVED = (
-    *(meta.GetAttributes, meta.SetAttributes, meta.Link, *REQUESTS),
-    *(meta.GetXattr, meta.ListXattrs, meta.SetXattr, meta.RemoveXattr),
+    meta.GetAttributes,
+    meta.SetAttributes,
+    meta.Link,
+    *REQUESTS,
+    meta.GetXattr,
+    meta.ListXattrs,
+    meta.SetXattr,
+    meta.RemoveXattr,
 )
 
 

@@ -44,8 +44,12 @@ BATCH = 256
 AT_ONCE = 16
 _HIDDEN = frozenset(
     {
-        *(Code.STALE_HANDLE, Code.NO_ENTRY, Code.NO_ATTRIBUTE),
-        *(Code.NOT_A_DIRECTORY, Code.ACCESS_DENIED, Code.NOT_PERMITTED),
+        Code.STALE_HANDLE,
+        Code.NO_ENTRY,
+        Code.NO_ATTRIBUTE,
+        Code.NOT_A_DIRECTORY,
+        Code.ACCESS_DENIED,
+        Code.NOT_PERMITTED,
     }
 )
 

@@ -81,8 +81,15 @@ FAR_NS = 3_600 * 10**9
 
 
 METADATA_CHANGES = (
-    *(Create, MakeDirectory, MakeSymlink, Link, Unlink, RemoveDirectory, Rename),
-    *(SetXattr, RemoveXattr),
+    Create,
+    MakeDirectory,
+    MakeSymlink,
+    Link,
+    Unlink,
+    RemoveDirectory,
+    Rename,
+    SetXattr,
+    RemoveXattr,
 )
 DELAYED = (*METADATA_CHANGES, SetAttributes, SetLock)
 """The requests that would keep a draining mount from connecting."""
@@ -333,9 +340,13 @@ class DisconnectableServers:
         self._storage.commit()
         connectivity, emulator = self.connectivity, self._emulator
         return OfflineRecord(
-            *(self.state.value, connectivity.is_flushing, connectivity.round_trip_ms),
-            *(self._session, self._lock_transfer.export()),
-            *(list(emulator.tree.guessed), emulator.unnamed),
+            self.state.value,
+            connectivity.is_flushing,
+            connectivity.round_trip_ms,
+            self._session,
+            self._lock_transfer.export(),
+            list(emulator.tree.guessed),
+            emulator.unnamed,
             list(self._orphans.inodes),
         )
 

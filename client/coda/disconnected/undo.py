@@ -33,9 +33,19 @@ UNKNOWN = -1
 """In place of an inode number: the entry is not rolled back."""
 
 OWN_CHANGES = (
-    *(meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.Link, meta.Rename),
-    *(meta.Unlink, meta.RemoveDirectory, meta.SetAttributes, meta.SetXattr, meta.RemoveXattr),
-    *(meta.Publish, meta.Commit, meta.Punch),
+    meta.Create,
+    meta.MakeDirectory,
+    meta.MakeSymlink,
+    meta.Link,
+    meta.Rename,
+    meta.Unlink,
+    meta.RemoveDirectory,
+    meta.SetAttributes,
+    meta.SetXattr,
+    meta.RemoveXattr,
+    meta.Publish,
+    meta.Commit,
+    meta.Punch,
 )
 
 

@@ -344,7 +344,11 @@ class Channel:
         complete = [_complete(step, prepared) for step in steps]
         changes = [
             BatchedChange(
-                *(request.METHOD, list(to_wire(request)), step.time_ns, len(data), step.inode),
+                request.METHOD,
+                list(to_wire(request)),
+                step.time_ns,
+                len(data),
+                step.inode,
                 ancestors=step.ancestors,
             )
             for step, (request, data) in zip(steps, complete, strict=True)

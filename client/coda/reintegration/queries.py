@@ -25,8 +25,14 @@ GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})
 
 UNREACHABLE = frozenset(
     {
-        *(Code.BUSY, Code.TIMED_OUT, Code.DISCONNECTED, Code.NOT_LEADER, Code.UNAVAILABLE),
-        *(Code.SESSION_EXPIRED, Code.STALE_SEQUENCE, Code.NOT_CACHED),
+        Code.BUSY,
+        Code.TIMED_OUT,
+        Code.DISCONNECTED,
+        Code.NOT_LEADER,
+        Code.UNAVAILABLE,
+        Code.SESSION_EXPIRED,
+        Code.STALE_SEQUENCE,
+        Code.NOT_CACHED,
     }
 )
 """Errors after which a change must be retried when the servers are reachable."""

@@ -78,8 +78,15 @@ APPEND_LOCK_ROUND_TRIPS = 8
 NO_SPACE = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
 OUTDATED = frozenset(
     {
-        *(Code.EXISTS, Code.NO_ENTRY, Code.NOT_EMPTY, Code.STALE_HANDLE, Code.STALE_VERSION),
-        *(Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY, Code.LAYOUT_CHANGED, Code.NO_ATTRIBUTE),
+        Code.EXISTS,
+        Code.NO_ENTRY,
+        Code.NOT_EMPTY,
+        Code.STALE_HANDLE,
+        Code.STALE_VERSION,
+        Code.NOT_A_DIRECTORY,
+        Code.IS_A_DIRECTORY,
+        Code.LAYOUT_CHANGED,
+        Code.NO_ATTRIBUTE,
     }
 )
 """Errors that mean that another client has changed what the plan relies on."""

@@ -27,9 +27,19 @@ from ..translation import mknod_arguments
 from . import after
 
 REFUSALS = {
-    *(Code.NO_ENTRY, Code.EXISTS, Code.NOT_EMPTY, Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY),
-    *(Code.INVALID, Code.NAME_TOO_LONG, Code.TOO_MANY_LINKS, Code.CROSS_DEVICE, Code.IN_USE),
-    *(Code.NOT_PERMITTED, Code.ACCESS_DENIED, Code.READ_ONLY),
+    Code.NO_ENTRY,
+    Code.EXISTS,
+    Code.NOT_EMPTY,
+    Code.NOT_A_DIRECTORY,
+    Code.IS_A_DIRECTORY,
+    Code.INVALID,
+    Code.NAME_TOO_LONG,
+    Code.TOO_MANY_LINKS,
+    Code.CROSS_DEVICE,
+    Code.IN_USE,
+    Code.NOT_PERMITTED,
+    Code.ACCESS_DENIED,
+    Code.READ_ONLY,
 }
 """Errors that guarantee that nothing was changed."""
 

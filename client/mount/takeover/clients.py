@@ -95,7 +95,9 @@ def export_members(clients: Clients) -> list[MemberRecord]:
         MemberRecord(
             one.contact,
             one.route.access if one.clients else None,
-            *(list(clients.counters.sessions_in(cluster)), one.entries, one.paths),
+            list(clients.counters.sessions_in(cluster)),
+            one.entries,
+            one.paths,
         )
         for cluster, one in clients.members.items()
     ]

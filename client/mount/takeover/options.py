@@ -15,8 +15,17 @@ from .channel import Offer
 
 CHANGEABLE = frozenset(
     {
-        *("timeout_ms", "cache_bytes", "fsync_publishes", "read_ahead_bytes", "write_back"),
-        *("on_conflict", "metrics", "access_log", "inotify", "disk_cache", "disk_cache_bytes"),
+        "timeout_ms",
+        "cache_bytes",
+        "fsync_publishes",
+        "read_ahead_bytes",
+        "write_back",
+        "on_conflict",
+        "metrics",
+        "access_log",
+        "inotify",
+        "disk_cache",
+        "disk_cache_bytes",
     }
 )
 """The fields that a takeover may change. The kernel or the open files depend on the others."""

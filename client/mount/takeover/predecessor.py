@@ -166,8 +166,15 @@ class Predecessor:
         request, own = served.request, clients.own
         locks = {mode: os.fstat(lock) for mode, lock in clients.cache_locks.items()}
         offer = Offer(
-            *(os.getpid(), request.point, request.name, list(request.addresses), own.cluster),
-            *(request.root, served.snapshot, export_options(request.options), request.words),
+            os.getpid(),
+            request.point,
+            request.name,
+            list(request.addresses),
+            own.cluster,
+            request.root,
+            served.snapshot,
+            export_options(request.options),
+            request.words,
             parent_directory(request.options.cache_directory),
             {mode: (found.st_dev, found.st_ino) for mode, found in locks.items()},
             [one.meta.session for one in clients.home if one.meta.is_linked],

@@ -21,7 +21,10 @@ class Routes:
             target = member_target(contact, self._applicant, volume)
             identity = target.connection_settings.identity
             return Route(
-                *(target.metaserver_addresses(), target.source, identity, target.memory()),
+                target.metaserver_addresses(),
+                target.source,
+                identity,
+                target.memory(),
                 Keyring(keyring_directory()).access_of(
                     identity if identity and identity.exists() else None
                 ),

@@ -17,8 +17,14 @@ PATIENCE_MIN_S = 5
 
 _GIT = (
     "git",
-    *("-c", "user.name=bench", "-c", "user.email=bench@localhost"),
-    *("-c", "gc.auto=0", "-c", "maintenance.auto=false"),  # git-gc(1) would run in the background
+    "-c",
+    "user.name=bench",
+    "-c",
+    "user.email=bench@localhost",
+    "-c",
+    "gc.auto=0",
+    "-c",
+    "maintenance.auto=false",  # git-gc(1) would run in the background
 )
 
 

@@ -70,7 +70,8 @@ class MappedChunk:
                 f"its record has index {chunk.index} of inode {chunk.inode} in volume"
                 f" {chunk.volume}, but it is at index {self.index} of inode {file.number} in volume"
                 f" {file.volume}",
-                *(self.record, RecordChange(key, packed, pack(expected))),
+                self.record,
+                RecordChange(key, packed, pack(expected)),
             )
 
     def belongs_elsewhere(self, tables: Tables) -> bool:

@@ -46,8 +46,14 @@ class Files:
         self._orphans = TableCursor(self._kv, keys.ORPHAN)
         self._trashed = TableCursor(self._kv, keys.TRASHED)
         self._all = (
-            *(self._names, self._lines, self._inline, self._map),
-            *(self._xattrs, self._dropped, self._orphans, self._trashed),
+            self._names,
+            self._lines,
+            self._inline,
+            self._map,
+            self._xattrs,
+            self._dropped,
+            self._orphans,
+            self._trashed,
         )
 
     def findings(self) -> Iterator[Finding]:
@@ -245,7 +251,8 @@ class Name:
                 f"inode {inode.number}",
                 f"it has parent {inode.parent} and volume {inode.volume}, and a name in directory"
                 f" {directory.number} of volume {directory.volume}",
-                *(self._record, RecordChange(self._inode_key, self._packed, expected.packed())),
+                self._record,
+                RecordChange(self._inode_key, self._packed, expected.packed()),
             )
 
 

@@ -20,8 +20,18 @@ LOST_FOUND = b"lost+found"
 _CORRECTED = frozenset(
     key[0]
     for key in (
-        *(keys.INODE, keys.DENTRY, keys.LISTING, keys.XATTR, keys.INLINE, keys.ORPHAN),
-        *(keys.MAP, keys.SPANS, keys.DROPPED, keys.CHUNK, keys.VOLUME, keys.TRASHED),
+        keys.INODE,
+        keys.DENTRY,
+        keys.LISTING,
+        keys.XATTR,
+        keys.INLINE,
+        keys.ORPHAN,
+        keys.MAP,
+        keys.SPANS,
+        keys.DROPPED,
+        keys.CHUNK,
+        keys.VOLUME,
+        keys.TRASHED,
         keys.BACK_REFERENCE,
     )
 )

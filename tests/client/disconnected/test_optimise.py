@@ -133,8 +133,23 @@ class Program:
 
 
 KINDS = [
-    *("create", "create", "write", "write", "unlink", "unlink", "rename", "rename", "mkdir"),
-    *("symlink", "rmdir", "exchange", "link", "chmod", "chown", "utime", "touch"),
+    "create",
+    "create",
+    "write",
+    "write",
+    "unlink",
+    "unlink",
+    "rename",
+    "rename",
+    "mkdir",
+    "symlink",
+    "rmdir",
+    "exchange",
+    "link",
+    "chmod",
+    "chown",
+    "utime",
+    "touch",
 ]
 STEPS = st.tuples(
     st.sampled_from(KINDS), st.integers(0, 100), st.integers(0, 100), st.integers(0, 0o77)

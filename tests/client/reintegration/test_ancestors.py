@@ -52,7 +52,10 @@ WAYS = {
     f"/{way.__name__}": way
     for way in (
         *IN_PLACE,
-        *(open_emptied, replace_by_rename, move_away_and_make_again, remove_and_make_again),
+        open_emptied,
+        replace_by_rename,
+        move_away_and_make_again,
+        remove_and_make_again,
     )
 }
 

@@ -21,8 +21,22 @@ NAMES = ["a", "b", "c"]
 DIRECTORIES = ["", "/a", "/b", "/a/a"]
 LARGE = b"0123456789abcdef" * 2 * KIB
 KINDS = (
-    *("write", "write", "write", "replace", "replace", "mkdir", "rename", "rename", "exchange"),
-    *("link", "unlink", "unlink", "rmdir", "chmod", "utime", "symlink"),
+    "write",
+    "write",
+    "write",
+    "replace",
+    "replace",
+    "mkdir",
+    "rename",
+    "rename",
+    "exchange",
+    "link",
+    "unlink",
+    "unlink",
+    "rmdir",
+    "chmod",
+    "utime",
+    "symlink",
 )
 
 

@@ -47,8 +47,12 @@ def records_of(content, length):
 @pytest.mark.parametrize(
     "modes",
     [
-        *(("nfs", "nfs"), ("uncached", "uncached"), ("nfs", "uncached")),
-        *(("strict", "strict"), ("strict", "nfs"), ("uncached", "strict")),
+        ("nfs", "nfs"),
+        ("uncached", "uncached"),
+        ("nfs", "uncached"),
+        ("strict", "strict"),
+        ("strict", "nfs"),
+        ("uncached", "strict"),
     ],
 )
 @pytest.mark.parametrize("seed", range(3))
@@ -362,9 +366,15 @@ async def test_a_soft_mount_survives_a_timeout_releasing_the_append_lock(
 @pytest.mark.parametrize(
     "modes",
     [
-        *(("nfs", "nfs"), ("uncached", "uncached"), ("afs", "afs"), ("strict", "strict")),
-        *(("afs", "nfs"), ("strict", "uncached"), ("nfs", "uncached")),
-        *(("nfs", "strict"), ("uncached", "afs")),
+        ("nfs", "nfs"),
+        ("uncached", "uncached"),
+        ("afs", "afs"),
+        ("strict", "strict"),
+        ("afs", "nfs"),
+        ("strict", "uncached"),
+        ("nfs", "uncached"),
+        ("nfs", "strict"),
+        ("uncached", "afs"),
     ],
 )
 @pytest.mark.parametrize("empty", [truncate, open_to_truncate])

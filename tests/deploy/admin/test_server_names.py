@@ -29,7 +29,13 @@ def names():
 
 def test_each_name_that_is_shown_selects_its_server(names):
     assert [names.label(one) for one in IDS] == [
-        *("chunk-1", "beta:chunk-1", "beta:chunk-2", "10.0.0.3:chunk-1", "10.0.0.4:chunk-1", "", "")
+        "chunk-1",
+        "beta:chunk-1",
+        "beta:chunk-2",
+        "10.0.0.3:chunk-1",
+        "10.0.0.4:chunk-1",
+        "",
+        "",
     ]
     assert [names.find(names.name_of(one), IDS, "") for one in IDS] == IDS
 

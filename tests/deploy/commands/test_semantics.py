@@ -122,7 +122,12 @@ def test_an_outcome_allowed_in_one_mode_is_forbidden_in_another(make_cluster, ti
         "semantics",
         cluster.directory,
         *only("already-open", "store-buffering"),
-        *("--modes", "nfs", "--rounds", "3", "--as-if", "strict"),
+        "--modes",
+        "nfs",
+        "--rounds",
+        "3",
+        "--as-if",
+        "strict",
         check=False,
     )
     assert done.returncode == Exit.FAILURE
@@ -147,7 +152,13 @@ def test_offline_litmus_tests_run_only_in_mode_coda(embedded, tidefs_command, no
         "semantics",
         cluster.directory,
         *only("own-write", *OFFLINE),
-        *("--modes", "uncached,coda", "--rounds", "1", "--json", "--report", report),
+        "--modes",
+        "uncached,coda",
+        "--rounds",
+        "1",
+        "--json",
+        "--report",
+        report,
     )
     found = {(one["test"], one["mode"]): one for one in json.loads(done.stdout)["results"]}
     assert {name for name, mode in found if mode == "uncached"} == {"own-write"}

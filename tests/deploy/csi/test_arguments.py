@@ -22,10 +22,22 @@ BAD_CAPABILITIES = [
     *(
         capability(mount_flags=[flag])
         for flag in (
-            *("volume=root", "noatime,volume=root", " snapshot=/@monday", "on_conflict=/bin/true"),
-            *("disk_cache=/cache", "disk_cache_size=1GiB"),
-            *("access_log=/log", "cache_dir=/cache", "metrics=9000", "driver=pyfuse3"),
-            *("allow_self", "remount", "nonsense", "mode=nonsense", "ro,rw", "context=a\0"),
+            "volume=root",
+            "noatime,volume=root",
+            " snapshot=/@monday",
+            "on_conflict=/bin/true",
+            "disk_cache=/cache",
+            "disk_cache_size=1GiB",
+            "access_log=/log",
+            "cache_dir=/cache",
+            "metrics=9000",
+            "driver=pyfuse3",
+            "allow_self",
+            "remount",
+            "nonsense",
+            "mode=nonsense",
+            "ro,rw",
+            "context=a\0",
         )
     ),
 ]

@@ -170,7 +170,9 @@ class Release:
         found = self.plane.request("GET", "/apis/storage.k8s.io/v1/storageclasses")["items"]
         (storage_class,) = (one for one in found if one["provisioner"] == self.driver())
         return self.call(
-            *("csi-controller", "Controller", "CreateVolume"),
+            "csi-controller",
+            "Controller",
+            "CreateVolume",
             name=name,
             capacity_range={"required_bytes": 1 << 30},
             volume_capabilities=[CAPABILITY],
@@ -187,7 +189,9 @@ class Release:
         (self._site.host / target).parent.mkdir(parents=True)
         fields = {"volume_id": volume.volume_id, "target_path": f"/{target}"}
         self.call(
-            *("csi-node", "Node", "NodePublishVolume"),
+            "csi-node",
+            "Node",
+            "NodePublishVolume",
             **fields,
             volume_capability=CAPABILITY,
             volume_context=volume.volume_context,

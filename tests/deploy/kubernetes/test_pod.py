@@ -42,8 +42,13 @@ class Pods:
     def prepare(self, number, *options, role="metaserver", exit_code=0):
         self.claim(number).mkdir(exist_ok=True)
         return run(
-            *("pod", role, self.source, "--secret=cluster", f"--claim={self.claim(number)}"),
-            *(f"--address={self.addresses[number]}", f"--config={self.directory}/{number}.toml"),
+            "pod",
+            role,
+            self.source,
+            "--secret=cluster",
+            f"--claim={self.claim(number)}",
+            f"--address={self.addresses[number]}",
+            f"--config={self.directory}/{number}.toml",
             *(["--node=node"] if role == "chunkserver" else []),
             *options,
             exit_code=exit_code,

@@ -67,10 +67,16 @@ def _measurements(report):
         probe = Path(scratch, "probe.html")
         probe.write_text(f"<!doctype html>{frames}<output></output><script>{_MEASURE}</script>")
         command = [
-            *(chromium, "--headless", "--no-sandbox", "--disable-gpu"),
-            *("--disable-background-networking", "--host-resolver-rules=MAP * ~NOTFOUND"),
-            *("--allow-file-access-from-files", f"--user-data-dir={scratch}/profile"),
-            *("--dump-dom", probe.as_uri()),
+            chromium,
+            "--headless",
+            "--no-sandbox",
+            "--disable-gpu",
+            "--disable-background-networking",
+            "--host-resolver-rules=MAP * ~NOTFOUND",
+            "--allow-file-access-from-files",
+            f"--user-data-dir={scratch}/profile",
+            "--dump-dom",
+            probe.as_uri(),
         ]
         ran = subprocess.run(
             command, capture_output=True, encoding="utf-8", timeout=TIMEOUT_S, check=False

@@ -13,8 +13,14 @@ from tidefs.deploy.fstest.stress.workloads.catalogue import REFERENCE, WORKLOADS
 
 START_S = 5000.0
 KINDS = [
-    *("kill-leader", "kill-client", "pause-client", "partition"),
-    *("delay", "bitflip", "disk-full", "power-loss"),
+    "kill-leader",
+    "kill-client",
+    "pause-client",
+    "partition",
+    "delay",
+    "bitflip",
+    "disk-full",
+    "power-loss",
 ]
 NAMES = [name for name in WORKLOADS if name != REFERENCE]
 PLAN = Plan("", [], "strict", "strict", 3, NAMES, KINDS, [], 60.0, 7)

@@ -29,9 +29,23 @@ SLICES = 5
 STEPS = 400
 
 SEEN = (
-    *("elected", "committed", "crashed", "abandoned", "replaced", "installed", "refused", "read"),
-    *("RequestVote", "VoteReply", "Append", "AppendReply", "Heartbeat", "HeartbeatReply"),
-    *("TimeoutNow", "AskReadIndex", "ReadIndex"),
+    "elected",
+    "committed",
+    "crashed",
+    "abandoned",
+    "replaced",
+    "installed",
+    "refused",
+    "read",
+    "RequestVote",
+    "VoteReply",
+    "Append",
+    "AppendReply",
+    "Heartbeat",
+    "HeartbeatReply",
+    "TimeoutNow",
+    "AskReadIndex",
+    "ReadIndex",
 )
 """The events that must occur in at least one walk."""
 

@@ -133,7 +133,8 @@ async def test_bad_values_are_refused(timed):
         *(create(inode, USER, name) for name in (b"", b"a/b", b"x" * 256)),
         *(SetOwnSchedule(inode, 0, number, None) for number in (-1, 401, 1 << 63)),
         *(one for bad in (file, 0, -1, 1 << 54, 1 << 63) for one in changes(bad, 0)),
-        *(ListOwnSnapshots(0), ListSchedules(-1)),
+        ListOwnSnapshots(0),
+        ListSchedules(-1),
     ):
         with pytest.raises(TideError) as raised:
             await client.call(request)

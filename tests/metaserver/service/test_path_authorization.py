@@ -92,8 +92,11 @@ def made(request, inode=0):
 async def test_unsearchable_directory_hides_everything_below(tree):
     user = await tree.machine()
     requests = [
-        *(read(tree.file), truncate(tree.file), meta.Open(tree.file, 0)),
-        *(meta.Lookup(tree.inner, b"file"), create(tree.inner)),
+        read(tree.file),
+        truncate(tree.file),
+        meta.Open(tree.file, 0),
+        meta.Lookup(tree.inner, b"file"),
+        create(tree.inner),
         meta.Link(tree.file, tree.beside, b"link"),
     ]
     await tree.chmod(tree.top, 0o700)
@@ -263,7 +266,10 @@ async def test_a_directory_is_the_whole_file_system_of_its_machine(tree):
     assert [one.root for one in (await machine.call(ListVolumes())).volumes] == [tree.top]
     assert await error(machine, truncate(tree.file)) is None
     for request in (
-        *(read(tree.outside), truncate(tree.outside), meta.GetAttributes(1), create(tree.beside)),
+        read(tree.outside),
+        truncate(tree.outside),
+        meta.GetAttributes(1),
+        create(tree.beside),
         meta.Link(tree.outside, tree.top, b"link"),
         meta.Rename(tree.inner, b"file", tree.beside, b"file", 0),
         meta.Rename(1, b"top", tree.top, b"top", 0),

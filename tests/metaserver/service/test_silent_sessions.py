@@ -174,8 +174,11 @@ async def test_a_silent_session_accepts_nothing_and_its_nonce_opens_another(tmp_
     (inode, token), session = await old.locked("file"), old.session
     await old.fall_silent()
     for request in (
-        *(ReclaimSession(session, 1), meta.KeepAlive(session), create(ROOT)),
-        *(meta.ResumeSession(session, [], []), old.query(inode)),
+        ReclaimSession(session, 1),
+        meta.KeepAlive(session),
+        create(ROOT),
+        meta.ResumeSession(session, [], []),
+        old.query(inode),
     ):
         assert await error(old, request) is Code.SESSION_EXPIRED, request
     await old.open_session()

@@ -24,8 +24,11 @@ def test_oldest_scheduled_snapshots_are_removed_and_others_stay():
         names = [name for name in [*names, *to_create] if name not in removed]
     assert names[:2] == [b"mine", b"hourly"]
     assert sorted(names[2:]) == [
-        *(b"daily-2026-03-02Z", b"daily-2026-03-03Z"),
-        *(b"hourly-2026-03-03T21Z", b"hourly-2026-03-03T22Z", b"hourly-2026-03-03T23Z"),
+        b"daily-2026-03-02Z",
+        b"daily-2026-03-03Z",
+        b"hourly-2026-03-03T21Z",
+        b"hourly-2026-03-03T22Z",
+        b"hourly-2026-03-03T23Z",
     ]
 
 

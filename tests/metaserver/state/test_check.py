@@ -204,10 +204,18 @@ def test_damage_is_found(house, damage):
 
 
 FOR_A_PERSON = {
-    *("inline of a directory", "inline of a file with chunks", "removed volume that is mounted"),
-    *("nonce", "slot", "inodes of two logs", "inodes of a log that were never given"),
-    *("an access list that is none", "an access list that says nothing", "an empty default list"),
-    *("an access list of a link", "a default list of a file"),
+    "inline of a directory",
+    "inline of a file with chunks",
+    "removed volume that is mounted",
+    "nonce",
+    "slot",
+    "inodes of two logs",
+    "inodes of a log that were never given",
+    "an access list that is none",
+    "an access list that says nothing",
+    "an empty default list",
+    "an access list of a link",
+    "a default list of a file",
 }
 """Damage that needs an operator: it is ambiguous, or not in names, links or counters."""
 

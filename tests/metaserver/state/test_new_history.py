@@ -27,8 +27,13 @@ def founded(state, now_s=NOW_S, known_term=0):
 def numbers(state):
     totals, root = state.totals, state.tables.inodes.require(1)
     return (
-        *(totals.applied_term, totals.applied_index, totals.next_handle, totals.next_inode),
-        *(totals.trash_directory, root.change, root.data_version),
+        totals.applied_term,
+        totals.applied_index,
+        totals.next_handle,
+        totals.next_inode,
+        totals.trash_directory,
+        root.change,
+        root.data_version,
     )
 
 

@@ -282,7 +282,8 @@ def test_each_deleted_file_can_be_found_whatever_becomes_of_its_directories(tras
             meta.MakeDirectory(*here, 0o755, 0, 0),
             meta.Create(*here, Kind.FILE, 0o644, 0, 0, 0, True, False),
             meta.Rename(*here, *there, chance.choice((0, meta.RenameFlags.EXCHANGE))),
-            *(meta.Unlink(*here), meta.RemoveDirectory(*here)),
+            meta.Unlink(*here),
+            meta.RemoveDirectory(*here),
         ]
         trash.apply(chance.choices(changes, (1, 3, 3, 3, 3))[0])
         orphans = trash.state.orphans()

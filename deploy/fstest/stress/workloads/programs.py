@@ -298,11 +298,23 @@ class Fio(Workload):
     def job(self, worker: Worker, number: int) -> Job:
         """See ``JobRunner``."""
         line = [
-            *("fio", "--name=verify", "--filename=data", "--size=512k", "--rate_iops=20"),
-            *("--rw=randrw", "--bsrange=4k-64k", "--ioengine=psync", "--fallocate=none"),
-            *("--end_fsync=1", "--verify=crc32c", "--verify_fatal=1", "--verify_state_save=0"),
+            "fio",
+            "--name=verify",
+            "--filename=data",
+            "--size=512k",
+            "--rate_iops=20",
+            "--rw=randrw",
+            "--bsrange=4k-64k",
+            "--ioengine=psync",
+            "--fallocate=none",
+            "--end_fsync=1",
+            "--verify=crc32c",
+            "--verify_fatal=1",
+            "--verify_state_save=0",
             "--thread",  # a job's process would leave the process group
-            *("--clocksource=clock_gettime", "--eta=never", "--output=/dev/null"),
+            "--clocksource=clock_gettime",
+            "--eta=never",
+            "--output=/dev/null",
             f"--randseed={worker.rng.randrange(1 << 31)}",
         ]
         return Job(
@@ -357,8 +369,15 @@ class StressNg(Workload):
         turn = self.setting.plan.seed + self.setting.number + number
         name, *options = self.STRESSORS[turn % len(self.STRESSORS)].split()
         line = [
-            *("stress-ng", f"--{name}", "1", *options),
-            *("--verify", "--timeout", "1s", "--temp-path", "."),
+            "stress-ng",
+            f"--{name}",
+            "1",
+            *options,
+            "--verify",
+            "--timeout",
+            "1s",
+            "--temp-path",
+            ".",
         ]
         return Job(
             self.SUCCEEDS,

@@ -102,7 +102,12 @@ def look(top):
             with path.open("rb") as file:
                 data = one.st_size, hash(file.read(3 * MIB))
         found[path.relative_to(top)] = (
-            *(one.st_mode, one.st_uid, one.st_gid, one.st_mtime_ns, one.st_nlink, one.st_rdev),
+            one.st_mode,
+            one.st_uid,
+            one.st_gid,
+            one.st_mtime_ns,
+            one.st_nlink,
+            one.st_rdev,
             {name: os.getxattr(path, name, follow_symlinks=False) for name in names},
             data,
         )
