@@ -16,7 +16,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 from itertools import islice
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
@@ -43,7 +43,6 @@ from ...fs.messages.meta import (
 )
 from ..cache.blocks import Loan
 from ..cache.intervals import IntervalSet, Range
-from ..modlog.tail import Tail
 from ..servers.chunkserver import Rest
 from ..servers.future import Future
 from ..servers.interface import MetaServers
@@ -53,6 +52,9 @@ from .dirty_ranges import only_batch, write_batches, write_offsets
 from .file import File
 from .layout import PLACEMENT_ERRORS, Slot
 from .write_state import Reservation
+
+if TYPE_CHECKING:
+    from ..modlog.tail import Tail
 
 
 class HeldGrants:

@@ -4,7 +4,9 @@ Operations that must not overlap (Commit, truncation, flush) hold ``lock``. Back
 hold it; `Quiesced` excludes them.
 """
 
-from typing import NamedTuple, Protocol
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import trio
 
@@ -13,10 +15,12 @@ from ...fs.errors import TideError
 from ...fs.messages.locations import ChunkLocation
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
-from ..modlog.tail import Tail
 from ..servers.interface import LockOwner
 from .dirty_ranges import Account, Changes, Unsynced
-from .write_once import WriteOnce
+
+if TYPE_CHECKING:
+    from ..modlog.tail import Tail
+    from .write_once import WriteOnce
 
 
 class Fetch:

@@ -23,10 +23,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.imports import on_demand
 from ...fs.limits import (
     DIRTY_MAX_BYTES,
     WRITE_BACK_MS,
@@ -47,8 +49,12 @@ from .file_table import FileTable
 from .push import Pusher
 from .resend import Resender
 from .sync import Syncer
-from .write_once import WriteOnce
 from .write_state import Loss, Quiesced
+
+if TYPE_CHECKING:
+    from . import write_once
+else:
+    write_once = on_demand(".write_once", __package__)
 
 COMMIT_BEHIND_BYTES = DIRTY_MAX_BYTES // 4
 ABANDON_TIMEOUT_MS = 1_000
@@ -279,7 +285,7 @@ class Writer:
         if self._backend.meta.cluster_version < RETURN_GRANTS_VERSION:
             await self.flush(file)
             return
-        once = WriteOnce(self._backend.chunks, file.writes.unsynced)
+        once = write_once.WriteOnce(self._backend.chunks, file.writes.unsynced)
         # A cached layout would not have the current size, which decides what may be sent twice.
         file.forget_layout()
         file.writes.set_once(once)

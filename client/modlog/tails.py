@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.imports import on_demand
 from ...fs.messages.base import Request
 from ...fs.messages.locations import ChunkLocation
 from ...fs.messages.meta import NewChunk
@@ -22,7 +23,12 @@ from ...fs.replicated_limits import OPEN_TAILS_PER_SESSION_MAX
 from ..servers.inflight import UnansweredError
 from ..servers.interface import MetaServers
 from .log import Record, WriteBackLog
-from .tail import Tail
+
+if TYPE_CHECKING:
+    from . import tail as one_tail
+    from .tail import Tail
+else:
+    one_tail = on_demand(".tail", __package__)
 
 SYNCS_AFTER_RECALL = 6
 """A tail costs two log entries, which a file that other clients keep using would not regain."""
@@ -90,7 +96,7 @@ class Tails:
         finally:
             commits = self._opening.pop(inode)
         if session == self._meta.session:
-            self.open[inode] = Tail(inode, session, chunk, opened)
+            self.open[inode] = one_tail.Tail(inode, session, chunk, opened)
             self.retired.pop(inode, None)
             for record in commits or ():  # the servers may have applied them after the request
                 self.committed(record)

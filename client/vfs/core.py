@@ -8,13 +8,14 @@ File data is cached differently in each mode, by a layer on top (`file_contents.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
-from functools import partial
-from typing import NamedTuple
+from functools import cached_property
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
 from ...fs.attributes import Attributes
 from ...fs.errors import TideError
+from ...fs.imports import on_demand
 from ...fs.limits import CACHE_BYTES
 from ...fs.messages.meta import Link, Rename
 from ...fs.messages.modlog import XATTRS_VERSION
@@ -24,7 +25,6 @@ from ..cache.dentries import CachedNames, Places
 from ..feed.closes import CloseReports, FeedLink
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
-from ..file_io.detached import DetachedWrites
 from ..file_io.file_table import FileTable
 from ..file_io.read import Reader
 from ..file_io.writeback_errors import WritebackErrors
@@ -52,7 +52,6 @@ from .metadata import FileCache, Metadata
 from .mount_xattrs import MountXattrs, OfflineReports, TreeSizeXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
-from .parked_data import ParkedData, store_named
 from .prefetch.contents import ContentPrefetch
 from .prefetch.listings import Prefetch, TreeWalks
 from .privileges import Privileges
@@ -61,6 +60,13 @@ from .revalidation import Revalidation
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
 from .xattrs import DirectoryModes, ExtendedAttributes
+
+if TYPE_CHECKING:
+    from ..file_io import detached as detaching
+    from . import parked_data
+else:
+    detaching = on_demand("..file_io.detached", __package__)
+    parked_data = on_demand(".parked_data", __package__)
 
 CHUNKS_TIMEOUT_MS = 4_000
 """A mount that can work offline waits this long for chunkservers."""
@@ -185,10 +191,11 @@ class Core:
         self.deferred_writes = DeferredWrites(
             self.backend,
             self.writer,
-            partial(ParkedData, self.backend, self.metadata, self.leases, self.writer),
+            lambda file, error: parked_data.ParkedData(
+                self.backend, self.metadata, self.leases, self.writer, file, error
+            ),
         )
         self.stage: Stage = self.deferred_writes.stage
-        self.detached: Detached = DetachedWrites(self.backend, self.writer)
         self.write_leases = WriteLeases(
             meta, clock, nursery, self.metadata, self.leases, self.write_back, exclusive
         )
@@ -332,8 +339,12 @@ class Core:
         cached = self.metadata.attributes.peek(inode)
         return None if cached is None else (cached.attributes, cached.parent)
 
+    @cached_property
+    def detached(self) -> Detached:
+        return detaching.DetachedWrites(self.backend, self.writer)
+
     async def store_parked(self, request: Rename | Link) -> None:
-        await store_named(self.meta, self.files, request)
+        await parked_data.store_named(self.meta, self.files, request)
 
     def _unsent_until(self) -> int:
         return self._changes.end if self._changes.count else 0

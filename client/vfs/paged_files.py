@@ -8,19 +8,19 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
+from typing import TYPE_CHECKING
 
 import trio
 
 from ...fs.attributes import CAPABILITY
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
+from ...fs.imports import on_demand
 from ...fs.limits import CHUNK_BYTES, MIB, SESSION_KEEPALIVE_MS
 from ...fs.messages.locks import LockAnswer
 from ...fs.messages.meta import GetSpace, SetAttributes, Space
-from ..file_io.clone import Cloner
 from ..file_io.file import File
-from ..file_io.holes import Holes
 from ..file_io.push import Synced, start_synced_push
 from ..salvage import is_volume_closed
 from ..servers.future import settled, then
@@ -29,6 +29,12 @@ from .coherent_reads import CoherentReads
 from .core import Core
 from .interface import Known, NewAttributes, Opened, PagedRead
 from .open_files import OpenFile
+
+if TYPE_CHECKING:
+    from ..file_io import clone, holes
+else:
+    clone = on_demand("..file_io.clone", __package__)
+    holes = on_demand("..file_io.holes", __package__)
 
 
 class PagedFiles:
@@ -52,11 +58,17 @@ class PagedFiles:
         self._reader = core.reader
         self._writer = core.writer
         self._deferred_writes = core.deferred_writes
-        self._holes = Holes(core.backend, core.writer, core.leases.acquire_write_lease)
-        self._cloner = Cloner(core.backend, core.writer)
         self._coherent = CoherentReads(core, self._settle)
         self._getattr = core.attributes.getattr
         self.setattr = core.attributes.setattr
+
+    @cached_property
+    def _holes(self) -> holes.Holes:
+        return holes.Holes(self._backend, self._writer, self._leases.acquire_write_lease)
+
+    @cached_property
+    def _cloner(self) -> clone.Cloner:
+        return clone.Cloner(self._backend, self._writer)
 
     def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
         """A read(2) through the page cache waits here for its lease, before it has a size that a
