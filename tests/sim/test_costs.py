@@ -99,13 +99,13 @@ def test_a_spare_follower_gets_batches_and_takes_over_from_a_stalled_one(sent):
         _, file = await synced_file(stage, "strict")
         sent.clear()
         for number in range(200):
-            await store(file, len(OLD) + number, b"x")
+            await store(file, number, b"x")  # the fsync of an append needs no entry
         assert 200 <= sent["Append"] < 300
         leader = stage.leader()
         for follower in (one for one in stage.cluster.metaservers if one is not leader):
             with stage.kept_back(follower.host, leader.host):
                 for _ in range(20):
                     with trio.fail_after(0.3):
-                        await store(file, (await file.attributes()).size, b"x")
+                        await store(file, 0, b"x")
 
     play(scene, members=3)
