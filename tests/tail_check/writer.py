@@ -222,7 +222,11 @@ def _request_steps(world, tails):
         if _may_claim(world):
             yield None, "the writer gets the lease", _claimed(world)
     elif writer.calls and _needs_tail(writer) and (after := opened(world, tails)):
-        yield None, "the writer opens a tail", after
+        # ``Tails.wanted`` sends at most one request for each fsync. Each tail has a new token, so
+        # replacing one unusable tail with another, without that bound, would never end.
+        is_progress = writer.tail is None or not _needs_tail(after.writer)
+        if is_progress:
+            yield None, "the writer opens a tail", after
 
 
 def _commit_step(world):
