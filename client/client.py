@@ -96,7 +96,7 @@ class Disconnection(NamedTuple):
         self.servers.connectivity.order = order
         self.servers.connectivity.is_flushing = False
         self.reintegration.pauses.causes.resume()
-        self.servers.decide()
+        self.servers.connection.decide()
 
 
 class Foundation(NamedTuple):
@@ -181,7 +181,7 @@ class Client:
             await self.vfs.close()
             if self.disconnection is not None:
                 # If the next mount starts offline, it knows only what is in the journal.
-                self.disconnection.servers.catch_up()
+                self.disconnection.servers.updates.catch_up()
                 await self.disconnection.local.journal.sync()
         finally:
             # Also after a cancellation: an unclosed session keeps its locks until it expires, and
@@ -300,7 +300,7 @@ def assemble(
     overview, feed = None, FeedLink(meta, to_remote=int, is_logged=lambda inode: False)
     if local is not None and servers is not None:
         if inherited is not None:
-            servers.inherit(inherited)
+            servers.succession.inherit(inherited)
         feed = FeedLink(meta, servers.numbers.to_remote, local.log.touches)
         meta.gate.translate(servers.numbers)
         meta.gate.serve_offline(persistent.VolumeUses(local))

@@ -7,8 +7,8 @@ from tidefs.client.coda.contents.base_versions import BaseVersions
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.file_sets import FileSets
 from tidefs.client.coda.disconnected.journal import Journal
+from tidefs.client.coda.disconnected.log_writer import LogWriter
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
-from tidefs.client.coda.disconnected.servers import DisconnectableServers
 from tidefs.client.coda.planner.draft import Draft
 from tidefs.client.coda.reintegration.open_files import OpenFileReview
 from tidefs.client.coda.reintegration.sender import Sender
@@ -110,7 +110,7 @@ BROKEN_DISCONNECTION: dict[str, Mutation] = {
         options={**TOGETHER, "faults": ("cut_off", "kill_client")},
     ),
     "syncs-no-log": Mutation(
-        patched=patching(DisconnectableServers, "sync", nothing_soon),
+        patched=patching(LogWriter, "sync", nothing_soon),
         options={**UNPLUGGED, "steps": 40, "faults": ("cut_off", "crash_client")},
         set_up=all_of(
             UPDATES_ONLY,

@@ -22,7 +22,7 @@ def test_a_late_reply_with_old_contents_does_not_replace_logged_ones():
         file = await laptop.open(PATH)
         servers = stage.cluster.mounts["laptop"].disconnection.servers
         servers.connectivity.order = Order.WEAK
-        servers.decide()
+        servers.connection.decide()
         async with trio.open_nursery() as nursery:
             with stage.kept_back("m1", "laptop"):
                 nursery.start_soon(servers.exchange, GetContent(file.inode, 0))

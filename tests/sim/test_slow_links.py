@@ -67,7 +67,7 @@ class Laptop:
 
     def order(self, order: Order) -> None:
         self.servers.connectivity.order = order
-        self.servers.decide()
+        self.servers.connection.decide()
 
     async def write_offline(self, content: bytes = CONTENT) -> None:
         self.order(Order.DISCONNECT)

@@ -24,7 +24,7 @@ class OfflineEmulation:
 
     def accepted(self, records: Iterable[Record]) -> None:
         for record in records:
-            self._servers.learn(record.whole_file_request, record.reply)
+            self._servers.updates.learn(record.whole_file_request, record.reply)
 
     def keeps_writes(self, inode: int) -> bool:
         return self._servers.doubts.is_kept(inode)
@@ -34,25 +34,25 @@ class OfflineEmulation:
             return self._sync_log(inode)
         if write_back.is_any:
             return self._flush(inode, write_back)
-        self._servers.catch_up()
+        self._servers.updates.catch_up()
         return None
 
     async def _flush(self, inode: int, write_back: WriteBack) -> None:
         """Send the write-back log, then sync the offline log if the mount went offline
         meanwhile."""
         await write_back.flush()
-        self._servers.catch_up()
+        self._servers.updates.catch_up()
         if self._servers.emulates:
             await self._sync_log(inode)
 
     async def _sync_log(self, inode: int) -> None:
-        await self._servers.sync()
-        await self._servers.delivered(inode, sync=True)
+        await self._servers.log_writer.sync()
+        await self._servers.log_writer.delivered(inode, sync=True)
 
     @contextmanager
     def fetching(self, inode: int) -> Iterator[None]:
         try:
-            with self._servers.needs_servers(f"inode {inode}"):
+            with self._servers.work.needs_servers(f"inode {inode}"):
                 yield
         except TideError as error:
             if error.code not in (Code.TIMED_OUT, Code.UNAVAILABLE):
@@ -60,7 +60,7 @@ class OfflineEmulation:
             raise TideError(Code.NOT_CACHED, str(error)) from error
 
     def check_reachable(self, inode: int) -> None:
-        self._servers.check_reachable(f"inode {inode}")
+        self._servers.work.check_reachable(f"inode {inode}")
 
     def to_remote(self, inode: int) -> int:
         return self._servers.numbers.to_remote(inode)

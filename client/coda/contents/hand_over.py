@@ -44,7 +44,7 @@ class HandOver:
         records, sent, stopped = self._write_back.hand_over()
         if records:
             kept = self._protect(records)
-            known = self._local.take_over(records, sent)
+            known = self._local.log_writer.take_over(records, sent)
             self._metadata.forget(list(known))
             for container in kept:
                 self._keep(container, known.get(container.inode))

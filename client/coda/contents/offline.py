@@ -49,7 +49,7 @@ class OfflinePublisher:
 
     async def publish(self, file: File, container: Container, *, always: bool) -> bool:
         """Return whether the container was logged. ``always``: see
-        ``DisconnectableServers.store``."""
+        ``LogWriter.store``."""
         container.fill()
         checksum = await self._tails.checksum(container)
         return self._store(file, container, checksum, always=always)
@@ -58,7 +58,7 @@ class OfflinePublisher:
         self, file: File, container: Container, checksum: int, *, always: bool = False
     ) -> bool:
         self._containers.files.protect(container)
-        reply = self._servers.store(
+        reply = self._servers.log_writer.store(
             file.inode,
             container.size,
             container.data.bytes,

@@ -39,7 +39,7 @@ async def watch_uplink(
         rate = (last_bytes - first_bytes) / (last_s - first_s)
         if waiting_bytes > rate * WAIT_MAX_S:
             log.info("the link sends %d bytes/s: changes are sent in the background", rate)
-            servers.send_in_background()
+            servers.log_writer.send_in_background()
             samples.clear()
 
 

@@ -64,7 +64,7 @@ class SwitchingPublisher:
         if (
             container.write_lock.locked()
             or container in self._attempts
-            or self._servers.delays_writers
+            or self._servers.log_writer.delays_writers
         ):
             return False
         if self._servers.emulates:
@@ -83,11 +83,11 @@ class SwitchingPublisher:
         is_paced: bool = True,
     ) -> None:
         if is_paced:
-            await self._servers.admit()  # without the lock, which the sender may need
+            await self._servers.connection.admit()  # without the lock, which the sender may need
         publish = partial(self._publish, file, container, base=base, sync=sync)
         await run_locked(container, publish, self._sends_tail, self._core.nursery)
         if is_paced:  # even if another task has logged the container
-            await self._servers.delivered(file.inode, sync=sync)
+            await self._servers.log_writer.delivered(file.inode, sync=sync)
 
     def _sends_tail(self, container: Container) -> bool:
         return self.sends_tails and self._connected.has_tail(container)
@@ -112,7 +112,7 @@ class SwitchingPublisher:
         has_tail = self._connected.has_tail(container)
         is_checked = not base and not has_tail and self.bases.is_checked(container)
         try:
-            with self._servers.needs_servers(f"inode {file.inode}", publishes=True):
+            with self._servers.work.needs_servers(f"inode {file.inode}", publishes=True):
                 upload = await self._uploader.prepare(file, container, sync=sync)
                 if is_checked:
                     base = await self.bases.current(container)
@@ -139,7 +139,8 @@ class SwitchingPublisher:
         container = upload.container
         was_kept = replaced is not None and container.kept
         if was_kept:
-            self._servers.catch_up()  # after a kill, only the new version leads to the container
+            # After a kill, only the new version leads to the container.
+            self._servers.updates.catch_up()
         await self._uploader.finish(upload, replaced)
         if replaced is not None and not container.is_whole:
             with suppress(TideError):
@@ -148,7 +149,7 @@ class SwitchingPublisher:
                 self._containers.settle(container, container.version, checksum)
         if was_kept:  # or the writes count as unsent after a power loss
             with suppress(TideError):  # they are published
-                await self._servers.sync()
+                await self._servers.log_writer.sync()
 
     async def _give_up_removed(self, container: Container, *, keeps_copy: bool) -> None:
         """Abandon a file that cannot be opened again: it was removed while the servers did not know
@@ -166,7 +167,7 @@ class SwitchingPublisher:
                 await self._offline.publish(file, container, always=True)
 
     def abandon(self, container: Container, cause: TideError) -> None:
-        self._servers.catch_up()  # the conflict list needs the path of a new file
+        self._servers.updates.catch_up()  # the conflict list needs the path of a new file
         self._connected.abandon(container, cause)
 
     async def log_writes(self, inode: int, *, appends: bool) -> None:
@@ -189,7 +190,7 @@ class SwitchingPublisher:
         else:
             syncing = self._sync_published(opened, data_only=data_only)
         if syncing is None:
-            self._servers.catch_up()
+            self._servers.updates.catch_up()
             return None
         return self._sync_where_possible(opened, syncing)
 
@@ -220,7 +221,7 @@ class SwitchingPublisher:
             is_offline = error.code is Code.NOT_CACHED and self._servers.emulates
             if not is_offline and not error.is_deleted:
                 raise
-        self._servers.catch_up()
+        self._servers.updates.catch_up()
         if self._servers.emulates:
             await self._sync_offline(opened)
 
@@ -228,13 +229,13 @@ class SwitchingPublisher:
         """Sync a file to the local disk and the offline log. If the mount connects meanwhile, the
         log may lack the data, so the call starts again."""
         if has_copy(opened) and opened.container.changed:
-            await self._servers.admit()
+            await self._servers.connection.admit()
             if self._servers.emulates:
                 with reporting(opened):
                     await self.publish(opened.file, opened.container, is_paced=False)
         if self._servers.emulates:
-            await self._servers.sync()
-            await self._servers.delivered(opened.file.inode, sync=True)
+            await self._servers.log_writer.sync()
+            await self._servers.log_writer.delivered(opened.file.inode, sync=True)
         else:
             await settled(self.sync(opened, data_only=False))
 

@@ -55,8 +55,9 @@ class Connection:
         remote: MetaClient,
         changes: OfflineLog,
         clock: Clock,
-        owner: Owner,
+        owner: Callable[[], Owner],
     ) -> None:
+        """``owner`` is a function, because the owner is built on the connection."""
         self._connectivity = connectivity
         self._remote = remote
         self._log = changes
@@ -120,7 +121,7 @@ class Connection:
         left = self._left(first)
         if left is Left.HELD:  # the held changes are old when they are released
             self._old_until = self._log.end
-        link = Link.DOWN if self._owner.must_stay_offline() else self._connectivity.link(now_ns)
+        link = Link.DOWN if self._owner().must_stay_offline() else self._connectivity.link(now_ns)
         self._enter(next_phase(phase, link, left))
         self._waiters.unpark_all()
 
@@ -138,14 +139,14 @@ class Connection:
         self._progress_ns = self._clock.monotonic_ns() - 2 * self._allowance_ns(STALLED_MS)
 
     def _left(self, first: int) -> Left:
-        if not self._log and self._owner.is_ready():
+        if not self._log and self._owner().is_ready():
             return Left.NOTHING
         if first < self._old_until or self._is_stalled():
             return Left.OLD
-        return Left.HELD if any(map(self._log.has, self._owner.held_changes())) else Left.RECENT
+        return Left.HELD if any(map(self._log.has, self._owner().held_changes())) else Left.RECENT
 
     def _first_sendable(self) -> int:
-        return self._log.first(skipping=self._owner.held_changes())
+        return self._log.first(skipping=self._owner().held_changes())
 
     def _is_stalled(self) -> bool:
         return self._clock.monotonic_ns() - self._progress_ns > self._allowance_ns(STALLED_MS)
@@ -161,7 +162,7 @@ class Connection:
         if after.state is not before.state:
             log.info("%s, was %s", after.state.value, before.state.value)
             self._progress_ns = now_ns
-        self._owner.switch(after, lambda: self._connectivity.enter(after, now_ns))
+        self._owner().switch(after, lambda: self._connectivity.enter(after, now_ns))
         self._entered_ns = now_ns
         if not after.delays_writers:
             self._old_until = self._log.end
@@ -191,11 +192,11 @@ class Connection:
 
     def is_unsent(self, number: int) -> bool:
         """Whether a change is in the log, and is not held."""
-        return self._log.has(number) and number not in self._owner.held_changes()
+        return self._log.has(number) and number not in self._owner().held_changes()
 
     def is_held(self, number: int) -> bool:
         """Whether a change is in the log, and is held."""
-        return self._log.has(number) and number in self._owner.held_changes()
+        return self._log.has(number) and number in self._owner().held_changes()
 
     async def wait_for_decision(self) -> None:
         """Wait for the next ``decide``, which follows each probe and each attempt to send."""

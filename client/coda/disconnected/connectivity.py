@@ -56,6 +56,11 @@ class Connectivity:
     def __init__(self, now_ns: int, state: State = State.CONNECTED) -> None:
         self.start(now_ns, state)
 
+    @property
+    def emulates(self) -> bool:
+        """Whether the emulator serves requests."""
+        return self.state is not State.CONNECTED
+
     def start(self, now_ns: int, state: State) -> None:
         """Begin in a state, without an order or measurements."""
         self.phase, self.state = first_phase(state), state

@@ -23,7 +23,7 @@ from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Any
 
 from msgspec.structs import asdict, replace
 
@@ -46,25 +46,10 @@ from .records import EntryKey, entries_of
 
 log = logging.getLogger(__name__)
 
-R = TypeVar("R", bound=Message)
-
 NEW_DIRECTORY_MS = 10_000
 """How long a directory that the mount has made counts as its own. An archive fills it sooner."""
 NAMES_MAX = 32
 """The last awaited names, whose changes a weakly connected mount sends without delay."""
-
-
-class Servers(Protocol):
-    """The parts of ``DisconnectableServers`` that a creation uses."""
-
-    numbers: InodeNumbers
-    connection: Connection
-    clock: Clock
-
-    @property
-    def connectivity(self) -> Connectivity: ...
-
-    def call(self, request: Request[R]) -> Awaitable[R]: ...
 
 
 @dataclass
@@ -81,14 +66,23 @@ class ExclusiveCreations:
 
     def __init__(
         self,
-        servers: Servers,
         emulator: Emulator,
+        connectivity: Connectivity,
+        connection: Connection,
+        numbers: InodeNumbers,
         orphans: Orphans,
+        clock: Clock,
+        call: Callable[[Request[Any]], Awaitable[Any]],
         mount: Callable[[], MountParts],
     ) -> None:
+        """``call``: has the servers or the emulator serve a request."""
         self.awaited: dict[int, _Creation] = {}
         """By number, the logged changes whose calls wait."""
-        self._servers = servers
+        self._connectivity = connectivity
+        self._connection = connection
+        self._numbers = numbers
+        self._clock = clock
+        self._call = call
         self._emulator, self._log = emulator, emulator.log
         self._orphans = orphans
         self._mount = mount
@@ -106,7 +100,7 @@ class ExclusiveCreations:
 
     def concern(self, request: Request[Any]) -> bool:
         """Whether a program's request may have to wait, and so belongs to ``create``."""
-        phase = self._servers.connectivity.phase
+        phase = self._connectivity.phase
         if phase is Phase.DISCONNECTED or not isinstance(request, Change):
             return False
         if not (directory := excludes_in(request)):
@@ -116,20 +110,20 @@ class ExclusiveCreations:
 
     def _is_shared(self, directory: int) -> bool:
         shared = self._mount().shared_directories
-        return shared.is_shared(directory, self._servers.clock.monotonic_ns())
+        return shared.is_shared(directory, self._clock.monotonic_ns())
 
     def note_shared(self, directory: int) -> None:
         """Record that another client has changed the entries of a directory."""
         shared = self._mount().shared_directories
-        shared.note(directory, self._servers.clock.monotonic_ns(), SHARED_DIRECTORY_MS)
+        shared.note(directory, self._clock.monotonic_ns(), SHARED_DIRECTORY_MS)
 
     async def create(self, request: Any) -> Any:
         """Serve a program's request. The sender's own requests must not wait for the sender."""
         is_orphan = self._orphans.concern(request)
-        reply = await self._servers.call(request)
+        reply = await self._call(request)
         # No checkpoint lies between the logging and this line, so the change is not planned yet.
         numbers = self._log.trails.at(entries_of(request)[-1])
-        if not numbers or self._servers.connectivity.phase is Phase.CONNECTED:
+        if not numbers or self._connectivity.phase is Phase.CONNECTED:
             return reply
         if self._must_wait(excludes_in(request)):
             creation = _Creation(request, self._log.end)
@@ -141,14 +135,14 @@ class ExclusiveCreations:
             reply = await self._updated(request, reply)
         if isinstance(request, MakeDirectory):
             self._forget_old_directories()
-            self._made_ns[reply.attributes.inode] = self._servers.clock.monotonic_ns()
+            self._made_ns[reply.attributes.inode] = self._clock.monotonic_ns()
         return reply
 
     def _must_wait(self, directory: int) -> bool:
-        servers, phase = self._servers, self._servers.connectivity.phase
-        if phase is Phase.DISCONNECTED or servers.numbers.is_local_only(directory):
+        phase = self._connectivity.phase
+        if phase is Phase.DISCONNECTED or self._numbers.is_local_only(directory):
             return False
-        if servers.connection.is_unsent(self._overdue):
+        if self._connection.is_unsent(self._overdue):
             return False
         if self._is_shared(directory):
             return True
@@ -156,14 +150,14 @@ class ExclusiveCreations:
         return not (phase.may_be_stale or directory in self._made_ns)
 
     def _forget_old_directories(self) -> None:
-        since_ns = self._servers.clock.monotonic_ns() - NEW_DIRECTORY_MS * NS_PER_MS
+        since_ns = self._clock.monotonic_ns() - NEW_DIRECTORY_MS * NS_PER_MS
         while next(iter(self._made_ns.values()), since_ns) < since_ns:
             self._made_ns.popitem(last=False)
 
     async def _wait(self, number: int, creation: _Creation) -> None:
         self.awaited[number] = creation
         self._names.append(entries_of(creation.request)[-1])
-        connection, directory = self._servers.connection, excludes_in(creation.request)
+        connection, directory = self._connection, excludes_in(creation.request)
         try:
             await connection.wait_for_change(number)
             if connection.is_held(number) and self._is_shared(directory):
@@ -178,7 +172,7 @@ class ExclusiveCreations:
     async def _outlast_hold(self, number: int) -> None:
         """Wait until a held change is sent or withdrawn, or the mount is disconnected. The sender
         plans no held change, so such a change is not in flight."""
-        connection, connectivity = self._servers.connection, self._servers.connectivity
+        connection, connectivity = self._connection, self._connectivity
         while number in self.awaited and self._log.has(number):
             if connectivity.phase is Phase.DISCONNECTED:
                 return
@@ -190,10 +184,10 @@ class ExclusiveCreations:
 
     async def _updated(self, request: Request[Any], reply: Message) -> Message:
         """The reply after a transaction, which has replaced the local versions of its inodes."""
-        is_connected = self._servers.connectivity.phase is Phase.CONNECTED
+        is_connected = self._connectivity.phase is Phase.CONNECTED
         if is_connected and opens(request) and isinstance(reply, Entry):
             with suppress(TideError):  # the file is then an orphan, or is announced later
-                await self._servers.call(Open(reply.attributes.inode, 0))
+                await self._call(Open(reply.attributes.inode, 0))
         current = {
             field: known.attributes()
             for field, value in asdict(reply).items()

@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 from ....fs.attributes import Kind as FileKind
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
-from ....fs.messages.locks import LocksGranted
 from ....fs.messages.meta import Change, Publish
 from ....fs.ports import Ports
 from ....fs.ports.disk import Disk
@@ -21,9 +20,9 @@ from ....metaserver.state.tables.inode import decoded
 from ...cache_format import LOCAL_VERSIONS, QUARANTINE
 from ...servers.metaserver import MetaClient
 from . import records
+from .assembly import assemble
 from .conflicts import Conflict, Conflicts, Kind, RemoteEntry
 from .connectivity import Connectivity, Order
-from .emulator import Emulator
 from .forked_sets import ForkedSets
 from .frames import Writes
 from .inode_numbers import InodeNumbers
@@ -108,17 +107,11 @@ class Local(NamedTuple):
         self.connectivity.start(now_ns, state)
         self.connectivity.order = self.order
         numbers = InodeNumbers(self.journal)
-
-        def granted(notice: LocksGranted) -> None:
-            servers.granted_locally(notice)
-
-        edited = partial(self._note_edit, numbers)
-        emulator = Emulator(self.journal, self.log, ports.clock, ports.disk, granted, edited)
         forked = ForkedSets(self.conflicts, self.log, numbers)
-        servers = DisconnectableServers(
-            remote, emulator, self.connectivity, numbers, forked, ports.clock, self.journal, mount
+        edited = partial(self._note_edit, numbers)
+        return assemble(
+            remote, ports, self.journal, self.log, self.connectivity, numbers, forked, edited, mount
         )
-        return servers
 
     def _note_edit(self, numbers: InodeNumbers, request: Change[Any]) -> None:
         """Mark the conflicts to whose local version a new change adds data or a name. Such an edit

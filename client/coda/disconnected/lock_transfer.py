@@ -32,11 +32,13 @@ from ...locks.table import Holder, LockTable, Piece
 from ...salvage import is_volume_closed
 from ...servers.interface import HeldLocks, MetaServers
 from .connection import Connection
+from .connectivity import Connectivity
 from .emulator import Emulator
 from .inode_numbers import InodeNumbers
 from .local_locks import FIRST_TICKET
 from .offline_log import Barrier
 from .orphans import Orphans
+from .phases import State
 from .records import inodes_of, request_of
 from .revalidation import Revalidation
 from .volumes import volume_root
@@ -103,6 +105,10 @@ class LockTransfer:
         """The requests of programs that wait for earlier releases."""
         self._changing = trio.Lock()
         """Held during each change of the servers' locks. The mount cannot connect meanwhile."""
+
+    def is_held_locally(self, inode: int) -> bool:
+        """Whether a file is locked in the emulator."""
+        return self._local.is_locked(inode)
 
     # --- the start and the end of emulation
 
@@ -214,6 +220,18 @@ class LockTransfer:
         return max(
             (one.released.end for one in self._remote_locks.values() if one.released), default=0
         )
+
+    async def update(self, connectivity: Connectivity) -> None:
+        """Have the servers' locks follow the programs'. After an error, the next call tries
+        again."""
+        try:
+            if connectivity.state in (State.WEAK, State.REINTEGRATING):
+                await self.release_unused()
+            # The phase may have changed during that wait.
+            if connectivity.emulates and not connectivity.phase.locks_are_local:
+                await self.share_held()
+        except TideError as error:
+            log.info("the locks on the servers cannot be updated yet: %s", error)
 
     async def release_unused(self) -> None:
         """Release on the servers what programs have released, once their changes have arrived."""

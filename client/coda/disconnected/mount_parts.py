@@ -1,4 +1,4 @@
-"""What `servers.py` calls in the components of a mount that are built on it."""
+"""What the parts of `assembly.py` call in the components of a mount that are built on them."""
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import NamedTuple, Protocol
@@ -22,11 +22,11 @@ class CutOff(Protocol):
 
 
 class MountParts(NamedTuple):
-    """What ``DisconnectableServers`` calls in the components that are built on it."""
+    """These components exist only after the parts, which therefore get a function for them."""
 
     locks: HeldLocks
     hand_over: Callable[[], None]
-    """Passes the write-back log to ``take_over``, because emulation is about to start."""
+    """Passes the write-back log to ``LogWriter.take_over``, before emulation starts."""
     cut_off: CutOff
     resume: Callable[[Iterable[int]], None]
     """Resumes write-back after reconnecting. In the given directories, the remote entries may

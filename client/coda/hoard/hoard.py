@@ -109,7 +109,7 @@ class Hoard:
 
     def _check_no_referral(self, path: str) -> None:
         """A referral that is not cached yet is reported by the next walk."""
-        self._servers.catch_up()
+        self._servers.updates.catch_up()
         inode = self._tree.top
         for name in filter(None, os.fsencode(path).split(b"/")):
             inode = self._tree.find(inode, name) or 0
@@ -313,7 +313,7 @@ class Hoard:
 
     def _take_reads(self) -> bool:
         """See ``CompleteStates.note_reads``."""
-        self._servers.catch_up()
+        self._servers.updates.catch_up()
         read, self._read = self._read, set()
         return bool(self._tree.undo) and self._states.note_reads(read, self.all())
 

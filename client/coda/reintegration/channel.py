@@ -190,7 +190,7 @@ class Ledger:
             if log.remote_name(*entry) != entry[1]:
                 tree.set_own_name(*entry, 0)
                 log.renamed(*entry, entry[1])
-        self._servers.corrected([directory])
+        self._servers.mount_session.corrected([directory])
         return {} if directory in settled or log.touches(directory) else {directory: before}
 
     def settle(self, inodes: Mapping[int, Base | None]) -> None:

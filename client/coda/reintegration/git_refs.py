@@ -200,7 +200,9 @@ class GitReferences:
         try:
             container.put(0, [value])
             origin = Origin(made.data_version, 0)
-            stored = self._servers.store(made.inode, len(value), len(value), None, origin)
+            stored = self._servers.log_writer.store(
+                made.inode, len(value), len(value), None, origin
+            )
             assert stored is not None, "the log is not empty"
             self._containers.settle(
                 container, stored.attributes.data_version, checksum_of_all(value)
@@ -208,7 +210,7 @@ class GitReferences:
             self._containers.prefer(container)
         finally:
             self._containers.leave(container)
-        self._servers.corrected([directory])
+        self._servers.mount_session.corrected([directory])
         if is_conflict:
             ours = self._conflict(git, (*name[:-1], last), "")
             conflict = replace(

@@ -111,7 +111,7 @@ class LostHistory:
 
     async def _compare(self, history: int) -> None:
         local, numbers = self._local, self._servers.numbers
-        self._servers.catch_up()
+        self._servers.updates.catch_up()
         async with self._open_session() as core:
             for inode in self._containers.inodes():
                 if (container := self._cached(inode)) is None:
@@ -122,12 +122,12 @@ class LostHistory:
                     return
                 if not is_same and self._cached(inode) is container:
                     self._preserve(container, now)
-                    self._servers.corrected([inode])
+                    self._servers.mount_session.corrected([inode])
                     local.journal.commit()
         await local.journal.sync()
         local.store_history(history)
         local.journal.commit()
-        self._servers.decide()
+        self._servers.connection.decide()
 
     async def _compare_listed(self) -> None:
         """Resolve the conflicts of quarantined files that the servers have under the same path."""

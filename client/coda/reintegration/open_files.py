@@ -40,7 +40,7 @@ class OpenFileReview:
         pending: dict[int, FileSet | None] = {}
         # The loss of a lock would drop what was written since the last review.
         self._reviewed -= {one for one in self._refused_locks() if self._containers.changed(one)}
-        for inode in set(self._servers.open_inodes()) - self._reviewed:
+        for inode in set(self._servers.opens.inodes()) - self._reviewed:
             known, dentry = self._tree.inode(inode), self._tree.entry(inode)
             if known is None or not known.links or dentry is None:
                 continue
@@ -52,7 +52,7 @@ class OpenFileReview:
         return pending
 
     def _refused_locks(self) -> set[int]:
-        return set(filter(self._servers.is_locked, self._servers.refused_locks))
+        return set(filter(self._servers.locks.is_held_locally, self._servers.locks.refused))
 
     async def run(self, queries: Queries, sender: Sender) -> None:
         """Review the pending files. This may add changes to the log."""
@@ -71,7 +71,7 @@ class OpenFileReview:
                 and is_unchanged(
                     LocalState(self._local), self._containers.newest(inode), inode, remote
                 )
-                and not self._servers.is_locked(inode)
+                and not self._servers.locks.is_held_locally(inode)
             )
             if is_gone or not is_safe:
                 await log_writes(inode, appends=is_gone or inode in self._refused_locks())

@@ -130,7 +130,7 @@ class Reintegration:
         while True:
             self._warn()
             if not self.is_suspended:
-                await self._servers.update_locks()
+                await self._servers.locks.update(self._servers.connectivity)
             if not self._local.log:
                 self._servers.connectivity.is_flushing, self.failure = False, ""
             if not self._may_send():
@@ -151,7 +151,7 @@ class Reintegration:
             except Exception as error:  # even a bug must not end the mount
                 self._report_failure(first_error(error))
                 await trio.sleep(WRITE_BACK_MS / 1000)
-                self._servers.decide()
+                self._servers.connection.decide()
 
     async def _run_session(self, core: Core) -> None:
         local, queries = self._local, Queries(core.meta)
@@ -180,7 +180,7 @@ class Reintegration:
                 await channel.recover()
                 ledger.settle(await in_doubt.settle(core.meta, local, self._servers.numbers))
                 # In each pass: other clients wait for locks, and a busy log may never be empty.
-                await self._servers.update_locks()
+                await self._servers.locks.update(self._servers.connectivity)
                 await self.pauses.causes.retry_due(queries)
                 await self.pauses.causes.follow_moves(self._servers.gate)
                 is_busy = False
@@ -202,7 +202,7 @@ class Reintegration:
                 if not (is_busy and local.log and self._may_send()):
                     await self._finish(core)
                 # No await after ``_finish``: its agreement is void once a program changes a lock.
-                self._servers.decide()
+                self._servers.connection.decide()
                 if local.log and not is_busy:
                     await self._servers.connection.wait_for_work(RETRY_MIN_S)
 
@@ -214,7 +214,7 @@ class Reintegration:
         if self._containers.ancestors is not None:
             self._containers.ancestors.tidy(local.conflicts.bases())
         if self._servers.state is State.REINTEGRATING and not local.log:
-            await self._servers.agree_on_locks()
+            await self._servers.locks.agree()
 
     async def _record_sender(self, session: int) -> None:
         """Durably record the session before anything is sent in it. After a crash, the next mount

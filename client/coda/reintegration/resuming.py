@@ -404,8 +404,8 @@ class ResumingTransfers(Transfers):
 
     @contextmanager
     def _while_reachable(self, what: str) -> Iterator[None]:
-        self._uploader.servers.check_reachable(what)
-        with self._uploader.servers.needs_servers(what):
+        self._uploader.servers.work.check_reachable(what)
+        with self._uploader.servers.work.needs_servers(what):
             yield
 
     async def merge(self, view: Frozen, start: int, remote: Attributes) -> File:

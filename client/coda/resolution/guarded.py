@@ -80,7 +80,7 @@ class Guarded:
         inodes = {
             to_remote(inode) for one in names for inode in (one.directory, one.inode) if inode
         }
-        with self._servers.needs_servers("the rest of the changes"):
+        with self._servers.work.needs_servers("the rest of the changes"):
             async with self._open_session() as core:
 
                 async def check(name: Located) -> None:
@@ -108,7 +108,7 @@ class Guarded:
         finally:
             inodes = {inode for one in names for inode in (one.directory, one.inode) if inode}
             await settled(self._recall(sorted(inodes)))
-        await self._servers.sync()
+        await self._servers.log_writer.sync()
 
     def _check(self, expected: Located, inode: int, now: Attributes | None) -> None:
         if (0 if now is None else now.inode) != inode:
@@ -138,7 +138,7 @@ class Guarded:
             request = MakeSymlink(*dentry, redo.link, *owner)
         else:
             request = Create(*dentry, Kind.FILE, redo.mode, *owner, 0, True, False)
-        with self._servers.needs_servers(shown(name.path)):
+        with self._servers.work.needs_servers(shown(name.path)):
             async with self._open_session() as core:
                 made = (await create_inode(core.meta, request)).attributes
                 if redo.mtime_ns is not None:
@@ -183,7 +183,7 @@ class Guarded:
         finally:
             self._core.files.released(file)
         if self._servers.emulates:
-            await self._servers.sync()
+            await self._servers.log_writer.sync()
 
 
 def _request(change: NameChange, number: Callable[[int], int]) -> Change[Any]:

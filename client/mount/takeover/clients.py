@@ -76,7 +76,7 @@ def export(client: Client, served: ServedMode) -> ClientRecord:
     """The state of a client without obstacles. Raises TideError if the journal cannot be
     written."""
     core, contents, parts = client.vfs.core, client.vfs.contents, client.disconnection
-    offline = None if parts is None else parts.servers.export()
+    offline = None if parts is None else parts.servers.succession.export()
     vfs = vfs_takeover.export(
         core, files=not served.is_immutable, directories=served.opens_directories
     )
@@ -170,6 +170,6 @@ async def inherit(
         reopen = whole_files_takeover.inherit(client.vfs.contents, record.whole_files)
     vfs_takeover.inherit(client.vfs.core, record.vfs, reopen)
     if client.disconnection is not None and record.offline is not None:
-        client.disconnection.servers.inherit_locks(record.offline)
+        client.disconnection.servers.succession.inherit_locks(record.offline)
     clients.add(client, member, directory)
     return InheritedClient(client, containers, deferred)

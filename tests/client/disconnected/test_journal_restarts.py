@@ -20,7 +20,7 @@ async def start_alone(laptop):
     """Start the mount offline."""
     await laptop.start()
     laptop.servers.connectivity.order = Order.DISCONNECT
-    laptop.servers.decide()
+    laptop.servers.connection.decide()
 
 
 async def written_back(disk):
@@ -71,7 +71,7 @@ class Worker:
                 await self._move(self.random.choice(files), f"/{self.random.randrange(4)}", now)
             elif action == "sync":
                 number = len(self.states) - 1
-                await self.laptop.servers.sync()
+                await self.laptop.servers.log_writer.sync()
                 self.synced = number
             if not self.random.randrange(6):
                 await trio.sleep(self.random.randrange(8))
@@ -113,7 +113,7 @@ async def work_and_stop(seed, stops):
         for number in range(3):
             await anna.put(f"/{number}", b"from the servers %d" % number)
         await anna.leave()
-        await anna.servers.sync()
+        await anna.servers.log_writer.sync()
         await written_back(anna.disk)
         worker = Worker(anna, seed)
         worker.states = [await anna.tree()]
@@ -179,7 +179,7 @@ async def test_a_file_that_is_changed_in_place_has_old_and_new_bytes(autojump_cl
         async with laptops("anna") as (anna,):
             await anna.leave()
             await anna.put("/file", b"-" * 8192)
-            await anna.servers.sync()
+            await anna.servers.log_writer.sync()
             await anna.put("/file", b"+" * 8192)
             anna.kill()
             anna.disk.crash(SimulatedRandomness(f"{seed}"))
@@ -251,7 +251,7 @@ async def test_the_cache_of_another_cluster_is_reset_without_losing_data(autojum
     async with laptops("anna") as (anna,):
         await anna.leave()
         await anna.put("/work", b"all my work")
-        await anna.servers.sync()
+        await anna.servers.log_writer.sync()
         anna.kill()
         ports = Ports(TrioClock(), SimulatedRandomness("other"), anna.disk, None)
         for _ in range(2):
@@ -289,12 +289,12 @@ async def test_a_truncated_file_stays_empty_when_later_mounts_open_it(autojump_c
         await anna.leave()
         await anna.user.change((b"file",), NewAttributes(size=0))
         for _ in range(2):
-            await anna.servers.sync()
+            await anna.servers.log_writer.sync()
             anna.kill()
             await start_alone(anna)
             assert await anna.get("/file") == b""
             await anna.put("/other", b"more")
-        await anna.servers.sync()
+        await anna.servers.log_writer.sync()
         anna.kill()
         await start_alone(anna)
         await anna.come_back()

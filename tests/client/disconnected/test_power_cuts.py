@@ -32,7 +32,7 @@ async def test_the_remote_version_is_not_replaced_by_a_partial_file(autojump_clo
         async with laptops("anna") as (anna,):
             await anna.put("/file", OLD)
             await anna.leave()
-            await anna.servers.sync()
+            await anna.servers.log_writer.sync()
             await anna.put("/file", NEW)
             await lose_power(anna, seed)
             await anna.come_back()
@@ -47,7 +47,7 @@ async def test_the_conflict_list_and_its_files_survive_the_next_power_cut(autoju
         async with laptops("anna") as (anna,):
             await anna.put("/file", OLD)
             await anna.leave()
-            await anna.servers.sync()
+            await anna.servers.log_writer.sync()
             await anna.put("/file", NEW)
             await lose_power(anna, seed)
             before = kept(anna)
@@ -101,7 +101,7 @@ async def test_quarantined_data_is_still_reported_after_a_power_cut(autojump_clo
         async with laptops("anna") as (anna,):
             await anna.leave()
             await anna.put("/file", b"all my work")
-            await anna.servers.sync()
+            await anna.servers.log_writer.sync()
             anna.kill()
             (path,) = (path for path in anna.disk.paths() if path.startswith("c/"))
             anna.disk.flip_bit(path, 3)

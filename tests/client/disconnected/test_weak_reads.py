@@ -90,7 +90,7 @@ async def test_a_change_in_flight_when_the_link_becomes_weak_is_cached(autojump_
             nursery.start_soon(mount.mkdir, ROOT, b"new", 0o755, ME)
             await trio.sleep(0.1)
             mount.servers.connectivity.order = Order.WEAK
-            mount.servers.decide()
+            mount.servers.connection.decide()
             mount.wire.go()
         assert mount.servers.state is State.WEAK
         assert mount.local.tree.find(ROOT, b"new")

@@ -144,7 +144,7 @@ class Laptop:
         """Cache the whole tree, then disconnect."""
         await self.tree()
         self.servers.connectivity.order = Order.DISCONNECT
-        self.servers.decide()
+        self.servers.connection.decide()
         assert self.servers.state is State.DISCONNECTED
 
     async def come_back(self):

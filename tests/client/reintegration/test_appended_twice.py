@@ -126,7 +126,7 @@ def test_an_upload_moves_to_the_background_and_its_slot_is_reused():
             await stage.seen("laptop>m1", "Commit#")
             with stage.kept_back("m1", "laptop"):
                 session = client.meta.session
-                client.disconnection.servers.send_in_background()
+                client.disconnection.servers.log_writer.send_in_background()
                 await trio.sleep(0.5)
         await write(office, b"4")
         await met_servers(stage.cluster, "laptop")
@@ -179,7 +179,7 @@ async def test_the_write_back_log_states_whether_it_appends(autojump_clock, clus
         await mount.release(opened.handle)
         servers = mount.vfs.core.meta
         servers.connectivity.order = Order.DISCONNECT
-        servers.decide()
+        servers.connection.decide()
         assert [one.is_append for _, one in servers._emulator.log.all()] == [flags == APPEND]
 
 

@@ -195,7 +195,7 @@ async def test_a_main_file_that_was_not_read_since_the_remount_is_copied(autojum
         await anna.put(DB, b"base")
         await anna.leave()
         await anna.put(WAL, b"anna")
-        await anna.servers.sync()
+        await anna.servers.log_writer.sync()
         await bert.put(WAL, b"bert")
         anna.kill()
         await anna.start()
@@ -231,7 +231,7 @@ async def test_a_remote_companion_is_read_only_beside_the_remote_main_file(
             await bert.put(WAL, LARGE)
             await anna.look(WAL)
         anna.servers.connectivity.order = Order.WEAK
-        anna.servers.decide()
+        anna.servers.connection.decide()
         anna.reintegration.is_suspended = True
         main = await anna.user.open((b"app.db",))
         await main.lock(1, WHOLE, wait=False, flock=False)

@@ -90,7 +90,7 @@ async def test_a_connected_mount_stays_offline_until_it_has_compared(
         await anna.put("/file", b"data")
         monkeypatch.setattr(FakeMeta, "answer", fail)
         lost = watch(anna, 7)
-        anna.servers.linked()
+        anna.remote.events.linked()
         assert anna.servers.state is State.DISCONNECTED
         await trio.sleep(60)
         assert (anna.servers.state, "no reply" in lost.obstacle) == (State.DISCONNECTED, True)

@@ -22,7 +22,7 @@ def test_files_in_use_by_others_are_removed_unless_they_were_changed():
         await anna.entries(())
         servers = anna.vfs.core.meta
         servers.connectivity.order = Order.DISCONNECT
-        servers.decide()
+        servers.connection.decide()
         await anna.unlink(KEPT)
         await anna.unlink(WRITTEN)
         await put(anna, NEW, b"anna")

@@ -7,7 +7,7 @@ from tidefs.tests.client.reintegration.conftest import laptops
 async def cut_off(laptop):
     """Disconnect without caching the tree first."""
     laptop.servers.connectivity.order = Order.DISCONNECT
-    laptop.servers.decide()
+    laptop.servers.connection.decide()
 
 
 async def test_uncached_contents_are_not_mistaken_for_an_empty_file(autojump_clock):

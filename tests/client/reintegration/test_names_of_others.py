@@ -14,7 +14,7 @@ async def test_a_name_that_was_not_known_is_not_replaced(two):
         await bert.put("/d/report", b"by bert")
         await anna.put("/d/other", b"by anna")
         anna.servers.connectivity.order = Order.DISCONNECT
-        anna.servers.decide()
+        anna.servers.connection.decide()
         await anna.link("/d/other", "/d/report")
         await anna.put("/d/new", b"new")
         await anna.move("/d/new", "/d/report")
@@ -31,7 +31,7 @@ async def test_a_new_remote_file_stays_visible_after_a_local_write(two):
         await anna.mkdir("/d")
         await anna.tree()
         anna.servers.connectivity.order = Order.WEAK
-        anna.servers.decide()
+        anna.servers.connection.decide()
         await anna.put("/d/other", b"by anna")
         await bert.put("/d/report", b"by bert")
         directory = (await anna.look("/d")).inode
@@ -56,7 +56,7 @@ async def test_a_stale_listing_is_refreshed_after_reconnection(two):
         await bert.put("/d/new", b"new")
         await anna.look("/d")
         anna.servers.connectivity.order = Order.DISCONNECT
-        anna.servers.decide()
+        anna.servers.connection.decide()
         assert "/d/new" not in await anna.tree()
         await anna.come_back()
         assert await anna.tree() == await bert.tree()

@@ -134,7 +134,7 @@ async def test_the_servers_get_the_local_tree_despite_kills(autojump_clock, monk
                 anna.kill()
                 await anna.start()
                 anna.servers.connectivity.order = Order.DISCONNECT
-                anna.servers.decide()
+                anna.servers.connection.decide()
             here, content = tree_of(anna.local.tree.state), await anna.tree()
             for _ in range(3):
                 anna.servers.connectivity.order = Order.NONE

@@ -290,7 +290,7 @@ async def test_going_offline_at_each_turn_of_a_batch(autojump_clock, cluster, la
         for _ in range(turns):
             await trio.lowlevel.checkpoint()
         mount.servers.connectivity.order = Order.DISCONNECT
-        mount.servers.decide()
+        mount.servers.connection.decide()
         await check_here(mount, *made, large)
         mount.servers.connectivity.order = Order.NONE
         await mount.come_back()
@@ -305,7 +305,7 @@ async def test_sent_data_stays_cached_although_a_chmod_is_unsent(cluster, autoju
         await mount.setattr(inode, NewAttributes(mode=0o600), None)
         assert write_back.touches(inode)
         mount.servers.connectivity.order = Order.DISCONNECT
-        mount.servers.decide()
+        mount.servers.connection.decide()
         opened = await mount.open(inode, os.O_RDONLY)
         assert bytes(await mount.read(opened.handle, 0, 9)) == b"data"
         await mount.release(opened.handle)

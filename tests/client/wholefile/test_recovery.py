@@ -2,7 +2,7 @@
 
 import trio
 import trio.testing
-from tidefs.client.coda.disconnected.servers import DisconnectableServers
+from tidefs.client.coda.disconnected.tree_updates import TreeUpdates
 from tidefs.client.wholefile.recovery import Recovery
 from tidefs.tests.client.reintegration.conftest import laptops
 
@@ -21,7 +21,7 @@ async def test_an_open_waits_for_the_recovery_of_synced_bytes(autojump_clock, mo
         file = await anna.user.create((b"file",), 0o644)
         await file.write(0, b"synced")
         with monkeypatch.context() as patch:  # the fsync of release 0.2 records nothing
-            patch.setattr(DisconnectableServers, "catch_up", lambda self: None)
+            patch.setattr(TreeUpdates, "catch_up", lambda self: None)
             await file.fsync()
         anna.kill()
         await anna.start()

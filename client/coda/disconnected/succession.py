@@ -1,0 +1,76 @@
+"""The state of a mount in mode ``coda`` that a takeover carries over beside the journal."""
+
+from __future__ import annotations
+
+from ....fs.ports.clock import Clock
+from ...servers.metaserver import MetaClient
+from ...takeover_record import OfflineRecord
+from .connectivity import Connectivity
+from .emulator import Emulator, Storage
+from .lock_transfer import LockTransfer
+from .mount_session import MountSession
+from .orphans import Orphans
+from .phases import State
+from .tree_updates import TreeUpdates
+
+
+class Succession:
+    """Exports that state from the predecessor, and restores it in the successor."""
+
+    def __init__(
+        self,
+        remote: MetaClient,
+        emulator: Emulator,
+        connectivity: Connectivity,
+        session: MountSession,
+        updates: TreeUpdates,
+        orphans: Orphans,
+        locks: LockTransfer,
+        storage: Storage,
+        clock: Clock,
+    ) -> None:
+        self._remote = remote
+        self._emulator = emulator
+        self._connectivity = connectivity
+        self._session = session
+        self._updates = updates
+        self._orphans = orphans
+        self._locks = locks
+        self._storage = storage
+        self._clock = clock
+
+    def export(self) -> OfflineRecord:
+        """Commit the journal, and return the state that is not in it."""
+        # The successor reads the tree from the journal, and gets no queued replies.
+        self._updates.catch_up()
+        self._storage.commit()
+        connectivity, emulator = self._connectivity, self._emulator
+        return OfflineRecord(
+            self._connectivity.state.value,
+            connectivity.is_flushing,
+            connectivity.round_trip_ms,
+            self._session.emulated_id,
+            self._locks.export(),
+            list(emulator.tree.guessed),
+            emulator.unnamed,
+            list(self._orphans.inodes),
+        )
+
+    def inherit(self, record: OfflineRecord) -> None:
+        """Adopt the state of a predecessor, before the vfs is created."""
+        order, now_ns = self._connectivity.order, self._clock.monotonic_ns()
+        connectivity = self._connectivity
+        connectivity.start(now_ns, State(record.state))
+        connectivity.order, connectivity.is_flushing = order, record.is_flushing
+        connectivity.round_trip_ms = record.round_trip_ms
+        self._session.emulated_id = record.session
+        self._emulator.tree.guessed.update(record.guessed)
+        self._emulator.unnamed.update(record.unnamed)
+        self._orphans.inodes.update(record.orphans)
+        self._remote.set_offline(self._connectivity.state is State.DISCONNECTED)
+
+    def inherit_locks(self, record: OfflineRecord) -> None:
+        """Complete ``inherit``, once the vfs has its locks."""
+        self._locks.inherit(
+            self._session.emulated_id, record.remote_locks, emulates=self._connectivity.emulates
+        )
