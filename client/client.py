@@ -403,7 +403,7 @@ def mount_parts(
         resume=hand_over.resume,
         interrupted=files.publisher.bases.interrupted,
         changed_elsewhere=changed_elsewhere,
-        sync_with_log=files.containers.sync_with_log,
+        sync_with_log=partial(persistent.sync_with_log, files.containers),
         log_writes=files.publisher.log_writes,
         must_review=lambda: bool(sender.review.pending()),
         must_stay_offline=must_stay_offline,
@@ -493,7 +493,7 @@ def _saving_vfs(environment: Environment, foundation: Foundation) -> Vfs:
         return vfs
     store.serve(foundation.cluster, vfs.core.metadata.names)
     if containers is not None:
-        containers.quarantine_watchers.append(partial(store.add_container, tasks))
+        containers.quarantine.watchers.append(partial(store.add_container, tasks))
     return vfs
 
 

@@ -17,6 +17,7 @@ from .coda.resolution.guarded import Guarded
 from .coda.restart import open_cache, verify
 from .wholefile.connected import ConnectedPublisher
 from .wholefile.copies import Copies
+from .wholefile.durability import sync_with_log
 from .wholefile.fetch import holds_ended
 from .wholefile.opening import cluster_of, open_containers
 from .wholefile.publish import Publisher
@@ -51,6 +52,7 @@ __all__ = [
     "open_containers",
     "open_hoard",
     "set_cache_aside",
+    "sync_with_log",
     "verify",
     "watch_uplink",
 ]

@@ -24,12 +24,13 @@ from ...fs.ports import Ports
 from ...fs.ports.disk import Disk
 from ..cache_format import LOCAL_VERSIONS
 from ..takeover_record import StoreRecord
+from ..wholefile import adoption, durability
 from ..wholefile.ancestors import Ancestor, Ancestors
 from ..wholefile.container import Container, checksum_read
 from ..wholefile.container_files import DIRECTORY, is_local_only, quarantined_inode, was_synced
 from ..wholefile.idle import AllOrNone, Hoarded
 from ..wholefile.opening import cluster_of, open_containers, versions_in
-from ..wholefile.store import HOARD_MARK, Containers
+from ..wholefile.store import HOARD_MARK, Containers, new_containers
 from .disconnected.conflicts import Conflict, Kind
 from .disconnected.doubts import forget_in_flight, left_in_flight
 from .disconnected.emulator import Emulator
@@ -126,11 +127,12 @@ async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[L
     disk, left, count = ports.disk, "", 0
     if await cluster_of(disk) != cluster:
         left, count = await quarantine_log(disk)
-    containers: Containers | None = None
-    local = await open_local(ports, lambda: containers, DataVerifier(disk).verifies)
+    contents: durability.LogContents | None = None
+    local = await open_local(ports, lambda: contents, DataVerifier(disk).verifies)
     _check_hoard(disk, local)
     work = LoggedWork(ports, local, capacity_bytes)
     containers = await open_containers(disk, cluster, capacity_bytes, work)
+    contents = durability.LogContents(containers)
     await _resume(ports, local, containers, work)
     work.ancestors.tidy(local.conflicts.bases())
     if left:
@@ -147,14 +149,14 @@ async def inherit_cache(
 ) -> tuple[Local, Containers]:
     """Read the cache directory of a paused predecessor. It needs no recovery, and is not
     changed."""
-    local = await load_local(ports.disk, lambda: containers)
+    local = await load_local(ports.disk, lambda: durability.LogContents(containers))
     if local.journal.damage is not None:
         raise TideError(Code.CORRUPT, "the journal in the cache directory is damaged")
     _check_hoard(ports.disk, local)
-    containers: Containers = Containers(
+    containers: Containers = new_containers(
         ports.disk, capacity_bytes, LoggedWork(ports, local, capacity_bytes)
     )
-    containers.inherit(record)
+    adoption.inherit(containers, record)
     return local, containers
 
 
@@ -200,7 +202,7 @@ async def _resume(ports: Ports, local: Local, containers: Containers, work: Logg
         # The lost version numbers are reused for other data.
         await ports.disk.sync_directory(DIRECTORY)
     for inode, _ in stored_files(journal.recent, {}):
-        containers.may_be_unsynced(inode)
+        durability.may_be_unsynced(containers, inode)
     forget_in_flight(journal)
 
 
@@ -222,7 +224,7 @@ class Leftovers:
     async def settle(self) -> list[str]:
         """Adopt, drop or quarantine each container, newest first. Return the quarantine paths."""
         kept = []
-        found = [*self._containers.local_only(), *self._containers.left]
+        found = [*self._containers.index.local_only(), *self._containers.index.left]
         for container in sorted(found, key=lambda one: one.version, reverse=True):
             try:
                 sent_as = self._sent_as(container)
@@ -233,17 +235,17 @@ class Leftovers:
             except TideError as error:
                 log.warning("inode %d cannot be logged yet: %s", container.inode, error)
                 continue
-            if container in self._containers.left:
-                self._containers.left.remove(container)
+            if container in self._containers.index.left:
+                self._containers.index.left.remove(container)
             if sent_as:
-                self._containers.drop(container)
+                self._containers.space.drop(container)
             elif self._was_unsynced(container):
-                ours = self._containers.quarantine(container)
+                ours = self._containers.quarantine.add(container)
                 self.unsynced.append((container.inode, ours))
             elif self._keeps and (container.changed or await self._containers.verify(container)):
-                kept.append(self._containers.quarantine(container))
+                kept.append(self._containers.quarantine.add(container))
             else:
-                self._containers.drop(container)
+                self._containers.space.drop(container)
         return kept
 
     async def _is_usable(self, container: Container) -> bool:
@@ -258,7 +260,7 @@ class Leftovers:
             if container.changed:
                 await self._take_over(container)
             return True
-        if self._containers.has(container.inode, inode.data_version):
+        if self._containers.index.has(container.inode, inode.data_version):
             return not is_local
         if not is_local and inode.data_version <= LOCAL_VERSIONS:
             return True
@@ -296,7 +298,7 @@ class Leftovers:
         if self._is_same_boot or inode is None or not inode.links:
             return False
         version = inode.data_version
-        if version > LOCAL_VERSIONS or self._containers.has(container.inode, version):
+        if version > LOCAL_VERSIONS or self._containers.index.has(container.inode, version):
             return False
         if not container.changed:
             return is_local_only(container)
@@ -321,8 +323,8 @@ class Leftovers:
                 is_append=doubt is not None and doubt.append_at is not None,
             )
             version = reply.attributes.data_version
-        if container in self._containers.left:
-            self._containers.left.remove(container)
+        if container in self._containers.index.left:
+            self._containers.index.left.remove(container)
         self._containers.settle(container, version, checksum)
         self._containers.prefer(container)
         container.close()
@@ -336,7 +338,7 @@ class Leftovers:
 
 async def verify(containers: Containers) -> None:
     """Verify all local-only data. Damaged files are quarantined and reported."""
-    for container in containers.local_only():
+    for container in containers.index.local_only():
         if container.verified or container is not containers.newest(container.inode):
             continue
         containers.enter(container)

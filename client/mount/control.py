@@ -371,7 +371,7 @@ class Control:
         parts.servers.updates.catch_up()
         tree = parts.local.tree
         below = tree.path(request.directory).rstrip("/") + "/"
-        changed = parts.containers.all_changed()
+        changed = parts.containers.index.all_changed()
         inodes = {one.inode for one in changed if request.unsynced_too or was_synced(one)}
         found = sorted(map(tree.path, inodes))
         return OpenPaths(

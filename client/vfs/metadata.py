@@ -76,7 +76,8 @@ class FileCache(Protocol):
     """The file cache on the local disk, in a mode that has one (`client/wholefile/store.py`). No
     method waits."""
 
-    capacity_bytes: int
+    @property
+    def capacity_bytes(self) -> int: ...
 
     @property
     def unwritten_bytes(self) -> int:

@@ -25,6 +25,7 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.core import Core
 from ..vfs.open_files import OpenFile
 from ..vfs.paged_files import PagedFiles
+from . import durability
 from .container import Container, checksum_of_all
 from .delta.bases import MountBases
 from .publish import Publisher, reporting
@@ -118,7 +119,7 @@ class ConnectedPublisher:
     async def retain(self, file: File, container: Container) -> None:
         async with container.write_lock:
             if container.changed:
-                await self._containers.keep(container)
+                await durability.keep(self._containers, container)
 
     def abandon(self, container: Container, cause: TideError) -> None:
         self._containers.abandon(container, str(cause))
@@ -215,12 +216,12 @@ class ConnectedPublisher:
         is_unlinked = self._metadata.is_unlinked(opened.file.inode)
         async with container.write_lock:
             if container.changed and not is_unlinked:
-                await self._containers.keep(container)
+                await durability.keep(self._containers, container)
         if self._write_back.is_any:  # such as the creation of the file, or its removal
             inode = container.inode
             await self._write_back.flush()
             if container.inode != inode:
-                await self._containers.sync_renumbered()
+                await durability.sync_renumbered(self._containers)
         if is_unlinked:
             self._containers.files.unprotect(container)
 

@@ -175,7 +175,7 @@ class Fetcher:
         except BaseException:
             self._suspend(download)
             raise
-        self._containers.drop(download.container)
+        self._containers.space.drop(download.container)
         return None
 
     async def _is_needed(self, file: File) -> bool:
@@ -295,7 +295,7 @@ class Fetcher:
     def _suspend(self, download: _Download) -> None:
         container = download.container
         if not container.data:
-            self._containers.drop(container)
+            self._containers.space.drop(container)
             return
 
         def evicted(_: object) -> None:

@@ -29,7 +29,9 @@ class Frozen(Container):
     __slots__ = ("_detached", "_saved", "is_spoiled", "modified", "original")
 
     def __init__(self, containers: Containers, original: Container, saved: Container) -> None:
-        super().__init__(containers, original.inode, original.version, original.size, original.path)
+        super().__init__(
+            containers.space, original.inode, original.version, original.size, original.path
+        )
         self.original = original
         self.is_spoiled = False
         self.modified = IntervalSet()
@@ -119,4 +121,4 @@ def frozen(containers: Containers, container: Container) -> Iterator[Frozen]:
     finally:
         view.detach()
         if saved.file is not None:
-            containers.drop(saved)
+            containers.space.drop(saved)

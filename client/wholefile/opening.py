@@ -7,10 +7,12 @@ from ...fs.errors import TideError
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
 from ..cache_format import LOCAL_VERSIONS
+from .adoption import find_all
 from .cache_dir import IDENTITY
 from .container import Container
 from .container_files import DIRECTORY, KEPT, OPEN, Whole, free_quarantine_path, parts_of
-from .store import Containers, OfflineWork
+from .offline_work import OfflineWork
+from .store import Containers, new_containers
 
 log = logging.getLogger(__name__)
 
@@ -25,8 +27,8 @@ async def open_containers(
     identity = f"{FORMAT}\n{cluster}\n".encode()
     if await _read(disk, IDENTITY) != identity:
         await _begin(disk, identity)
-    containers = Containers(disk, capacity_bytes, offline)
-    containers.find_all()
+    containers = new_containers(disk, capacity_bytes, offline)
+    find_all(containers)
     return containers
 
 
@@ -68,7 +70,7 @@ async def _read(disk: Disk, path: str) -> bytes:
 def versions_in(disk: Disk) -> dict[tuple[int, int], Container]:
     """All complete containers in the directory, by inode and data version, for inspection."""
     found = {}
-    space = Containers(disk, 0, None)
+    space = new_containers(disk, 0, None).space
     for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
         path = f"{DIRECTORY}/{name}"
         parts = parts_of(path)

@@ -10,6 +10,7 @@ from ..takeover_record import ContainerUseRecord, OpenFileRecord, StoreRecord, W
 from ..vfs.core import Core
 from ..vfs.open_files import OpenFile
 from ..vfs.takeover import Reopen
+from . import adoption
 from .session import Session, has_copy
 from .whole_files import WholeFiles
 
@@ -28,7 +29,9 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
     """Why the state cannot be exported now; empty if it can."""
     if contents.recovery.is_busy:
         return "closed files wait to be published, for space or for the servers"
-    used = [one.container for one in sessions_of(core).values()] + contents.containers.all_changed()
+    used = [
+        one.container for one in sessions_of(core).values()
+    ] + contents.containers.index.all_changed()
     return "a file is being published" if any(one.write_lock.locked() for one in used) else ""
 
 
@@ -42,7 +45,7 @@ def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRec
         for handle, one in sessions.items()
     }
     return (
-        contents.containers.export(one.container for one in sessions.values()),
+        adoption.export(contents.containers, (session.container for session in sessions.values())),
         WholeFilesRecord(uses, contents.containers.tails.export(), publisher.export()),
     )
 
@@ -50,7 +53,7 @@ def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRec
 def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
     """Restore the state of a predecessor, whose containers are inherited already. The result
     restores one handle."""
-    containers = contents.containers.by_path()
+    containers = contents.containers.index.by_path()
     for path in record.tails.keys() & containers.keys():
         contents.containers.tails.inherit(containers[path], *record.tails[path])
         contents.appends.appended.set()

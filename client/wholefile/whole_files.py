@@ -341,7 +341,9 @@ class WholeFiles:
 
     def _is_changeable(self, container: Container) -> bool:
         """A container must not change during its publication, nor before its ancestor is stored."""
-        return not container.write_lock.locked() and self._containers.keeps_ancestor(container)
+        return not container.write_lock.locked() and self._containers.space.keeps_ancestor(
+            container
+        )
 
     async def _wait_changeable(self, container: Container) -> None:
         """The caller changes the container before its next await, and so before the next holder of
@@ -349,7 +351,7 @@ class WholeFiles:
         would pass it to each other forever."""
         if not self._is_changeable(container):
             async with container.write_lock:
-                await self._containers.read_ancestor(container)
+                await self._containers.space.read_ancestor(container)
 
     def _change(self, opened: Session, change: Callable[[], T]) -> MaybeAwaitable[T]:
         """Apply an application's change to the container of a handle."""
@@ -357,7 +359,10 @@ class WholeFiles:
             try:
                 return self._changed(opened, change())
             except TideError as error:
-                if error.code is not Code.NO_SPACE or not self._containers.may_make_space_later:
+                if (
+                    error.code is not Code.NO_SPACE
+                    or not self._containers.space.may_make_space_later
+                ):
                     raise
         return self._change_later(opened, change)
 
@@ -366,7 +371,7 @@ class WholeFiles:
         while True:
             container = opened.container
             async with container.write_lock:
-                await self._containers.read_ancestor(container)
+                await self._containers.space.read_ancestor(container)
                 # If the handle has moved during the wait, this is the lock of the wrong container.
                 if opened.container is not container:
                     continue
@@ -374,7 +379,7 @@ class WholeFiles:
                     return self._changed(opened, change())
                 except TideError as error:
                     is_full = error.code is Code.NO_SPACE
-                    if not is_full or not await self._containers.make_space_later():
+                    if not is_full or not await self._containers.space.make_space_later():
                         raise
                 return self._changed(opened, change())
 
@@ -594,7 +599,7 @@ class WholeFiles:
     async def name_containers(self) -> None:
         """Give locally published containers their final names once the servers have them, so that
         they are found after a restart."""
-        for container in self._containers.unsent():
+        for container in list(self._containers.index.unsent):
             if not self._write_back.touches(container.inode):
                 self._containers.sent(container)
                 await trio.lowlevel.checkpoint()  # let other tasks run

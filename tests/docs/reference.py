@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 import msgspec
 from tidefs.chunkserver.config import ChunkserverConfig
 from tidefs.client.options import OPTIONS
-from tidefs.client.wholefile import store
+from tidefs.client.wholefile import space as cache_space
 from tidefs.fs import health_catalog, limits, replicated_limits
 from tidefs.fs.access import guard
 from tidefs.fs.messages import disks, own_snapshots
@@ -81,7 +81,7 @@ FURTHER_LIMITS = {
     "CACHED_FILES_MAX": (
         "The maximum number of files in the file cache of modes `afs` and `coda`, not counting open"
         " and hoarded files.",
-        store.COUNT_MAX,
+        cache_space.COUNT_MAX,
     ),
 }
 """The meanings and values of limits that other modules define."""

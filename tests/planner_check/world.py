@@ -128,7 +128,9 @@ class Cache:
 
     def __init__(self, servers, pairs):
         self.servers, self.clock = servers, Clock(servers.clock.now_ns + 10**9)
-        self.containers, self.quarantined = self, []
+        self.containers = self.mount_session = self
+        self.quarantine, self.quarantined = SimpleNamespace(add=self._quarantine), []
+        self.ancestors = None
         self.plans, self.before_send = 0, lambda: None
         self._open(pairs)
         self.copies = {
@@ -206,12 +208,9 @@ class Cache:
     def settle(self, copy, version, checksum):
         copy.version = version
 
-    def quarantine(self, copy):
+    def _quarantine(self, copy):
         self.quarantined.append(self.copies.pop(copy.inode).content)
         return f"aside/{len(self.quarantined) - 1}"
-
-    async def ancestor(self, inode, before):
-        return ""
 
     def corrected(self, anything):
         pass

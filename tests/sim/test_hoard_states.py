@@ -140,7 +140,7 @@ class Trip:
         self.parts.order(Order.NONE)
         await met_servers(self.stage.cluster, "laptop")
         await trio.sleep(SETTLED_S)
-        assert not self.parts.containers.with_earlier_versions()
+        assert not self.parts.containers.index.with_earlier_versions()
         self.parts.order(Order.DISCONNECT)
         assert await files(self.laptop) == await files(self.office)
 
@@ -196,7 +196,7 @@ def test_the_old_state_stays_until_the_new_one_is_complete(change: str, ending: 
             await (files(trip.laptop, top, reads=False) if ending == "listed" else trip.fetch(top))
         await trio.sleep(0.6 * (ending == "killed"))
         await trip.cut(kills=ending == "killed")
-        trip.parts.containers.clear()
+        trip.parts.containers.space.clear()
         assert await files(trip.laptop) == OLD
         assert await files(trip.laptop, "q") == {"q/one": b"one"}
         assert (await trip.laptop.read_all(at("out/single")))[1] == b"single"
@@ -323,8 +323,8 @@ def test_a_busy_tree_is_reported_retained_and_delays_no_other() -> None:
         )
         await trio.sleep(SETTLED_S)
         assert [one.split(":")[0] for one in (await trip.parts.hoard.status()).missing] == ["/p"]
-        trip.parts.containers.clear()
-        assert trip.parts.containers.bytes > 2 * len(LARGE)
+        trip.parts.containers.space.clear()
+        assert trip.parts.containers.space.bytes > 2 * len(LARGE)
         await trip.cut()
         assert await files(trip.laptop) == OLD
         assert await files(trip.laptop, "q") == {"q/one": b"new"}
@@ -362,7 +362,7 @@ def test_a_state_that_was_read_stays(change: str, ending: str) -> None:
         needs_refresh = (ending, change) == ("weak", "replaced")  # for the lease on a new directory
         await trio.sleep(1 if needs_refresh else MOMENT_S)
         await trip.cut(kills=ending == "killed")
-        trip.parts.containers.clear()
+        trip.parts.containers.space.clear()
         assert await files(trip.laptop) == new
         await shell(trip.laptop, "write p/empty ours")
         await trip.come_back()

@@ -113,8 +113,8 @@ def test_a_kill_after_the_first_retained_file_loses_nothing(tmp_path, monkeypatc
         await work_offline(trip)
         await trip.move()
         containers, retained = trip.parts.containers, trio.Event()
-        quarantine = containers.quarantine
-        containers.quarantine = lambda one: (quarantine(one), retained.set())[0]
+        quarantine = containers.quarantine.add
+        containers.quarantine.add = lambda one: (quarantine(one), retained.set())[0]
         trip.mend()
         await retained.wait()
         assert trip.parts.local.log

@@ -52,7 +52,7 @@ class HandOver:
                 if record.file is not None:
                     self._deferred_writes.hand_over(record.file, stopped)
         written = {record.after[0].inode for record in records if _has_bytes(record)}
-        for container in self._containers.unsent():
+        for container in list(self._containers.index.unsent):
             if container.inode not in written:
                 self._containers.sent(container)
             elif not container.changed:  # an older version that is still open

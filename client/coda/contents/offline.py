@@ -10,6 +10,7 @@ import trio
 from ....fs.errors import TideError
 from ...file_io.file import File
 from ...vfs.core import Core
+from ...wholefile import durability
 from ...wholefile.container import Container, checksum_of_all
 from ...wholefile.store import SMALL_BYTES, Containers
 from ..disconnected.journal import SYNC_MS
@@ -83,6 +84,6 @@ class OfflinePublisher:
         while True:
             await trio.sleep(SYNC_MS / 1000)
             try:
-                await self._containers.keep_open()
+                await durability.keep_open(self._containers)
             except TideError as error:
                 log.warning("files that are being written are not synced yet: %s", error)

@@ -154,7 +154,7 @@ class Hoard:
         self._members, self._unfinished = walk.members, None
         self._earlier = self._states.earlier_inodes()
         self._containers.release_earlier_versions()
-        self._containers.hoard_changed(self)
+        self._containers.index.idle.hoard_changed(self)
 
     async def _find_members(self) -> None:
         """Apply the list to the local tree, without contacting the servers."""
@@ -299,7 +299,7 @@ class Hoard:
         fetches: bool = False,
     ) -> Walk:
         part, parts = HOARDED_PARTS
-        share_bytes = self._containers.capacity_bytes * part // parts
+        share_bytes = self._containers.space.capacity_bytes * part // parts
         return Walk(
             self._tree, self._containers, refresher, share_bytes, on_progress, fetches=fetches
         )
@@ -346,7 +346,7 @@ class Hoard:
         opened = core.files.all_open()
         in_use = [one.inode for one in opened if one.writers]
         in_use += [one.inode for one in core.locks.held()]
-        in_use += [one.inode for one in (*containers.all_changed(), *containers.left)]
+        in_use += [one.inode for one in (*containers.index.all_changed(), *containers.index.left)]
         rollback = Rollback(self._tree, containers)
         changed = rollback.run(in_use)
         self._hidden |= rollback.hidden

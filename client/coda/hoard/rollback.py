@@ -35,9 +35,13 @@ class Rollback:
             self._restore_entries()
         for number in sorted(self._changed | undo.inodes.keys()):
             self._restore_inode(number)
-        for number in self._containers.with_earlier_versions():
+        for number in self._containers.index.with_earlier_versions():
             inode = None if number in in_use else self._tree.inode(number)
-            if inode and undo.group_of(number) and self._containers.has(number, inode.data_version):
+            if (
+                inode
+                and undo.group_of(number)
+                and self._containers.index.has(number, inode.data_version)
+            ):
                 self._containers.revert(number, inode.data_version)
         changed = sorted(self._changed | undo.inodes.keys())
         undo.drop(undo.groups())
@@ -124,7 +128,7 @@ class Rollback:
 
     def _restore_contents(self, inode: KnownInode, earlier: KnownInode) -> None:
         if inode.data_version != earlier.data_version:
-            if earlier.size and not self._containers.has(inode.number, earlier.data_version):
+            if earlier.size and not self._containers.index.has(inode.number, earlier.data_version):
                 return
             self._containers.revert(inode.number, earlier.data_version)
             inode.data_version, inode.mtime_ns = earlier.data_version, earlier.mtime_ns

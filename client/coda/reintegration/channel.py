@@ -32,6 +32,7 @@ from ....fs.messages.modlog import (
 )
 from ...cache_format import LOCAL_VERSIONS
 from ...modlog.sender import BatchSender
+from ...wholefile import durability
 from ...wholefile.container import copy_into
 from ...wholefile.container_files import is_local_only
 from ...wholefile.store import Containers
@@ -117,7 +118,7 @@ class Ledger:
         )
         if ancestor is not None and ancestor.kind is Kind.FILE:
             conflict = replace(
-                conflict, base=await self._containers.ancestor(ancestor.inode, ancestor)
+                conflict, base=await durability.ancestor(self._containers, ancestor.inode, ancestor)
             )
         if listed.retained:
             self._log.note_channel(refused_until=self._log.end)
@@ -138,7 +139,7 @@ class Ledger:
             if not original.changed:
                 self._containers.settle(original, 0, None)
         await container.sync()
-        return self._containers.quarantine(container)
+        return self._containers.quarantine.add(container)
 
     def _renumber(self, new: Mapping[int, int]) -> None:
         numbers = self._numbers

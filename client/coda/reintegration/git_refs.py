@@ -19,6 +19,7 @@ from ....fs.errors import Code, TideError
 from ....fs.limits import MIB
 from ....fs.messages.meta import Create, CreateUnnamed, Link, MakeDirectory, Publish, Unlink
 from ...vfs.core import Core
+from ...wholefile import durability
 from ...wholefile.container import checksum_of_all, exactly
 from ...wholefile.store import Containers
 from ..disconnected.conflicts import Conflict, RemoteEntry
@@ -167,7 +168,7 @@ class GitReferences:
         base, ancestors = self._log.base(inode), self._containers.ancestors
         if base is None or ancestors is None:
             return b""
-        await self._containers.ancestor(inode, base.attributes)
+        await durability.ancestor(self._containers, inode, base.attributes)
         return await ancestors.read(inode, base.attributes.data_version)
 
     async def _create_ours(

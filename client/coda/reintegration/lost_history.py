@@ -192,7 +192,7 @@ class LostHistory:
             self._containers.files.protect(container, synced=True)
             self._containers.abandon(container, cause)
             return
-        tree, kept = self._local.tree, self._containers.quarantine(container)
+        tree, kept = self._local.tree, self._containers.quarantine.add(container)
         conflict = preserved(tree, container.inode, kept, cause, self._servers.clock.wall_ns())
         entry = entry_by_path(tree, container.inode)
         if entry.directory == tree.mounted:

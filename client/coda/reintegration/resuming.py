@@ -278,7 +278,7 @@ class LoggedBases:
             or is_similar(container.size, base.attributes.size)
         )
         found = [container.inode, *(inode for *_, inode in ranked[:REPLACED_MAX])]
-        similar = lookalike(container, self._containers.by_size.near(container.size))
+        similar = lookalike(container, self._containers.index.by_size.near(container.size))
         if similar is not None:
             found.append(similar.inode)
         known = (inode for inode in dict.fromkeys(found) if not self._numbers.is_local_only(inode))

@@ -14,9 +14,10 @@ from ...modes import mode_named
 from ...servers.deferred_tasks import DeferredTasks
 from ...takeover_record import ClientRecord, MemberRecord
 from ...vfs import takeover as vfs_takeover
+from ...wholefile import adoption
 from ...wholefile import takeover as whole_files_takeover
 from ...wholefile.cache_dir import LockedDirectory
-from ...wholefile.store import Containers
+from ...wholefile.store import Containers, new_containers
 from ...wholefile.whole_files import WholeFiles
 from ..clients import Clients
 
@@ -134,7 +135,7 @@ class InheritedClient(NamedTuple):
         if self.client.disconnection is not None:
             await self.client.disconnection.local.journal.begin()
         if self.containers is not None:
-            self.containers.take_directory()
+            adoption.take_directory(self.containers)
 
     def start(self) -> None:
         """Resume the session, which ends its leases. The driver must be able to invalidate."""
@@ -157,8 +158,8 @@ async def inherit(
     if record.store is not None and options.mode.disconnects:
         local, containers = await inherit_cache(ports, capacity_bytes, record.store)
     elif record.store is not None:
-        containers = Containers(ports.disk, capacity_bytes, None)
-        containers.inherit(record.store)
+        containers = new_containers(ports.disk, capacity_bytes, None)
+        adoption.inherit(containers, record.store)
     tasks: trio.Nursery = await nursery.start(hold_tasks)
     foundation = Foundation(
         meta, record.cluster, local, containers, tasks, clients.salvage[member], clients.disk_cache

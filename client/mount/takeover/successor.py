@@ -347,7 +347,7 @@ async def adopt(
         driver,
         record.driver,
         by_name,
-        {} if containers is None else containers.by_path(),
+        {} if containers is None else containers.index.by_path(),
         sessions_of(own.vfs.core),
     )
     for name, vfs in by_name.items():

@@ -98,7 +98,7 @@ class MountBases:
     def _near(self, inode: int, size: int) -> list[Container]:
         """Containers of similar size, with those known to be in another directory last."""
         likely = (0, self._parent(inode))
-        near = self._containers.by_size.near(size)
+        near = self._containers.index.by_size.near(size)
         return sorted(near, key=lambda one: self._parent(one.inode) not in likely)
 
     def _siblings(self, container: Container) -> list[int]:

@@ -61,7 +61,7 @@ async def test_truncate_of_a_file_that_is_not_open(autojump_clock, cluster, size
 async def test_an_uncached_file_can_be_truncated_to_zero(autojump_clock, cluster):
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", LARGE)
-        mount.containers.clear()
+        mount.containers.space.clear()
         await mount.leave()
         assert await refused(mount.open(inode, 0)) is Code.NOT_CACHED
         assert await refused(mount.setattr(inode, NewAttributes(size=5), None)) is Code.NOT_CACHED

@@ -18,7 +18,7 @@ async def test_a_file_that_failed_to_open_offline_is_read_after_reconnecting(aut
     async with laptops("anna", "bert") as (anna, bert):
         await bert.put("/file", CONTENT)
         await anna.leave()
-        anna.containers.clear()
+        anna.containers.space.clear()
         inode = (await anna.look("/file")).inode
         anna.vfs.core.metadata.forget([inode])  # without cached attributes, open sends a request
         with pytest.raises(TideError) as caught:
@@ -33,7 +33,7 @@ async def test_a_fetch_that_failed_offline_succeeds_after_reconnecting(autojump_
     async with laptops("anna", "bert") as (anna, bert):
         await bert.put("/file", CONTENT)
         await anna.leave()
-        anna.containers.clear()
+        anna.containers.space.clear()
         core = anna.vfs.core
         file = core.files.get(await anna.look("/file"))
         with pytest.raises(TideError) as caught:

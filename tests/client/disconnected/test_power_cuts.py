@@ -127,7 +127,7 @@ async def test_an_orphan_is_deleted_when_the_process_dies(autojump_clock):
         await anna.come_back()
         assert await anna.tree() == {}
         assert not anna.conflicts()
-        assert not anna.containers.local_only()
+        assert not anna.containers.index.local_only()
 
 
 async def test_a_synced_journal_survives_with_its_cached_database(autojump_clock):

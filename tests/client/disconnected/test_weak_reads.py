@@ -24,7 +24,7 @@ async def weaken(mount):
 async def test_an_uncached_file_is_fetched(autojump_clock, cluster, content, is_changed):
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", content)
-        mount.containers.clear()
+        mount.containers.space.clear()
         await weaken(mount)
         if is_changed:
             await mount.setattr(inode, NewAttributes(mode=0o600), None)
@@ -68,7 +68,7 @@ async def test_a_fetch_returns_a_version_changed_by_another_client(autojump_cloc
     """The fetched data is not mistaken for the cached version, and later writes do not conflict."""
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", b"before")
-        mount.containers.clear()
+        mount.containers.space.clear()
         await weaken(mount)
         await mount.setattr(inode, NewAttributes(mode=0o600), None)
         other = FakeMeta(cluster)
@@ -102,7 +102,7 @@ async def test_a_write_to_a_version_that_only_the_layout_has_revealed(autojump_c
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
         inode = await mount.write_file(ROOT, b"file", LARGE)
         await mount.leave(expires=True)
-        mount.containers.clear()
+        mount.containers.space.clear()
         with pytest.raises(TideError):
             await mount.read_file(inode)
         for text in (b"one", b"two", b"six"):

@@ -145,7 +145,7 @@ async def test_synced_data_of_a_renumbered_file_survives_a_crash(
         forget_logs(cluster)
         await mount.fsync(opened.handle, False)
         disk.crash(SimulatedRandomness("crash"))
-        mount.containers.all_changed = list  # a crashed mount publishes nothing
+        mount.containers.index.all_changed = list  # a crashed mount publishes nothing
     async with on("afs", disk=disk) as mount, trio.open_nursery() as nursery:
         nursery.start_soon(mount.vfs.run)
         await trio.sleep(60)

@@ -184,7 +184,7 @@ async def test_ancestors_are_deleted_before_the_disk_is_full(two):
         await make_all(anna)
         for way in IN_PLACE:
             await way(anna, f"/{way.__name__}", OURS)
-        while anna.containers.make_space(1 << 40):
+        while anna.containers.space.make_space(1 << 40):
             pass
         assert kept(anna) == []
         assert await anna.get("/truncate") == OURS

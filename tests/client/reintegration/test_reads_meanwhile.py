@@ -37,7 +37,7 @@ async def test_a_read_of_a_remotely_written_file_does_not_busy_loop(
         for mode in range(0o600, 0o620):
             await anna.user.change((b"f",), NewAttributes(mode=mode))
         await bert.put(F, NEW)
-        anna.containers.clear()
+        anna.containers.space.clear()
         anna.servers.connectivity.order = Order.NONE
         while anna.servers.state is not State.REINTEGRATING:
             await anna.servers.changed.wait()

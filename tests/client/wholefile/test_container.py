@@ -7,12 +7,12 @@ import pytest
 import trio
 from tidefs.client.cache_format import LOCAL_VERSIONS
 from tidefs.client.servers.future import settled
-from tidefs.client.wholefile import store
+from tidefs.client.wholefile import durability, space
 from tidefs.client.wholefile.container import Container, checksum_read
 from tidefs.client.wholefile.container_files import ContainerFiles
 from tidefs.client.wholefile.idle import NO_HOARD
 from tidefs.client.wholefile.opening import open_containers
-from tidefs.client.wholefile.store import Containers
+from tidefs.client.wholefile.store import new_containers
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CONTAINER_PIECE_BYTES, KIB, MIB
 from tidefs.fs.ports.disk_real import RealDisk
@@ -90,7 +90,7 @@ async def test_bytes(disk):
     container.write(4, b"ef", NOW)
     container.zero(1, 3, NOW)
     assert await read(container) == b"a\0\0def"
-    assert containers.bytes == 4
+    assert containers.space.bytes == 4
     assert (container.seek(0, True), container.seek(0, False), container.seek(1, True)) == (0, 1, 3)
 
 
@@ -107,7 +107,7 @@ async def test_a_container_closed_during_a_sync_keeps_its_file_open(disk, monkey
         await sync(self)
 
     monkeypatch.setattr(Container, "sync", closed_meanwhile)
-    await containers.keep_open()
+    await durability.keep_open(containers)
     assert found == [True]
 
 
@@ -143,7 +143,7 @@ async def test_a_container_is_found_after_a_restart(disk):
         assert await again.verify(found)
         assert await read(found) == content
     assert again.newest(9) is None
-    assert again.bytes == 10
+    assert again.space.bytes == 10
 
 
 async def test_a_container_changed_in_place_fails_verification(disk):
@@ -158,7 +158,7 @@ async def test_a_container_changed_in_place_fails_verification(disk):
         assert not await again.verify(found)
         again.leave(found)
         assert again.newest(inode) is None
-    assert again.bytes == 0
+    assert again.space.bytes == 0
     assert disk.names("c") == []
 
 
@@ -186,14 +186,14 @@ async def test_the_least_recently_used_are_evicted_first(disk):
     assert containers.newest(1) is first, "somebody reads it"
     containers.leave(fourth)
     assert containers.newest(4) is fourth, "no server has it"
-    assert containers.changed(4) == containers.all_changed() == [fourth]
-    assert containers.bytes == 30 + 230
+    assert containers.changed(4) == containers.index.all_changed() == [fourth]
+    assert containers.space.bytes == 30 + 230
 
 
 async def test_the_number_of_containers_is_limited(disk, monkeypatch):
     disk.make_directory("c")
-    monkeypatch.setattr(store, "COUNT_MAX", 3)
-    containers = Containers(disk, 10 * MIB, None)
+    monkeypatch.setattr(space, "COUNT_MAX", 3)
+    containers = new_containers(disk, 10 * MIB, None)
     found = [await fetched(containers, inode, b"small") for inode in range(1, 6)]
     for container in found:
         containers.leave(container)
@@ -213,15 +213,15 @@ async def test_unpublished_changes_are_tracked(disk):
     )
     for inode, change in enumerate(changes, 1):
         container = await fetched(containers, inode, b"seven")
-        assert containers.all_changed() == []
+        assert containers.index.all_changed() == []
         change(container)
         change(container)
-        assert containers.all_changed() == containers.changed(inode) == [container]
+        assert containers.index.all_changed() == containers.changed(inode) == [container]
         if inode > 1:
             containers.settle(container, 2, None)
         else:
-            containers.drop(container)
-    assert containers.all_changed() == []
+            containers.space.drop(container)
+    assert containers.index.all_changed() == []
 
 
 async def test_each_session_keeps_its_version(disk):
@@ -234,7 +234,7 @@ async def test_each_session_keeps_its_version(disk):
     old.write(0, b"O", NOW)
     containers.prefer(old)
     assert containers.newest(7) is old
-    assert containers.bytes == 3, "nobody needs the other one any more"
+    assert containers.space.bytes == 3, "nobody needs the other one any more"
     containers.settle(old, 3, await checksum_read(old))
     containers.leave(old)
     assert (await opened(disk)).newest(7).version == 3
@@ -271,7 +271,7 @@ async def test_a_container_with_holes_is_not_found_after_a_restart(disk):
     containers.prefer(container)
     containers.settle(container, 1, 0)
     assert await read(container, 0, 3) == b"x\0\0"
-    assert containers.bytes == 1
+    assert containers.space.bytes == 1
     containers.leave(container)
     assert containers.newest(7) is container
     assert (await opened(disk)).newest(7) is None
@@ -282,19 +282,19 @@ async def test_synced_data_survives_a_machine_crash(crashing):
     containers = await opened(crashing)
     container = await fetched(containers, 7, b"first", version=4)
     container.write(0, b"F", NOW)
-    await containers.keep(container)
+    await durability.keep(containers, container)
     container.write(5, b" and more", NOW)
-    await containers.keep(container)
+    await durability.keep(containers, container)
     unsynced = containers.make(8, 1)
     unsynced.write(0, b"not synced", NOW)
     crashing.crash(SimulatedRandomness("crash"))
     again = await opened(crashing)
-    (left,) = again.left
+    (left,) = again.index.left
     assert (left.inode, left.version, left.changed) == (7, 4, True)
     assert await read(left) == b"First and more"
     assert again.newest(8) is None
     again.settle(left, 5, await checksum_read(left))
-    assert (await opened(crashing)).left == []
+    assert (await opened(crashing)).index.left == []
 
 
 async def test_after_a_crash_a_container_is_correct_or_discarded(crashing):
@@ -328,9 +328,9 @@ async def test_synced_changes_are_quarantined_when_the_cache_is_reset(disk, capl
     containers = await opened(disk)
     container = await fetched(containers, 7, b"ours")
     container.write(0, b"O", NOW)
-    await containers.keep(container)
+    await durability.keep(containers, container)
     theirs = await opened(disk, cluster="theirs")
-    assert theirs.left == []
+    assert theirs.index.left == []
     assert "aside/inode-7.1" in caplog.text
     assert disk.names("aside") == ["inode-7.1"]
 
@@ -345,7 +345,7 @@ async def test_a_damaged_cache_directory_is_reset(disk):
     disk.open("c/what is this", create=True).close()
     disk.open("c/1.2.3", create=True).close()
     disk.open("c/kept.x", create=True).close()
-    assert (await opened(disk)).bytes == 0
+    assert (await opened(disk)).space.bytes == 0
     assert disk.names("c") == []
 
 
@@ -366,15 +366,15 @@ async def test_synced_local_only_versions_survive_a_machine_crash(crashing):
     containers = await opened(crashing)
     old = await fetched(containers, 7, b"old", version=LOCAL_VERSIONS + 1)
     containers.leave(old)
-    (await containers.sync())()
+    (await durability.sync(containers))()
     new = await fetched(containers, 7, b"new", version=LOCAL_VERSIONS + 2)
     containers.leave(new)
-    synced = await containers.sync()
+    synced = await durability.sync(containers)
     assert len(crashing.names("c")) == 2, "the log on the disk may still name the old one"
     crashing.crash(SimulatedRandomness("crash"))
     again = await opened(crashing)
-    assert [one.version - LOCAL_VERSIONS for one in again.local_only()] == [1, 2]
-    assert [await again.verify(one) for one in again.local_only()] == [True, True]
+    assert [one.version - LOCAL_VERSIONS for one in again.index.local_only()] == [1, 2]
+    assert [await again.verify(one) for one in again.index.local_only()] == [True, True]
     synced()
     assert len(crashing.names("c")) == 1
 
@@ -385,11 +385,11 @@ async def test_bytes_whose_sync_has_failed_are_written_again(crashing):
     containers.leave(container)
     crashing.failing.add(container.path)
     with pytest.raises(TideError):
-        await containers.sync()
+        await durability.sync(containers)
     crashing.failing.clear()
-    await containers.sync()
+    await durability.sync(containers)
     crashing.crash(SimulatedRandomness("crash"))
-    (found,) = (await opened(crashing)).local_only()
+    (found,) = (await opened(crashing)).index.local_only()
     assert await read(found) == b"work"
 
 
@@ -404,13 +404,13 @@ async def test_a_cancelled_sync_leaves_its_work_to_the_next(crashing, step, monk
 
     with monkeypatch.context() as patch, trio.CancelScope() as scope:
         patch.setattr(*step, interrupted)
-        await containers.sync()
+        await durability.sync(containers)
     assert scope.cancelled_caught
-    await containers.sync()
+    await durability.sync(containers)
     for seed in range(8):
         disk = deepcopy(crashing)
         disk.crash(SimulatedRandomness(f"crash {seed}"))
-        assert [await read(found) for found in (await opened(disk)).local_only()] == [b"work"]
+        assert [await read(found) for found in (await opened(disk)).index.local_only()] == [b"work"]
 
 
 async def test_damaged_local_only_data_is_quarantined(disk):

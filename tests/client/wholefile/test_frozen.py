@@ -41,9 +41,9 @@ async def test_writes_truncations_holes_and_deletion_do_not_show(seed):
                     container.zero(start, start + length, 1)
             start = chance.randrange(SIZE)
             assert await exactly(view, start, SIZE) == before[start:]
-        containers.drop(container)
+        containers.space.drop(container)
         assert await exactly(view, 0, SIZE) == before
-    assert containers.bytes == 0
+    assert containers.space.bytes == 0
 
 
 async def test_a_failure_to_preserve_old_data_fails_the_view_and_not_the_write(monkeypatch):

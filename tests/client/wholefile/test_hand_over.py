@@ -196,7 +196,7 @@ async def test_evicted_bytes_come_from_the_log(autojump_clock, cluster):
             await mount.write_file(ROOT, name, data)
             for name, data in ((b"small", b"12345"), (b"large", LARGE))
         ]
-        mount.containers.clear()
+        mount.containers.space.clear()
         assert all(mount.containers.newest(inode) is None for inode in inodes)
         await mount.leave()
         assert await mount.read_file(inodes[0]) == b"12345"

@@ -8,7 +8,7 @@ import trio
 from tidefs.client.coda.disconnected.records import HoardCheck
 from tidefs.client.coda.hoard import refresh
 from tidefs.client.coda.hoard.hoard import open_hoard
-from tidefs.client.wholefile import store
+from tidefs.client.wholefile import space
 from tidefs.client.wholefile.fetch import Fetcher
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import HOARD_WALK_MS, KIB, MIB, OFFLINE_PREFETCH_DELAY_MS
@@ -182,14 +182,14 @@ async def test_the_higher_priority_stays(autojump_clock, cluster):
     async with hoarding(cluster) as (mount, other):
         for name in (b"low", b"high", b"other"):
             await other.write_file(ROOT, name, LARGE)
-        mount.containers.capacity_bytes = len(LARGE) * 2
+        mount.containers.space.capacity_bytes = len(LARGE) * 2
         mount.hoard.add("/low", 1, recursive=False)
         mount.hoard.add("/high", 2, recursive=False)
         walked = await mount.hoard.walk()
         assert walked.missing == ["/low: the cache is too small for it (-o cache=SIZE)"]
         for name in ("/other", "/low", "/other"):
             assert await read(mount, name) == LARGE
-        assert mount.containers.bytes <= mount.containers.capacity_bytes
+        assert mount.containers.space.bytes <= mount.containers.space.capacity_bytes
         await mount.leave()
         assert await read(mount, "/high") == LARGE
         assert await read(mount, "/other") == LARGE
@@ -284,16 +284,16 @@ async def test_a_full_disk_evicts_only_other_files(autojump_clock, cluster, is_o
 
 async def test_a_file_larger_than_the_cache_evicts_only_other_files(autojump_clock, cluster):
     async with hoarding(cluster) as (mount, other):
-        mount.containers.capacity_bytes = 10 * len(LARGE)
+        mount.containers.space.capacity_bytes = 10 * len(LARGE)
         await hoard_files(mount, other)
         await other.write_file(ROOT, b"huge", 11 * LARGE)
         assert await read(mount, "/huge") == 11 * LARGE
-        assert mount.containers.bytes == FILES * len(LARGE)
+        assert mount.containers.space.bytes == FILES * len(LARGE)
         await check_hoard_offline(mount)
 
 
 async def test_the_count_limit_applies_to_other_files(autojump_clock, cluster, monkeypatch):
-    monkeypatch.setattr(store, "COUNT_MAX", 2)
+    monkeypatch.setattr(space, "COUNT_MAX", 2)
     async with hoarding(cluster) as (mount, other):
         await hoard_files(mount, other)
         for name in "abcd":
@@ -316,7 +316,7 @@ async def test_the_hoard_is_kept_before_the_first_walk(autojump_clock, cluster, 
         await check_hoard_offline(mount)
         await mount.come_back()
         await read(mount, "/kept/0")
-        assert mount.containers.bytes == FILES * len(LARGE)
+        assert mount.containers.space.bytes == FILES * len(LARGE)
 
 
 @pytest.mark.parametrize("why", ["too large", "no chunkserver", "always changing"])
@@ -324,11 +324,11 @@ async def test_an_older_version_stays_until_the_newer_one_is_cached(
     autojump_clock, cluster, monkeypatch, why
 ):
     async with hoarding(cluster) as (mount, other):
-        mount.containers.capacity_bytes = 10 * len(LARGE)
+        mount.containers.space.capacity_bytes = 10 * len(LARGE)
         kept = await hoard_files(mount, other)
         await other.write_file(kept, b"0", b"new" * len(LARGE) * (4 if why == "too large" else 1))
         await other.vfs.core.write_back.flush()
-        mount.containers.capacity_bytes = 12 * len(LARGE)
+        mount.containers.space.capacity_bytes = 12 * len(LARGE)
         mount.chunks.are_down = why == "no chunkserver"
         if why == "always changing":
             is_outdated = Fetcher._is_outdated
@@ -340,7 +340,7 @@ async def test_an_older_version_stays_until_the_newer_one_is_cached(
             monkeypatch.setattr(Fetcher, "_is_outdated", overtaken)
         walked = await mount.hoard.walk()
         assert [line.split(":")[0] for line in walked.missing] == ["/kept/0"]
-        mount.containers.clear()
+        mount.containers.space.clear()
         await check_hoard_offline(mount)
         assert (await mount.hoard.status()).check.outdated == 1
 
@@ -357,7 +357,7 @@ async def test_a_failed_listing_releases_nothing(autojump_clock, cluster, monkey
         walked = await mount.hoard.walk()
         assert walked.missing
         assert not walked.is_current
-        mount.containers.clear()
+        mount.containers.space.clear()
         await check_hoard_offline(mount)
 
 
@@ -372,7 +372,7 @@ async def test_a_file_saved_into_the_hoard_is_kept_before_the_next_walk(autojump
             await mount.write_file(ROOT, b"saved", LARGE)
             await mount.rename(ROOT, b"saved", directory, name, 0)
         await trio.sleep(SOON)
-        mount.containers.clear()
+        mount.containers.space.clear()
         await check_hoard_offline(mount)
         assert await read(mount, "/single") == LARGE
 
@@ -383,8 +383,8 @@ async def test_removing_the_last_entry_releases_its_files_offline(autojump_clock
         await mount.leave()
         mount.hoard.remove("/kept")
         await wait_all_tasks_blocked()
-        mount.containers.clear()
-        assert mount.containers.bytes == 0
+        mount.containers.space.clear()
+        assert mount.containers.space.bytes == 0
 
 
 # --- status
@@ -396,14 +396,14 @@ async def test_status_compares_with_the_servers(autojump_clock, cluster):
         below = (await other.mkdir(kept, b"below", 0o755, ME)).attributes.inode
         await other.write_file(below, b"new", b"new")
         await other.write_file(kept, b"0", b"changed")
-        cached_bytes = mount.containers.bytes
+        cached_bytes = mount.containers.space.bytes
         found = await mount.hoard.status()
         assert sorted(found.missing) == [
             "/kept/0: only an older version is cached",
             "/kept/below/new: it was not fetched yet",
         ]
         assert found.is_current
-        assert mount.containers.bytes == cached_bytes
+        assert mount.containers.space.bytes == cached_bytes
 
 
 async def test_a_replaced_file_is_fetched_as_soon_as_status_sees_it(autojump_clock, cluster):

@@ -31,7 +31,7 @@ async def test_an_appender_needs_no_copy_until_a_reader_has_one(autojump_clock, 
         inode = await put(other, old)
         log = await open_file(mount, flags=APPEND)
         await mount.write(log, 0, b"1")
-        assert mount.containers.bytes == 0
+        assert mount.containers.space.bytes == 0
         reader = await open_file(mount, flags=os.O_RDONLY)
         await mount.write(log, 0, b"2")
         assert await read(mount, reader, len(old)) == b"12"

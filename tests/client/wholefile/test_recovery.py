@@ -25,7 +25,7 @@ async def test_an_open_waits_for_the_recovery_of_synced_bytes(autojump_clock, mo
             await file.fsync()
         anna.kill()
         await anna.start()
-        assert [container.inode for container in anna.containers.left] == [file.inode]
+        assert [container.inode for container in anna.containers.index.left] == [file.inode]
         assert anna.cluster.content(file.inode) == b""
 
         async def read():

@@ -348,7 +348,7 @@ async def test_what_was_synced_is_published_after_a_crash(autojump_clock, cluste
                 await mount.write(handle, 0, b"not")
             assert await_nothing(cluster, b"first")
             disk.crash(SimulatedRandomness("crash"))
-            mount.containers.all_changed = list  # a crashed mount publishes nothing
+            mount.containers.index.all_changed = list  # a crashed mount publishes nothing
         nursery.cancel_scope.cancel()
     async with on("nfs") as other:
         await put_again(other, b"another's", b"changed")
@@ -584,7 +584,7 @@ async def test_an_unlinked_file_remains_usable(autojump_clock, cluster, on):
         assert await read(second, theirs) == b"here"
         await close(first, mine)
         await close(second, theirs)
-        assert first.containers.bytes == second.containers.bytes == 0
+        assert first.containers.space.bytes == second.containers.space.bytes == 0
 
 
 async def test_writes_that_wait_for_a_publication_are_done_in_order(autojump_clock, on):

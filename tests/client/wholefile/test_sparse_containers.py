@@ -3,6 +3,7 @@
 import pytest
 import xxhash
 from tidefs.client.cache_format import LOCAL_VERSIONS
+from tidefs.client.wholefile import durability
 from tidefs.client.wholefile.container import checksum_read
 from tidefs.client.wholefile.opening import open_containers, versions_in
 from tidefs.client.wholefile.tails import Tails
@@ -40,7 +41,7 @@ async def test_a_sparse_container_is_verified_after_a_restart(disk):
     assert container.data.bytes == MIB + 11
     assert await checksum_read(versions_in(disk)[7, VERSION]) == container.checksum
     again = await opened(disk)
-    assert again.bytes < 8 * MIB
+    assert again.space.bytes < 8 * MIB
     assert await again.verify(again.newest(7))
 
 
@@ -63,8 +64,8 @@ async def test_a_container_that_was_being_written_keeps_its_holes(disk):
     containers = await opened(disk)
     container = await stored(containers)
     container.write(SIZE // 8, b"unsent", 0)
-    await containers.keep(container)
-    (left,) = (await opened(disk)).left
+    await durability.keep(containers, container)
+    (left,) = (await opened(disk)).index.left
     assert left.data.covers(SIZE // 8, SIZE // 8 + 6)
     assert left.data.bytes < 8 * MIB
 

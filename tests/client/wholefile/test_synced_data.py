@@ -31,7 +31,7 @@ async def disk(on):
         await mount.write(opened.handle, 0, b"synced")
         await mount.fsync(opened.handle, False)
         disk.crash(SimulatedRandomness("crash"))
-        mount.containers.all_changed = list  # a crashed mount publishes nothing
+        mount.containers.index.all_changed = list  # a crashed mount publishes nothing
     return disk
 
 

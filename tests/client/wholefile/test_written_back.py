@@ -157,6 +157,6 @@ async def test_a_deleted_file_leaves_the_cache(autojump_clock, cluster, on):
     async with on("afs", write_back=True) as mount:
         await has_alone(mount)
         make(mount, LARGE + bytes(KIB))
-        assert mount.containers.bytes
+        assert mount.containers.space.bytes
         mount.known_to_answer("unlink", ROOT, b"file")
-        assert not mount.containers.bytes
+        assert not mount.containers.space.bytes

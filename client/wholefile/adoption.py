@@ -1,0 +1,110 @@
+"""Fills a file cache with the containers of an earlier process: after a restart from their names,
+and in a takeover from the predecessor's record."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ..takeover_record import StoreRecord
+from .container import Container, inherited_container
+from .container_files import (
+    DIRECTORY,
+    NEW,
+    is_local_only,
+)
+from .store import HOARD_MARK, Containers
+
+
+def find_all(cache: Containers) -> None:
+    """Find the containers of an earlier mount."""
+    index = cache.index
+    for name in cache.disk.names(DIRECTORY):
+        if f"{DIRECTORY}/{name}" == HOARD_MARK and cache.offline is not None:
+            continue
+        container = cache.files.load(cache.space, f"{DIRECTORY}/{name}")
+        if container is None:
+            continue
+        cache.space.bytes += container.data.bytes
+        if container.changed:
+            index.left.append(container)
+        else:
+            index.by_inode.setdefault(container.inode, []).append(container)
+            index.idle.add(container)
+            index.by_size.add(container)
+    for versions in index.by_inode.values():
+        versions.sort(key=lambda container: container.version)
+    for container in list(index.idle):
+        if cache.newest(container.inode) is not container and not is_local_only(container):
+            cache.supersede(container, later=cache.ancestors is not None)
+        elif cache.is_pinned(container.inode):
+            index.idle.discard(container)
+    cache.space.account(0)
+
+
+def export(cache: Containers, in_use: Iterable[Container]) -> StoreRecord:
+    """The containers that can be opened or are ``in_use``, without incomplete downloads."""
+    index = cache.index
+    listed = index.by_path()
+    listed = {
+        container.path: container for container in in_use if container.path not in listed
+    } | listed
+
+    def paths(containers: Iterable[Container]) -> list[str]:
+        return [container.path for container in containers if container.path in listed]
+
+    return StoreRecord(
+        [container.export() for container in listed.values()],
+        cache.files.number,
+        paths([*index.idle, *index.earlier]),
+        paths(index.unsent),
+        paths(index.unsynced),
+        paths(cache.files.named_later),
+        paths(index.broken),
+        {
+            container.path: reason
+            for container, reason in index.abandoned.items()
+            if container.path in listed
+        },
+        cache.files.replaced,
+        cache.files.unsynced_quarantined,
+    )
+
+
+def inherit(cache: Containers, record: StoreRecord) -> None:
+    """Adopt the containers of a predecessor, in place of ``find_all``."""
+    index = cache.index
+    listed = {entry.path: inherited_container(cache.space, entry) for entry in record.containers}
+    for container in listed.values():
+        index.by_inode.setdefault(container.inode, []).append(container)
+        cache.space.bytes += container.data.bytes
+        if container.changed:
+            index.dirty[container] = None
+        else:
+            index.by_size.add(container)
+    for path in record.idle:
+        index.idle.add(listed[path])
+    index.unsent = {listed[path]: None for path in record.unsent}
+    index.unsynced = {listed[path]: None for path in record.unsynced}
+    cache.files.named_later = {listed[path]: None for path in record.named_later}
+    index.broken = {listed[path] for path in record.broken}
+    index.abandoned = {listed[path]: reason for path, reason in record.abandoned.items()}
+    cache.files.replaced = record.replaced
+    cache.files.unsynced_quarantined = record.unsynced_quarantined
+    cache.files.number, cache.files.is_renamed = record.number, True
+
+
+def take_directory(cache: Containers) -> None:
+    """After the commit of a takeover, clean up after the predecessor's background tasks."""
+    index = cache.index
+    listed = index.by_path()
+    for name in cache.disk.names(DIRECTORY):
+        path = f"{DIRECTORY}/{name}"
+        is_used = path in listed or path in cache.files.replaced or path == HOARD_MARK
+        if path.startswith(NEW) and not is_used:
+            cache.files.remove(path)
+    for container in listed.values():
+        if container in index.idle and cache.newest(container.inode) is not container:
+            cache.supersede(container, later=cache.space.is_offline())
+        elif container in index.by_inode.get(container.inode, ()):  # else it was just evicted
+            cache.review(container)
+    cache.space.account(0)

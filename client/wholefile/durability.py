@@ -1,0 +1,181 @@
+"""Puts containers on stable storage, in an order after which every restart finds the synced data.
+
+The data comes first, then its name, and last the offline log that refers to the name. A file that
+the log has replaced is deleted only after that log is synced.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from ...fs.attributes import Attributes
+from ...fs.errors import TideError
+from ..servers.workers import each
+from .ancestors import Ancestor
+from .container import Container
+from .container_files import (
+    DIRECTORY,
+    Whole,
+    is_local_only,
+    parts_of,
+    was_synced,
+)
+from .store import Containers
+
+SYNCED_AT_ONCE = 8
+
+
+class LogContents(NamedTuple):
+    """Implements ``Contents`` for the journal of the offline log."""
+
+    cache: Containers
+
+    def unlogged(self) -> list[int]:
+        return [container.inode for container in self.cache.index.dirty if container.kept]
+
+    def make_space(self) -> bool:
+        return self.cache.space.make_space()
+
+    async def sync(self) -> Callable[[], None]:
+        return await sync(self.cache)
+
+
+async def keep(cache: Containers, container: Container) -> None:
+    """Sync a container, and name it so that it is found after a restart."""
+    # The data first: after a power loss, the new name asserts that the data was synced.
+    await container.sync()
+    if not was_synced(container):
+        container.kept = False
+        cache.files.protect(container, synced=True)
+        await cache.disk.sync_directory(DIRECTORY)
+
+
+async def keep_open(cache: Containers) -> None:
+    """Sync and rename, once, each container that is being written offline. After a power loss
+    such a file has everything that was written up to the sync, and part of the later writes."""
+    unsynced = [
+        container for container in cache.index.dirty if container.kept and not was_synced(container)
+    ]
+    for container in unsynced:
+        if container not in cache.index.dirty:
+            continue  # it was closed while others were synced
+        path = container.path
+        # Otherwise a program's close would close the descriptor during the sync.
+        cache.enter(container)
+        try:
+            await container.sync()
+        finally:
+            cache.leave(container)
+        if container in cache.index.dirty and container.path == path:
+            container.kept = False
+            cache.files.protect(container, synced=True)
+    if unsynced:
+        await cache.disk.sync_directory(DIRECTORY)
+
+
+async def sync_renumbered(cache: Containers) -> None:
+    """Make the names durable that ``Containers.renumber`` has changed."""
+    await cache.disk.sync_directory(DIRECTORY)
+
+
+def may_be_unsynced(cache: Containers, inode: int) -> None:
+    """Include in the next sync a file that an earlier process stored, possibly without
+    syncing."""
+    newest = cache.newest(inode)
+    if newest is not None and is_local_only(newest):
+        cache.index.unsynced[newest] = None
+
+
+def sync_with_log(cache: Containers, inode: int) -> None:
+    """Include a cached file in the next sync, because logged changes are useless without it."""
+    newest = cache.newest(inode)
+    if newest is not None and not newest.changed:
+        cache.index.unsynced[newest] = None
+
+
+async def sync(cache: Containers) -> Callable[[], None]:
+    """See ``Contents.sync`` of the journal."""
+    await cache.files.sync_quarantine()
+    # Copies, because later entries belong to log records that this sync may not cover.
+    replaced, named_later = list(cache.files.replaced), list(cache.files.named_later)
+    unsynced, cache.index.unsynced = cache.index.unsynced, {}
+    is_renamed, cache.files.is_renamed = cache.files.is_renamed or bool(unsynced), False
+    failures: list[TideError] = []
+
+    async def sync_one(container: Container) -> None:
+        try:
+            await _sync(cache, container)
+        except TideError as error:  # raising would cancel the other syncs
+            failures.append(error)
+        else:
+            del unsynced[container]
+
+    try:
+        await each(sync_one, list(unsynced), SYNCED_AT_ONCE)
+        if failures:
+            raise failures[0]
+        if is_renamed:  # otherwise a name could have an older version than the log
+            await cache.files.sync_names()
+    except BaseException:
+        # Also if a signal has interrupted the fsync(2). The next one would otherwise declare
+        # the log durable without this data.
+        cache.index.unsynced.update(dict.fromkeys(filter(cache.index.is_listed, unsynced)))
+        cache.files.is_renamed |= is_renamed
+        raise
+
+    def synced() -> None:
+        # The log is durable now, so no power loss brings back a record that needs these paths.
+        for path in replaced:
+            cache.files.replaced.remove(path)
+            if not _is_ancestor(cache, path):
+                cache.files.remove(path)
+        for container in named_later:
+            if container in cache.files.named_later:
+                cache.files.name_whole(container, container.checksum)
+
+    return synced
+
+
+async def _sync(cache: Containers, container: Container) -> None:
+    cache.enter(container)
+    try:
+        await container.sync()
+    except TideError:
+        # After a failure, a plain retry could succeed without writing the lost pages.
+        await container.write_again()
+        raise
+    finally:
+        cache.leave(container)
+
+
+async def ancestor(cache: Containers, inode: int, before: Attributes) -> str:
+    """The path in the cache directory of a file's contents at ``before``; empty: not stored."""
+    if cache.ancestors is None:
+        return ""
+    version = before.data_version
+    if not before.size:
+        cache.ancestors.copy(inode, version, b"")
+    # It stays a container until this mount has synced the log that replaced it.
+    live = [
+        container.path for container in cache.index.by_inode.get(inode, ()) if not container.changed
+    ]
+    for path in live + cache.files.replaced:
+        parts = parts_of(path)
+        if len(parts) == len(Whole._fields) and parts[:2] == [inode, version]:
+            await cache.ancestors.copy_file(path, Ancestor(*parts[: len(Ancestor._fields)]))
+            break
+    return await cache.ancestors.find(inode, version)
+
+
+def _is_ancestor(cache: Containers, path: str) -> bool:
+    """Move a replaced container to the ancestors if a change is based on it. Return whether it
+    was moved."""
+    parts = parts_of(path)
+    if cache.ancestors is None or len(parts) != len(Whole._fields):
+        return False
+    base = Ancestor(*parts[: len(Ancestor._fields)])
+    is_being_changed = any(new.version == base.version for new in cache.changed(base.inode))
+    if not is_being_changed and not cache.ancestors.is_based_on(base.inode, base.version):
+        return False
+    return cache.ancestors.take(path, base)
