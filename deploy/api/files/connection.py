@@ -6,24 +6,30 @@ import atexit
 import gc
 import io
 import logging
-import multiprocessing.util
 import os
 import sys
 import threading
 import weakref
-import zipfile
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import cache, partial
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 import trio
 
 from ....fs.errors import Code, TideError
+from ....fs.imports import on_demand
 from ....fs.limits import API_LINGER_MS
 from .async_file_system import AsyncFileSystem, wait_unreachable
 from .errors import is_error, os_error
 from .loop import Loop
+
+if TYPE_CHECKING:
+    import zipfile
+    from multiprocessing import util as worker_util
+else:
+    zipfile = on_demand("zipfile")
+    worker_util = on_demand("multiprocessing.util")
 
 log = logging.getLogger(__name__)
 
@@ -193,8 +199,10 @@ def _close_at_worker_exit(pid: int) -> None:
         threading._shutdown()  # type: ignore[attr-defined]  # the worker's next step: join threads
         _close_all(sys.exception())
 
-    if multiprocessing.parent_process() is not None:
-        multiprocessing.util.Finalize(None, close, exitpriority=-sys.maxsize)
+    # A process that has not imported multiprocessing is no worker.
+    multiprocessing = sys.modules.get("multiprocessing")
+    if multiprocessing is not None and multiprocessing.parent_process() is not None:
+        worker_util.Finalize(None, close, exitpriority=-sys.maxsize)
 
 
 def _close_all(ending: BaseException | None = None) -> None:
