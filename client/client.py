@@ -147,7 +147,7 @@ class Client:
     @property
     def lacks_space(self) -> bool:
         """Whether written data waits for free space on the chunkservers."""
-        return bool(self.vfs.core.write_back.parked)
+        return bool(self.vfs.core.write_back.log.parked)
 
     @property
     def write_back_state(self) -> WriteBackState:

@@ -156,7 +156,7 @@ class CloseReports:
         self._is_retrying = False
 
     def _is_behind(self, inode: int) -> bool:
-        return self._write_back.touches(inode) or self._has_unsent_data(inode)
+        return self._write_back.log.touches(inode) or self._has_unsent_data(inode)
 
     def _finished(self, inodes: list[int], outcome: object) -> None:
         """A report that is in doubt is repeated: a second event does less harm than none."""

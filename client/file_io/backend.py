@@ -95,12 +95,12 @@ async def fetch_layout(
     """Fetch the locations of chunks: see GetLayout."""
     volume = backend.write_back.volume_of_new(inode)
     request = GetLayout(inode, first, count, write, volume, grows_to, exclusive)
-    reply, is_new = None, write and session is None and backend.write_back.is_new(inode)
+    reply, is_new = None, write and session is None and backend.write_back.log.is_new(inode)
     if write and not first:
-        is_alone = is_new and backend.write_back.staging.inodes == {inode}
+        is_alone = is_new and backend.write_back.transmission.staging.inodes == {inode}
         reply = await backend.write_back.ahead.layout(request, is_alone=is_alone)
     if is_new and reply is None:
-        reply = await backend.write_back.staging.layout(request)
+        reply = await backend.write_back.transmission.staging.layout(request)
     if reply is None:
         reply = await backend.meta.call(request, session=session)
     backend.chunks.learn(reply, write=write)

@@ -79,7 +79,7 @@ class DeferredWrites:
         if reply is None:
             return False
         if appends:
-            self._write_back.note_append()
+            self._write_back.log.note_append()
         file.patched(offset, data, reply.attributes)
         self._backend.absorb(reply.attributes, own=1)
         return True
@@ -96,7 +96,7 @@ class DeferredWrites:
     ) -> bool:
         """Defer a write to a file that is too large for its inode and so needs chunks."""
         write_back, now_ns = self._write_back, self._backend.clock.wall_ns()
-        is_new = write_back.is_new(file.inode)
+        is_new = write_back.log.is_new(file.inode)
         was_deferred = file.has_deferred
         # Inline data that a new file moves to chunks must be cached.
         is_whole = was_deferred or file.data.valid.covers(0, file.server_size)
@@ -162,12 +162,12 @@ class DeferredWrites:
             await file.lost.over.wait()
         if file.parked is not None:
             return None
-        if not self._write_back.is_new(file.inode):
+        if not self._write_back.log.is_new(file.inode):
             file.writes.hold_in(session)
         try:
             return await self._stage(file, before.data_version, again)
         except TideError as error:
-            if error.is_deleted and self._write_back.is_new(file.inode):
+            if error.is_deleted and self._write_back.log.is_new(file.inode):
                 # The inode number belongs to the log, and is valid as long as the log is.
                 detail = f"no server knows that inode {file.inode} is about to be created"
                 raise TideError(Code.INVALID, detail) from error

@@ -209,7 +209,7 @@ class Writer:
             if self._is_commit_due(file) and not file.is_busy:
                 # The Commit of deferred data must keep its place in the write-back log.
                 if file.has_deferred:
-                    self._backend.write_back.hurry()
+                    self._backend.write_back.schedule.hurry()
                 else:
                     async with file.writes.lock:
                         await self._commit_behind(file)
@@ -473,7 +473,7 @@ class Writer:
     async def store_deferred(self, file: File, size: int | None = None) -> None:
         """Send the deferred writes of a file, even if they are parked. See ``Parked.store``."""
         if file.has_deferred:
-            await self._backend.write_back.flush()
+            await self._backend.write_back.flusher.flush()
         if file.parked is not None:
             await file.parked.store(size)
 
@@ -568,7 +568,7 @@ class Writer:
         while True:
             # The log is sent without the lock, because staging its data takes that lock.
             if file.has_deferred:
-                await self._backend.write_back.flush()
+                await self._backend.write_back.flusher.flush()
             if file.parked is not None:
                 raise TideError(file.parked.error.code, file.parked.error.detail)
             async with file.writes.lock:

@@ -34,7 +34,7 @@ from ..locks.processes import LockingProcesses
 from ..modes import Mode, ValidityBasis
 from ..modlog.log import Detached, LoggedCloses, Record, Stage, WriteBackLog
 from ..modlog.predict import ExclusiveView
-from ..modlog.write_back import WriteBack
+from ..modlog.write_back import new_write_back
 from ..options import AccessTimes
 from ..salvage import Salvage
 from ..servers.chunkserver import ChunkClient
@@ -147,7 +147,7 @@ class Core:
             lambda inode: changes.is_new(inode) and meta.cluster_version >= XATTRS_VERSION,
             shows_xattrs=not mode.disconnects,
         )
-        self.write_back = WriteBack(
+        self.write_back = new_write_back(
             meta,
             clock,
             nursery,
@@ -359,7 +359,7 @@ class Core:
         """Whether an inode has changes or lock releases that the servers have not applied."""
         file = self.files.peek(inode)
         return (
-            self.write_back.touches(inode)
+            self.write_back.log.touches(inode)
             or (file is not None and file.needs_write_lease)
             or inode in self.locks.manager.released
         )

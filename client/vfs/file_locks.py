@@ -169,7 +169,7 @@ class FileLocks:
     def _is_sent(self, file: File) -> bool:
         """Whether the servers have everything that was written to the file, as the next holder of a
         lock expects."""
-        return not (file.needs_flush or self._write_back.touches(file.inode))
+        return not (file.needs_flush or self._write_back.log.touches(file.inode))
 
     # --- locks that a close releases
 

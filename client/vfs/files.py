@@ -179,7 +179,7 @@ class FileOperations:
 
         def learn(reply: Entry) -> MaybeAwaitable[tuple[Known, Opened]]:
             attributes = reply.attributes
-            is_local = self._write_back.touches(attributes.inode)
+            is_local = self._write_back.log.touches(attributes.inode)
             self._names.created(parent, name, reply)
             file = self._open_files.open_created(attributes, is_local=is_local)
             opening = self._contents.open(file, _flags_for_created(attributes, flags))

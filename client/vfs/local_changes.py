@@ -128,7 +128,7 @@ class WriteLeases:
         if isinstance(request, Create) and self._is_log_full() and self._meta.is_linked:
             # Waiting for the log is cheaper than bypassing it: a file that the servers create costs
             # five round trips up to its first write.
-            return self._write_back.flush()
+            return self._write_back.flusher.flush()
         is_uncontended = (
             self._clock.monotonic_ns() < self._uncontended_until_ns and self._meta.is_linked
         )
@@ -195,7 +195,7 @@ class WriteLeases:
         """Record that a mkdir is being sent, and prepare write-back for the new directory."""
         if self._write_back.enabled and self._meta.is_linked:
             self._created = request.parent, request.name
-            self._write_back.wanted()
+            self._write_back.schedule.wanted()
 
     def was_locked(self, inode: int, *, has_waited: bool) -> None:
         """Record that the servers have granted a lock."""
@@ -279,7 +279,7 @@ class LocalChanges:
         self._metadata = metadata
         self._write_leases = write_leases
         self._write_back = write_back
-        self.is_new, self.note_own_acl = write_back.is_new, write_back.note_own_acl
+        self.is_new, self.note_own_acl = write_back.log.is_new, write_back.log.note_own_acl
 
     def before_deletion(self, directory: int) -> Awaitable[None] | None:
         """Acquire leases on the ancestors of a directory under a write lease, because the trash

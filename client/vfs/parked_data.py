@@ -60,7 +60,7 @@ class ParkedData:
         self._leases = leases
         self._writer = writer
         self._file = file
-        records = backend.write_back.park(file.inode, error)
+        records = backend.write_back.transmission.park(file.inode, error)
         assert records[0].before is not None, "only existing files have such records"
         self.error, self.size = error, records[-1].after[0].size
         self.over = trio.Event()
@@ -97,7 +97,7 @@ class ParkedData:
 
     async def store(self, size: int | None = None) -> None:
         file, retry = self._file, self._backend.retry()
-        await self._backend.write_back.flush()
+        await self._backend.write_back.flusher.flush()
         if not file.modified or (size is not None and not file.pinned_ranges(0, size)):
             await self._drop(None)
         while not self.over.is_set():

@@ -53,7 +53,7 @@ class _Recall(msgspec.Struct, eq=False):
     invalidating: Awaitable[None] | None = None
     """The rest of the invalidation that began when the leases ended."""
     replayed: trio.Event | None = None
-    """See ``WriteBack.late_lease_among``."""
+    """See ``Transmission.late_lease_among``."""
 
 
 class Recalls:
@@ -227,9 +227,9 @@ class Recalls:
         for inode in recall.inodes if self._draining else ():
             self._draining.pop(inode, None)
         if self._write_back.is_late:  # the mount has accepted no lease on the inodes of that log
-            recall.replayed = self._write_back.late_lease_among(recall.inodes)
+            recall.replayed = self._write_back.transmission.late_lease_among(recall.inodes)
             recall.inodes = [
-                recalled for recalled in recall.inodes if not self._write_back.touches(recalled)
+                recalled for recalled in recall.inodes if not self._write_back.log.touches(recalled)
             ]
         # Buffered changes have spent these budgets, so the leader must count them before it grants
         # the quota to another session.
@@ -259,7 +259,7 @@ class Recalls:
     def _has_unsent(self, inode: int) -> bool:
         return (
             self._table.is_returning(inode)
-            or self._write_back.relies_on(inode)
+            or self._write_back.log.relies_on(inode)
             or self._locks.cached.has_unreported(inode)
         )
 
@@ -308,7 +308,7 @@ class Recalls:
         connection, logged = self._table.connection, ""
         while connection == self._table.connection:
             try:
-                await self._write_back.flush()
+                await self._write_back.flusher.flush()
             except TideError as error:
                 if logged != str(error):
                     logged = str(error)

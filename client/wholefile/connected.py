@@ -158,7 +158,7 @@ class ConnectedPublisher:
             file.replace(reply.attributes)
             self._metadata.absorb(reply.attributes, own=True)
         if container.is_append:
-            self._write_back.note_append()
+            self._write_back.log.note_append()
         cached = self._attributes.peek(file.inode)
         assert cached is not None, "it is ours alone"
         self._containers.settle_unsent(
@@ -219,7 +219,7 @@ class ConnectedPublisher:
                 await durability.keep(self._containers, container)
         if self._write_back.is_any:  # such as the creation of the file, or its removal
             inode = container.inode
-            await self._write_back.flush()
+            await self._write_back.flusher.flush()
             if container.inode != inode:
                 await durability.sync_renumbered(self._containers)
         if is_unlinked:

@@ -600,7 +600,7 @@ class WholeFiles:
         """Give locally published containers their final names once the servers have them, so that
         they are found after a restart."""
         for container in list(self._containers.index.unsent):
-            if not self._write_back.touches(container.inode):
+            if not self._write_back.log.touches(container.inode):
                 self._containers.sent(container)
                 await trio.lowlevel.checkpoint()  # let other tasks run
 

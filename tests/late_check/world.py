@@ -180,7 +180,7 @@ class World:
         local = self._meta, Chunkservers(self), clock, MODES["strict"], nursery
         self._local = vfs_on(*local, salvage=self._salvage, host="here")
         self._remote = _remote_mount(cluster, nursery)
-        nursery.start_soon(self._local.core.write_back.run)
+        nursery.start_soon(self._local.core.write_back.schedule.run)
         self._names = dict(names)
         """By inode number, the identities of `local_disk.py`."""
         self._moments, self._revisions = [], {}
@@ -207,13 +207,13 @@ class World:
         else:
             await self.outage()
         with trio.fail_after(60):
-            await write_back.flush()
+            await write_back.flusher.flush()
             await trio.sleep(2 * MOMENT_S)
             await self._make_remote_calls(keeps=0)
             self.is_full = False
-            if write_back.parked:
+            if write_back.log.parked:
                 await trio.sleep(2 * PARKED_RETRY_MS / 1000)
-            assert not write_back.parked, "data waits although there is space"
+            assert not write_back.log.parked, "data waits although there is space"
             await self._salvage.wait_saved()
         return await self._outcome()
 
@@ -222,7 +222,7 @@ class World:
         vfs = self._local
         await _tree_of(vfs, self._names)
         await vfs.core.write_leases._acquire_uncontended(list(self._names))
-        vfs.core.write_back.wanted()
+        vfs.core.write_back.schedule.wanted()
         await trio.sleep(MOMENT_S)
         if self._case.locked:
             opened = await settled(vfs.open((await _look(vfs, "z/lock")).inode, os.O_RDWR))

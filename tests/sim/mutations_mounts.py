@@ -11,8 +11,8 @@ from tidefs.client.file_io.read import Reader
 from tidefs.client.fuse.mappings import Mappings
 from tidefs.client.leases import LeaseTable
 from tidefs.client.modes import Validity
+from tidefs.client.modlog.flusher import Flusher
 from tidefs.client.modlog.log import Record, WriteBackLog
-from tidefs.client.modlog.write_back import WriteBack
 from tidefs.client.vfs.attributes import InodeAttributes
 from tidefs.client.vfs.directories import Directories
 from tidefs.client.vfs.files import FileOperations
@@ -159,9 +159,9 @@ def _bytes_first(next_batch: Any) -> Any:
 
 
 def _takes_its_time(send: Any) -> Any:
-    async def send_slowly(self: WriteBack) -> None:
+    async def send_slowly(self: Flusher) -> None:
         await send(self)
-        if self.is_any:
+        if self._log.count:
             await trio.sleep(WRITE_BACK_MS / 1000)
 
     return send_slowly
@@ -285,7 +285,7 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
     "tells-bytes-first": Mutation(
         patched=all_of(
             patching(WriteBackLog, "next_batch", _bytes_first),
-            patching(WriteBack, "_send", _takes_its_time),
+            patching(Flusher, "_send", _takes_its_time),
         ),
         options=DYING,
         set_up=all_of(UNSENT_AT_DEATH, constants(witness, SYNC_IN=0)),

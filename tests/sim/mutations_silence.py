@@ -5,13 +5,13 @@ from typing import Any
 
 import trio
 from tidefs.client.file_io.file import File
-from tidefs.client.modlog import write_back
+from tidefs.client.modlog import flusher
 from tidefs.client.modlog.decisions import Drop, Facts, Send, Write
+from tidefs.client.modlog.flusher import Flusher
 from tidefs.client.modlog.log import Record
 from tidefs.client.modlog.replay import Replay
 from tidefs.client.modlog.rule import Rule
 from tidefs.client.modlog.transmission import Transmission
-from tidefs.client.modlog.write_back import WriteBack
 from tidefs.client.salvage_store import SalvageStore
 from tidefs.client.servers.maybe_awaitable import MaybeAwaitable
 from tidefs.client.vfs.append import Appender
@@ -41,7 +41,7 @@ def _never_raises(_run: Any) -> Any:
 
 
 def _gives_up(_tell_anew: Any) -> Any:
-    async def give_up(self: WriteBack, error: TideError) -> None:
+    async def give_up(self: Flusher, error: TideError) -> None:
         self._mispredicted(self._log.touched(), None)
         while batch := self._log.next_batch():
             self._log.done(batch)
@@ -177,11 +177,11 @@ BROKEN_SILENCE: dict[str, Mutation] = {
         set_up=_contested("move", "write"),
     ),
     "forgets-who-was-idle": Mutation(
-        patched=patching(WriteBack, "_move_to_new_log", _gives_up),
+        patched=patching(Flusher, "_move_to_new_log", _gives_up),
         set_up=all_of(
             patching(Upgrade, "run", _never_raises),
             patching(Admin, "_empty_chunkservers", nothing_soon),  # needs a later cluster version
-            patching(write_back, "RENEWED_MS", lambda _: 1 << 50),
+            patching(flusher, "RENEWED_MS", lambda _: 1 << 50),
         ),
         options={**IDLE, "faults": ("pass_days",), "pause_max_s": 5.0},
     ),

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import trio
 from tidefs.client.file_io.dirty_ranges import WRITE_RANGES_MAX
-from tidefs.client.modlog import write_back
+from tidefs.client.modlog import schedule, write_back
 from tidefs.tests import tiers
 
 from .cluster import Server
@@ -205,7 +205,7 @@ def test_two_mounts_write_alternately(mode: str, monkeypatch: Any) -> None:
 def test_the_session_ends_while_a_sync_fails(monkeypatch: Any) -> None:
     """Rewriting the pages needs a new write lease, which is granted only after the log is sent."""
     monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
-    monkeypatch.setattr(write_back, "WRITE_BACK_MS", 10**6)  # no write-back is due during the test
+    monkeypatch.setattr(schedule, "WRITE_BACK_MS", 10**6)  # no write-back is due during the test
     many = 2 * WRITE_RANGES_MAX + 2
 
     async def scene(stage: Stage) -> None:

@@ -8,7 +8,7 @@ import pytest
 import trio
 from tidefs.chunkserver import registration
 from tidefs.client.file_io import writer
-from tidefs.client.modlog import write_back
+from tidefs.client.modlog import flusher, schedule
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
@@ -41,8 +41,8 @@ def _predictions_hold(caplog):
 @pytest.fixture
 def no_write_back(monkeypatch):
     """No timer sends the log."""
-    monkeypatch.setattr(write_back, "WRITE_BACK_MS", 600_000)
-    monkeypatch.setattr(write_back, "OVERDUE_MS", 600_000)
+    monkeypatch.setattr(schedule, "WRITE_BACK_MS", 600_000)
+    monkeypatch.setattr(flusher, "OVERDUE_MS", 600_000)
     monkeypatch.setattr(writer, "WRITE_BEHIND_AGE_MS", 600_000)
 
 

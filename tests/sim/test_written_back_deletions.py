@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 from tidefs.client.conflict_names import is_conflict_name
-from tidefs.client.modlog import write_back
+from tidefs.client.modlog import schedule, write_back
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.acl import ACCESS
 from tidefs.fs.errors import TideError
@@ -136,7 +136,7 @@ async def expiry(stage: Stage):
 @pytest.mark.parametrize("fault", [reconnection, new_leader, expiry])
 @pytest.mark.parametrize("deletion", DELETIONS)
 def test_a_deletion_that_outlives_its_leases_keeps_its_permissions(deletion, fault, monkeypatch):
-    monkeypatch.setattr(write_back, "WRITE_BACK_MS", 60_000)
+    monkeypatch.setattr(schedule, "WRITE_BACK_MS", 60_000)
 
     async def scene(stage: Stage) -> None:
         here, there = await private_project(stage)

@@ -40,7 +40,7 @@ class OfflineEmulation:
     async def _flush(self, inode: int, write_back: WriteBack) -> None:
         """Send the write-back log, then sync the offline log if the mount went offline
         meanwhile."""
-        await write_back.flush()
+        await write_back.flusher.flush()
         self._servers.updates.catch_up()
         if self._servers.emulates:
             await self._sync_log(inode)

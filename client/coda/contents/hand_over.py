@@ -38,7 +38,7 @@ class HandOver:
     def resume(self, guessed: Iterable[int]) -> None:
         for directory in guessed:
             self._metadata.forget_names(directory)
-        self._write_back.resume()
+        self._write_back.schedule.resume()
 
     def hand_over(self) -> None:
         records, sent, stopped = self._write_back.hand_over()

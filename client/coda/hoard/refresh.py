@@ -55,7 +55,7 @@ class Refresher:
 
     async def catch_up(self) -> None:
         """Bring the tree up to date with this mount's own changes, and with all replies."""
-        await self._vfs.core.write_back.flush()
+        await self._vfs.core.write_back.flusher.flush()
         self._servers.updates.catch_up()
 
     def learn_replies(self) -> None:
@@ -80,7 +80,7 @@ class Refresher:
 
     def is_changed_here(self, inode: int) -> bool:
         """Whether the tree lacks a change of an inode because it is in the write-back log."""
-        return self._vfs.core.write_back.touches(inode)
+        return self._vfs.core.write_back.log.touches(inode)
 
     @contextmanager
     def uninterrupted(self) -> Iterator[None]:

@@ -133,7 +133,7 @@ class TreeWalks:
             inode in self._requested
             or self._retry_ns.get(inode, 0) > self._clock.monotonic_ns()
             or is_hidden(inode)
-            or self._write_back.touches(inode)
+            or self._write_back.log.touches(inode)
             or self._pages.is_cached(inode)
         )
 
@@ -195,7 +195,7 @@ class TreeWalks:
                 return []
             for listing in reply.listings:
                 inode = listing.directory.inode
-                if not self._write_back.touches(inode):  # otherwise the listing is outdated
+                if not self._write_back.log.touches(inode):  # otherwise the listing is outdated
                     self._finish(inode, self._pages.learn_first(listing, leased=reply.leased))
             return reply.inodes
 
