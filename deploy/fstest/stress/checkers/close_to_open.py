@@ -85,7 +85,7 @@ class CloseToOpenHistory:
 
     def truncate(self, prefix: str, called: float, returned: float) -> None:
         """Record a truncation, on any mount, of the file with registers of this prefix. Concurrent
-        writes may have been sent twice: ``docs/reference/posix.md``, known exceptions."""
+        writes may have been sent twice: ``docs/reference/modes.md``, mode nfs."""
         self._truncations.append((prefix, called, returned))
 
     def publish(self, mount: int, prefix: str, called: float, returned: float) -> None:

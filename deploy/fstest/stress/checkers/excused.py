@@ -67,7 +67,7 @@ REMOVED_FILE = Excuse(
 OLD_SIZE = Excuse(
     "old-size-in-kernel",
     "a mapping of an open file lacks a part that another mount added, until stat(2)",
-    "reference/exceptions.md#limits-of-linux",
+    "reference/posix.md#limits-of-linux",
 )
 HELD_QUOTA = Excuse(
     "held-quota",
