@@ -318,7 +318,7 @@ class File:
             *self.pinned_ranges(),
         ):
             wanted.remove(start, end)
-        for start, end in (piece for one in wanted for piece in self.data.valid.within(*one)):
+        for start, end in (piece for span in wanted for piece in self.data.valid.within(*span)):
             unsynced.retained.append((start, memoryview(bytes(self.data.get(start, end)))))
 
     def restore_unsynced(self, index: int) -> None:
@@ -418,7 +418,7 @@ class File:
     def committed_unsynced(self, index: int) -> list[Range]:
         """The unsynced ranges of a chunk that no uncommitted change covers."""
         ranges = self.writes.unsynced.ranges_of(index)
-        return [gap for one in ranges for gap in self.pinned_ranges(*one).gaps(*one)]
+        return [gap for span in ranges for gap in self.pinned_ranges(*span).gaps(*span)]
 
     def _change_again(self, start: int, end: int) -> list[Range]:
         """Mark a valid range as changed. Returns the parts that were clean."""

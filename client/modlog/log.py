@@ -80,7 +80,7 @@ class LoggedCloses:
         """Select the closes for ``count`` changes from the position ``first`` on. They replace
         those of a batch that was not applied."""
         waiting, selected = self._waiting, self._in_batch
-        waiting.extendleft((first + one.before, one.inode) for one in reversed(selected))
+        waiting.extendleft((first + close.before, close.inode) for close in reversed(selected))
         selected.clear()
         while waiting and waiting[0][0] <= first + count and len(selected) < FEED_CLOSES_MAX:
             position, inode = waiting.popleft()
@@ -88,13 +88,13 @@ class LoggedCloses:
 
     def for_request(self) -> list[BatchedClose]:
         """The closes to send with the batch now."""
-        return [one for one in self._in_batch if not self._is_written(one.inode)]
+        return [close for close in self._in_batch if not self._is_written(close.inode)]
 
     def end_batch(self, refused: Collection[int], *, is_last: bool) -> list[int]:
         """Finish an applied batch. The servers have ignored the closes of the files with a
         ``refused`` change. ``is_last``: the log is empty. Returns the files that no batch will
         report."""
-        inodes = [one.inode for one in self._in_batch if one.inode in refused]
+        inodes = [close.inode for close in self._in_batch if close.inode in refused]
         self._in_batch = []
         if is_last:
             inodes += [inode for _, inode in self._waiting]
@@ -103,7 +103,7 @@ class LoggedCloses:
 
     def take_all(self) -> list[int]:
         """Remove and return all files, because the log has lost its changes."""
-        inodes = [one.inode for one in self._in_batch] + [inode for _, inode in self._waiting]
+        inodes = [close.inode for close in self._in_batch] + [inode for _, inode in self._waiting]
         self._in_batch = []
         self._waiting.clear()
         return inodes
@@ -112,7 +112,8 @@ class LoggedCloses:
         """Translate the numbers of inodes that the log creates."""
         self._waiting = deque((at, numbers.get(inode, inode)) for at, inode in self._waiting)
         self._in_batch = [
-            BatchedClose(one.before, numbers.get(one.inode, one.inode)) for one in self._in_batch
+            BatchedClose(close.before, numbers.get(close.inode, close.inode))
+            for close in self._in_batch
         ]
 
 
@@ -256,7 +257,10 @@ class Record(msgspec.Struct, eq=False):
         """The previous versions of the inode that is changed, and of one that a rename replaces."""
         if self.before is None:
             return []
-        gone = (replace(one, change=one.change - 1, links=one.links + 1) for one in self.after[3:])
+        gone = (
+            replace(removed, change=removed.change - 1, links=removed.links + 1)
+            for removed in self.after[3:]
+        )
         return [self.before, *gone]
 
     @property
@@ -378,8 +382,10 @@ class Record(msgspec.Struct, eq=False):
         new = numbers.get
         self.linked_from = new(self.linked_from, self.linked_from)
         self.ancestors = tuple(
-            replace(one, inode=new(one.inode, one.inode), parent=new(one.parent, one.parent))
-            for one in self.ancestors
+            replace(
+                above, inode=new(above.inode, above.inode), parent=new(above.parent, above.parent)
+            )
+            for above in self.ancestors
         )
 
     def __str__(self) -> str:
@@ -626,8 +632,8 @@ class WriteBackLog:
     def void(self, owners: Collection[LockOwner], files: Container[int]) -> list[Record]:
         """Mark the changes under the locks of these owners as lost, and the buffered data of these
         files. Returns the changes that were not lost yet."""
-        bound = {one for one in self._records if not one.owners.isdisjoint(owners)}
-        written = {one.file.inode for one in bound if one.request is None}
+        bound = {record for record in self._records if not record.owners.isdisjoint(owners)}
+        written = {record.file.inode for record in bound if record.request is None}
 
         def is_void(one: Record) -> bool:  # all records of a file share its data
             inode = one.after[0].inode
@@ -663,7 +669,11 @@ class WriteBackLog:
         """Let the buffered data of a file outlive its records, and return these."""
         self.parked[inode] = error
         self.kept[inode] += 1
-        return [one for one in self._records if one.request is None and one.file.inode == inode]
+        return [
+            record
+            for record in self._records
+            if record.request is None and record.file.inode == inode
+        ]
 
     def unpark(self, inode: int) -> None:
         """Record that parked data, whose records have left the log, is stored or dropped."""

@@ -156,8 +156,8 @@ class ConflictControl:
                 with suppress(TideError):  # offline, or without access: the recorded paths
                     versions = await inspector.versions(conflict)
                 entries.append(self._entry(number, conflict, versions))
-        entries = entries or [self._entry(*one, None) for one in conflicts]
-        part, _ = first_part(entries, lambda one: one.path + one.ours + one.detail)
+        entries = entries or [self._entry(*numbered, None) for numbered in conflicts]
+        part, _ = first_part(entries, lambda entry: entry.path + entry.ours + entry.detail)
         return ConflictEntries(part, len(part) == len(conflicts) < LISTED_AT_ONCE)
 
     async def _inspect(self, request: InspectConflict) -> ConflictState:
@@ -185,10 +185,11 @@ class ConflictControl:
             ReadDirectory(inode, request.cookie, LISTED_AT_ONCE)
         )
         found = (
-            Found(path + b"/" + one.name, inode, one.name, one.attributes) for one in page.entries
+            Found(path + b"/" + entry.name, inode, entry.name, entry.attributes)
+            for entry in page.entries
         )
         return Children(
-            [one.located() for one in found], 0 if page.end else page.entries[-1].cookie
+            [child.located() for child in found], 0 if page.end else page.entries[-1].cookie
         )
 
     async def _create_refused(self, request: CreateRefused) -> NamesChanged:
@@ -338,7 +339,7 @@ class Control:
         try:
             order = Order(request.order)
         except ValueError:
-            valid = ", ".join(one.value for one in Order)
+            valid = ", ".join(known.value for known in Order)
             raise TideError(
                 Code.INVALID, f"there is no order {request.order!r}; there are {valid}"
             ) from None
@@ -361,7 +362,7 @@ class Control:
 
         def is_below(inode: int) -> bool:
             starts = [inode, *(directory for directory, _ in state.tree.names_of(inode))]
-            return any(request.directory in state.upwards(one) for one in starts)
+            return any(request.directory in state.upwards(start) for start in starts)
 
         affected = (inodes_of(change, request_of(change)) for _, change in state.log.all())
         return Unsent(sum(any(map(is_below, inodes)) for inodes in affected))
@@ -372,10 +373,14 @@ class Control:
         tree = parts.local.tree
         below = tree.path(request.directory).rstrip("/") + "/"
         changed = parts.containers.index.all_changed()
-        inodes = {one.inode for one in changed if request.unsynced_too or was_synced(one)}
+        inodes = {
+            container.inode
+            for container in changed
+            if request.unsynced_too or was_synced(container)
+        }
         found = sorted(map(tree.path, inodes))
         return OpenPaths(
-            first_part((paths.shown(one) for one in found if one.startswith(below)), str)[0]
+            first_part((paths.shown(path) for path in found if path.startswith(below)), str)[0]
         )
 
     async def _snapshot(self, request: CreateOwnSnapshot) -> Message:
@@ -393,8 +398,8 @@ class Control:
         paths = self._paths
         return Plan(
             [
-                PlannedChange(one.what, paths.shown(one.path), one.bytes, one.conflict)
-                for one in planned
+                PlannedChange(change.what, paths.shown(change.path), change.bytes, change.conflict)
+                for change in planned
             ],
             len(planned) < PLANNED_AT_ONCE,
         )
@@ -416,10 +421,10 @@ class Control:
     def _list_hoard(self, request: ListHoard) -> HoardLines:
         paths = self._paths
         lines = (
-            HoardLine(paths.shown(one.path), one.priority, one.recursive)
-            for one in islice(self._hoard().all(), request.after, None)
+            HoardLine(paths.shown(rule.path), rule.priority, rule.recursive)
+            for rule in islice(self._hoard().all(), request.after, None)
         )
-        return HoardLines(*first_part(lines, lambda one: one.path))
+        return HoardLines(*first_part(lines, lambda line: line.path))
 
     def _add_to_hoard(self, request: AddToHoard) -> Done:
         path = self._paths.inside(request.path)

@@ -581,7 +581,9 @@ class ChunkClient:
         for replica in location.replicas:
             try:
                 reply, _ = await self._exchange(replica, request, timeout_ms=CALL_TIMEOUT_MS)
-                doubts = {one.in_doubt for one in reply.receipts if one.identity == identity}
+                doubts = {
+                    receipt.in_doubt for receipt in reply.receipts if receipt.identity == identity
+                }
                 found.append(None if doubts == {True} else bool(doubts))
             except TideError as error:
                 self._refuse_if_final(location, error)
@@ -661,8 +663,10 @@ class ChunkClient:
     ) -> None:
         """Build a fresh chunk from parts of several chunks, with the guarantees of ``clone``."""
         named = [
-            ChunkSource(one.handle, one.version, one.replicas, self._capability(one.handle))
-            for one in sources
+            ChunkSource(
+                source.handle, source.version, source.replicas, self._capability(source.handle)
+            )
+            for source in sources
         ]
         capability = self._capability(location.handle, write=True)
         request = AssembleChunk(
@@ -756,8 +760,10 @@ class ChunkClient:
 
     async def _at_fault(self, failures: dict[int, TideError]) -> list[int]:
         """The servers whose failures an outage of this client does not explain."""
-        failed = {one for one, error in failures.items() if not isinstance(error, _CutOffError)}
-        silent = {one for one in failed if failures[one].code in UNANSWERED}
+        failed = {
+            address for address, error in failures.items() if not isinstance(error, _CutOffError)
+        }
+        silent = {address for address in failed if failures[address].code in UNANSWERED}
         # Without a route, a request fails too soon for the watch to notice the outage.
         if silent and not await self._connections.watch.reaches_leader():
             failed -= silent

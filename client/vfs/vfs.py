@@ -120,8 +120,8 @@ class Vfs:
         """Describe the changes that no server has. ``root`` is the inode at the mount point.
         ``above``: further entries, which are not in this cluster."""
         files, (changes, inodes) = self.core.files, self.core.write_back.unsent()
-        copies = (one for one in files.all_open() if one.is_cached_whole and one.writers)
-        inodes += (one.inode for one in (*files.modified(), *copies))
+        copies = (file for file in files.all_open() if file.is_cached_whole and file.writers)
+        inodes += (file.inode for file in (*files.modified(), *copies))
         paths = self.core.metadata.names.paths(set(inodes), root, above)
         return Unsent(self.unwritten_bytes, changes, list(paths))
 
