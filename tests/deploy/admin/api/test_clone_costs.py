@@ -13,6 +13,7 @@ from functools import partial
 import pytest
 import tidefs
 from tidefs import admin
+from tidefs.chunkserver.storage.chunk_format import DATA_START
 from tidefs.client.servers.counters import Counters
 from tidefs.deploy.admin.clones.rules import UNFINISHED
 from tidefs.deploy.admin.leader.session import in_session
@@ -82,6 +83,10 @@ def requests(monkeypatch):
 def test_a_tree_of_401_files_costs_few_entries_and_no_data(make_cluster):
     servers, large = make_cluster(), random.Random(1).randbytes(MIB) * 128
     put_files(servers, {"large": large, **{str(at): large[at : at + 52_429] for at in range(400)}})
+    # A small synced write is in the journal at first, and enters its chunk file a little later.
+    wait_until(
+        lambda: sum(stored(servers).values()) == 402 * DATA_START + len(large) + 400 * 52_429
+    )
     before, entries = stored(servers), []
     with admin.connect(servers.directory) as cluster:
         cluster.create_volume("empty", detached=True)
