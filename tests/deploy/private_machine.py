@@ -7,6 +7,7 @@ is visible outside.
 
 import os
 import pwd
+import select
 import shutil
 import subprocess
 import sys
@@ -14,6 +15,7 @@ import tempfile
 from pathlib import Path
 
 import tidefs
+from tidefs.fs.linux import pidfd_open
 from tidefs.tests.capabilities import require
 from tidefs.tests.inherited_mounts import without_foreign_mounts
 
@@ -45,6 +47,7 @@ class Machine:
             "XDG_RUNTIME_DIR": f"{self.directory}/run",
             **{name: f"{self.directory}/{name.lower()}" for name in homes},
         }
+        self._first = None
         namespaces = ["--mount", "--propagation", "private", "--pid", "--fork", "--kill-child"]
         self._holder = subprocess.Popen(
             ["unshare", *namespaces, *self._network, "--mount-proc", sys.executable, "-c", FIRST],
@@ -56,6 +59,7 @@ class Machine:
             assert self._holder.stdout.readline() == "ready\n"
             pid = self._holder.pid
             self.pid = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[0]
+            self._first = pidfd_open(int(self.pid))
             self._furnish()
             if host:
                 self.root("hostname", host)
@@ -68,6 +72,13 @@ class Machine:
         """Kill all processes in the namespaces, which also removes the mounts."""
         self._holder.kill()
         self._holder.communicate()
+        if self._first is not None:
+            # The first process closes its pipes early, but ends only after all others
+            # (``zap_pid_ns_processes`` in kernel/pid_namespace.c). They could still create files.
+            ended = select.poll()
+            ended.register(self._first, select.POLLIN)
+            ended.poll()
+            os.close(self._first)
         shutil.rmtree(self.directory)
 
     def root(self, *words, check=True, **options):
