@@ -79,7 +79,8 @@ class CachedLocks:
     # --- local operations
 
     def lock(self, holder: Holder, piece: Piece, handle: int) -> bool:
-        """Reacquire a lock whose release was not reported. Return whether that was possible."""
+        """Acquire a lock that the servers still count as held. Return whether that was possible.
+        This may downgrade a lock, so the caller must schedule a report, as after a release."""
         if not (self._is_cached(holder, [piece]) and self.known.covers(holder, piece)):
             return False
         self._held.granted(holder, piece, self.known.token_of(holder), handle)

@@ -4,6 +4,7 @@ A lock counts as held once its application is notified. Until then it belongs to
 runs in its own task. An application that is interrupted meanwhile must not hold the lock, so even a
 late grant is released again. A request about a lock is repeated in a later session only if that has
 reclaimed the locks. An attempt then starts again: the servers grant a lock that is held at once.
+Such a lock may have waiters already, and is never cached.
 
 Released locks need not be reported at once (`cached.py`).
 
@@ -191,7 +192,9 @@ class LockManager:
         self.inherited: dict[LockRequest, list[WaitRecord]] = {}
         """The waits of a predecessor, until ``acquire`` continues them."""
         self.released: dict[int, float] = {}
-        """Files with unreported lock releases, each with the time of the last release."""
+        """Files with unreported releases or downgrades, each with the time of the last one. An
+        entry starts the report, and retains the write lease across a failover: without that lease,
+        no recall would make this mount report."""
 
     # --- local operations
 

@@ -150,8 +150,9 @@ class ChunkClient:
         return links[server]
 
     def learn(self, layout: Layout, *, write: bool) -> None:
-        """Store the capabilities of a layout, and drop the checksums that it outdates. Call this
-        for every layout before it is used. Evicted capabilities come back with the next layout."""
+        """Drop the checksums of the disk cache that a layout outdates, and store its capabilities,
+        if it has any. Call this for every layout before it is used. Evicted capabilities come back
+        with the next layout."""
         if self._cached is not None:
             self._cached.learn(layout, self._metaservers.session, write=write)
         if not layout.capabilities:

@@ -305,7 +305,11 @@ class Metadata:
 
     def known(self, attributes: Attributes, parent: int | None = None) -> Known:
         """The reply for the kernel: the newest attributes, including local changes, with the time
-        to live for them and for the name in ``parent``."""
+        to live for them and for the name in ``parent``.
+
+        If another reply has overtaken the one with ``attributes``, the result is newer than the
+        name that was looked up, and may have lost it. The caller must not return such a pair.
+        """
         cached = self.attributes.get(attributes.inode)
         if cached is not None:
             return self.known_of(cached, parent)
@@ -524,7 +528,8 @@ class Metadata:
     # --- removed and closed files
 
     def lost_name(self, attributes: Attributes) -> None:
-        """Record that an inode has lost a name. Its attributes remain cached for its open files."""
+        """Record that an inode has lost a name. Its attributes remain cached, because it may be
+        open."""
         self.absorb(attributes, own=True)
         if attributes.links:
             return

@@ -224,6 +224,8 @@ class Recalls:
         return partial(_wait_idle, files)
 
     def _end_leases(self, recall: _Recall) -> None:
+        # This ends the drain of an overlapping recall too, as its deadline would: after this
+        # recall's answer, no READ may be served under a lease that it has ended.
         for inode in recall.inodes if self._draining else ():
             self._draining.pop(inode, None)
         if self._write_back.is_late:  # the mount has accepted no lease on the inodes of that log

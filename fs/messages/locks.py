@@ -37,7 +37,8 @@ class LockAnswer(Message):
     its client requests all chunks of the file with GetLayout(write). This raises their versions, so
     that late writes are refused everywhere.
 
-    ``generation``: the leader's generation (`leases.py`) when it granted the lock; 0: unknown.
+    ``generation``: the leader's generation (`leases.py`) when it sent this reply; 0: unknown. For a
+    lock that was held already, that is later than the grant.
     """
 
     token: int
