@@ -1,7 +1,7 @@
 """Sends batches of changes to the metaservers, each at most once (`fs/messages/modlog.py`).
 
 The servers keep a record for each sender, its *log*: a range of inode numbers, the number of the
-last batch, and the reply to that batch. The write-back log (`write_back.py`) and the offline log
+last batch, and the reply to that batch. The write-back log (`flusher.py`) and the offline log
 (`client/coda/reintegration/channel.py`) both use this protocol.
 
 The caller transmits the request, because it controls the session and the write leases. One batch is

@@ -1,6 +1,6 @@
 """Sends the next batch of the write-back log, and applies its outcome to the log.
 
-`write_back.py` decides when, and repeats the attempts that fail.
+`schedule.py` decides when, and `flusher.py` repeats the attempts that fail.
 """
 
 from __future__ import annotations
