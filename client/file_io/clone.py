@@ -13,8 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import NamedTuple
 
-import trio
-
+from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
     CHUNK_BYTES,
@@ -174,23 +173,12 @@ class Cloner:
         self, plan: _Plan, target: File, reserved: dict[int, ChunkLocation]
     ) -> None:
         """Reserve and fill the new chunks. Each reserved chunk is added to ``reserved``."""
-        limit = trio.CapacityLimiter(CLONES_IN_FLIGHT_MAX)
-        failures: list[TideError] = []
 
-        async def create(index: int, source: Fill) -> None:
-            async with limit:
-                if failures:
-                    return
-                try:
-                    await self._create(plan, target, index, source, reserved)
-                except TideError as error:
-                    failures.append(error)
+        async def create(index: int) -> None:
+            await self._create(plan, target, index, plan.chunks[index], reserved)
 
-        async with trio.open_nursery() as nursery:
-            for index, source in plan.chunks.items():
-                nursery.start_soon(create, index, source)
-        if failures:
-            raise failures[0]
+        # A cancelled call could leave a reservation that ``reserved`` lacks, so none releases it.
+        await each(create, plan.chunks, CLONES_IN_FLIGHT_MAX, cancels=False)
 
     async def _create(
         self,

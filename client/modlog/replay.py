@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 import trio
 from msgspec.structs import replace
 
+from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
 from ...fs.limits import READDIR_ENTRIES_MAX, REINTEGRATED_AT_ONCE_MAX
 from ...fs.messages.base import Message, Request
@@ -130,23 +131,18 @@ class Replay:
             await self._learn_tails(batch, session)
         if self._needs_lease(batch[0]):
             await self._lease(batch[0].file.inode)
-        failures: list[TideError] = []
 
         async def observe(inode: int) -> None:
             try:
                 reply = await self._call(GetAttributes(inode), session)
             except TideError as error:
                 if not self._is_gone(inode, error):
-                    failures.append(error)
+                    raise
             else:
                 versions.observe(inode, reply.attributes)
 
         inodes = (inode for record in batch for inode in self.rule.inodes_of(record))
-        async with trio.open_nursery() as nursery:
-            for inode in versions.unobserved(inodes):
-                nursery.start_soon(observe, inode)
-        if failures:
-            raise failures[0]
+        await each(observe, versions.unobserved(inodes), cancels=False)
 
     async def _learn_tails(self, batch: Sequence[Record], session: int) -> None:
         """Learn what the leader has recovered of these files, before their versions are compared.

@@ -12,6 +12,7 @@ A request for checksums that is in flight ends with them, and its reply is ignor
 
 from __future__ import annotations
 
+import operator
 from array import array
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
@@ -22,6 +23,7 @@ import trio
 
 from ...fs.chunk_blocks import BLOCK_BYTES, ZEROS, block_sum, blocks_below
 from ...fs.codec import Buffer
+from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
 from ...fs.limits import DISK_CACHE_CHUNKS_MAX, DISK_CACHE_PART_BYTES
 from ...fs.messages.chunk import ChunkFile
@@ -172,19 +174,5 @@ async def _concatenated(reads: Sequence[Callable[[], Awaitable[Sequence[Buffer]]
     """Run reads concurrently, and return their buffers in order. Raises the first TideError."""
     if len(reads) == 1:
         return [*await reads[0]()]
-    found: dict[int, Sequence[Buffer]] = {}
-    failures: list[TideError] = []
-
-    async def run(number: int) -> None:
-        try:
-            found[number] = await reads[number]()
-        except TideError as error:
-            failures.append(error)
-            nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        for number in range(len(reads)):
-            nursery.start_soon(run, number)
-    if failures:
-        raise failures[0]
-    return [buffer for number in sorted(found) for buffer in found[number]]
+    found = await each(operator.call, reads)
+    return [buffer for buffers in found for buffer in buffers]

@@ -4,6 +4,7 @@ from typing import TypeVar
 
 import trio
 
+from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
 from ...fs.limits import BUSY_DELAY_MS
 from ...fs.messages.base import Message, Request
@@ -17,22 +18,13 @@ R = TypeVar("R", bound=Message)
 
 async def fetch_replies(peer: Peer, silent: Session) -> None:
     """Learn the outcomes of the changes in flight, as far as the servers know them."""
-    failures: list[TideError] = []
 
     async def fetch(request: GetReply) -> None:
-        try:
-            stored = await _once_silent(peer, request)
-        except TideError as error:
-            failures.append(error)
-        else:
-            if stored.is_known:
-                silent.replies[request.slot] = stored
+        stored = await _once_silent(peer, request)
+        if stored.is_known:
+            silent.replies[request.slot] = stored
 
-    async with trio.open_nursery() as nursery:
-        for mutation in silent.in_flight():
-            nursery.start_soon(fetch, GetReply(*mutation))
-    if failures:
-        raise failures[0]
+    await each(fetch, [GetReply(*mutation) for mutation in silent.in_flight()], cancels=False)
 
 
 async def reclaim_locks(peer: Peer, silent: Session, session: Session) -> set[int]:

@@ -11,6 +11,7 @@ import logging
 
 import trio
 
+from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
 from ...fs.fingerprints import SEED_END, ZEROS, Segment, fingerprint
 from ...fs.limits import (
@@ -23,7 +24,6 @@ from ...fs.limits import (
 from ..cache.intervals import IntervalSet, Range
 from ..file_io.file import File
 from ..file_io.layout import PLACEMENT_ERRORS
-from ..servers.workers import each
 from ..vfs.core import Core
 from .container import Container, checksum_read, exactly, pieces
 from .delta.bases import MountBases

@@ -14,11 +14,11 @@ from typing import Protocol
 
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
+from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
 from ...fs.limits import KIB, MIB
 from ...fs.ports.disk import Disk, File
 from ..cache_format import LOCAL_VERSIONS
-from ..servers.workers import each
 from ..takeover_record import StoreRecord
 from .ancestors import Ancestor, Ancestors
 from .container import Container, checksum_of, checksum_read, inherited_container

@@ -18,6 +18,7 @@ import trio
 
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
+from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
     CHUNK_BYTES,
@@ -39,7 +40,6 @@ from ..file_io.backend import chunk_runs
 from ..file_io.file import File
 from ..servers.future import Future
 from ..servers.inflight import UnansweredError
-from ..servers.workers import each
 from ..vfs.core import Core
 from .container import (
     CHECKSUM_END,

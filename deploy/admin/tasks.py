@@ -1,11 +1,13 @@
 """Runs concurrent tasks, and raises their errors outside an exception group."""
 
+import operator
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 
 import trio
 
+from ...fs.concurrent_calls import each
 from ..exits import Exit, Failure
 from ..interruption import SIGNALS
 
@@ -48,17 +50,4 @@ async def interruptible() -> AsyncIterator[trio.Nursery]:
 
 async def run_all(jobs: Sequence[Callable[[], Awaitable[object]]]) -> None:
     """Run requests concurrently. The first error is raised when the running ones have ended."""
-    pending, errors = [*reversed(jobs)], list[Exception]()
-
-    async def work() -> None:
-        while pending and not errors:
-            try:
-                await pending.pop()()
-            except Exception as error:
-                errors.append(error)
-
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(len(jobs), JOBS_AT_ONCE)):
-            nursery.start_soon(work)
-    if errors:
-        raise errors[0]
+    await each(operator.call, jobs, JOBS_AT_ONCE, expected=Exception, cancels=False)

@@ -13,6 +13,7 @@ from typing import Any
 import trio
 
 from ...fs.attributes import Kind
+from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import Change, DirectoryEntry, RemoveDirectory, Unlink
 from ...fs.messages.volumes import MountVolume, RemoveVolume
@@ -84,20 +85,14 @@ class VolumeRemover:
         return path
 
     async def _delete(self, directory: int, entries: Sequence[DirectoryEntry]) -> None:
-        failures: list[TideError] = []
-
         async def remove(entry: DirectoryEntry) -> None:
             try:
                 await self._perform(self._removal_of(directory, entry))
             except TideError as error:
                 if error.code not in (Code.NO_ENTRY, Code.NOT_EMPTY):  # else a client was faster
-                    failures.append(error)
+                    raise
 
-        async with trio.open_nursery() as nursery:
-            for entry in entries:
-                nursery.start_soon(remove, entry)
-        if failures:
-            raise failures[0]
+        await each(remove, entries, cancels=False)
 
     def _removal_of(self, directory: int, entry: DirectoryEntry) -> Change[Any]:
         """The change that removes an entry. A volume that is mounted on the entry is only

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import trio
 
 from ....fs.attributes import Attributes, Kind, referral_epoch
+from ....fs.concurrent_calls import each
 from ....fs.errors import Code, TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.base import Request
@@ -25,7 +26,6 @@ from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state import keys
 from ....metaserver.state.tables.dentries import Dentry
 from ...servers.interface import MetaServers
-from ...servers.workers import each
 from .connectivity import Connectivity
 from .inode_numbers import InodeNumbers
 from .offline_log import OfflineLog

@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 import trio
 
+from ....fs.concurrent_calls import each
 from ....fs.errors import TideError
 from ....fs.limits import INLINE_MAX_BYTES
 from ....fs.messages.meta import GetSpace
 from ...servers.open_gate import OpenGate
-from ...servers.workers import each
 from ..disconnected.local import Local
 from ..planner.units import LocalState
 from .holds import Obstacles, Uploading, volume_of

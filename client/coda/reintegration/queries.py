@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 from ....fs.attributes import Attributes, Kind
+from ....fs.concurrent_calls import each
 from ....fs.errors import Code, TideError
 from ....fs.limits import LEASE_BATCH_MAX, READDIR_ENTRIES_MAX
 from ....fs.messages.leases import Confirm
@@ -19,7 +20,6 @@ from ....fs.messages.names import GetNames
 from ....fs.messages.referrals import ListMoves, Phase
 from ....fs.replicated_limits import MOVES_MAX
 from ...servers.interface import MetaServers
-from ...servers.workers import each
 
 GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})
 

@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from ....fs.attributes import Attributes, Kind
+from ....fs.concurrent_calls import each
 from ....fs.errors import Code, TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.meta import ReadLink
-from ...servers.workers import each
 from ..disconnected.inode_numbers import InodeNumbers
 from ..planner.draft import Ask, Facts, Question
 from ..planner.plan import Plan

@@ -11,11 +11,11 @@ import trio
 from msgspec.structs import replace
 
 from ....fs.attributes import Attributes
+from ....fs.concurrent_calls import each
 from ....fs.errors import Code, TideError
 from ....fs.limits import INLINE_MAX_BYTES, REINTEGRATED_BYTES_MAX
 from ....fs.messages.meta import Publish
 from ...file_io.file import File
-from ...servers.workers import each
 from ...vfs.core import Core
 from ...wholefile.container import Container, aligned, exactly, pieces
 from ...wholefile.delta.matching import find_version, starts_alike

@@ -19,6 +19,7 @@ from typing import TypeVar
 import trio
 
 from ....fs.codec import Buffer
+from ....fs.concurrent_calls import each
 from ....fs.errors import Code, TideError
 from ....fs.limits import LEASE_BATCH_MAX
 from ....fs.messages.base import Message
@@ -28,7 +29,6 @@ from ....fs.messages.meta import Change, Node
 from ...servers.future import then
 from ...servers.interface import MetaServers
 from ...servers.retry import request_until
-from ...servers.workers import each
 from .queries import AT_ONCE
 
 R = TypeVar("R", bound=Message)

@@ -7,6 +7,7 @@ from contextlib import closing
 from typing import Any
 
 from ....fs.attributes import Attributes, Kind
+from ....fs.concurrent_calls import each
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import (
     Change,
@@ -23,7 +24,6 @@ from ....fs.messages.meta import (
 from ....fs.messages.mount import Located, NameChange
 from ....fs.ports.disk import Disk
 from ...servers.future import settled
-from ...servers.workers import each
 from ...vfs.vfs import Vfs
 from ...wholefile.container import Container, pieces
 from ...wholefile.store import Containers

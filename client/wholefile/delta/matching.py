@@ -15,6 +15,7 @@ from typing import NamedTuple
 import trio
 
 from ....fs.attributes import Attributes
+from ....fs.concurrent_calls import each
 from ....fs.errors import Code, TideError
 from ....fs.fingerprints import (
     SEED_END,
@@ -36,7 +37,6 @@ from ....fs.messages.locations import ChunkLocation
 from ....fs.messages.meta import GetExtents
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.backend import Backend, fetch_layout
-from ...servers.workers import together
 from ..container import Container, exactly, is_zeros, pieces
 
 
@@ -70,7 +70,7 @@ class RemoteFile:
             for start, end in await self._servers.stored_ranges(location):
                 found.add(first + max(0, start), min(last, first + end))
 
-        await together(query, self.chunks.values(), CONTAINER_PIECES_IN_FLIGHT)
+        await each(query, self.chunks.values(), CONTAINER_PIECES_IN_FLIGHT)
         return found
 
     async def sample(self, ranges: list[Range]) -> Sample:
@@ -83,7 +83,7 @@ class RemoteFile:
             found = await self._servers.read(self.chunks[index], within, length)
             sample.add(offset, b"".join(found))
 
-        await together(read, positions(ranges), PROBES_MAX)
+        await each(read, positions(ranges), PROBES_MAX)
         return sample
 
     async def segments(self, seed: int) -> list[Segment]:
@@ -93,7 +93,7 @@ class RemoteFile:
         async def query(location: ChunkLocation) -> None:
             found[location.index] = await self._segments_of(location, seed)
 
-        await together(query, self.chunks.values(), CONTAINER_PIECES_IN_FLIGHT)
+        await each(query, self.chunks.values(), CONTAINER_PIECES_IN_FLIGHT)
         return [segment for index in sorted(found) for segment in found[index]]
 
     async def _segments_of(self, location: ChunkLocation, seed: int) -> list[Segment]:
@@ -276,7 +276,7 @@ async def compare(wanted: Segmented, basis: Segmented, seed: int) -> Comparison:
     async def cut(file: Segmented) -> None:
         segments[file] = await file.segments(seed)
 
-    await together(cut, [wanted, basis], CONTAINER_PIECES_IN_FLIGHT)
+    await each(cut, [wanted, basis], CONTAINER_PIECES_IN_FLIGHT)
     sources: dict[bytes, int] = {}
     for number, segment in enumerate(segments.pop(basis)):
         if not number % SEGMENTS_PER_TURN:

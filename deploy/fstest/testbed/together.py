@@ -1,36 +1,23 @@
 """Runs asynchronous functions in parallel, and until a signal arrives."""
 
-import math
+import operator
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 
 import trio
 
+from ....fs.concurrent_calls import each
 from ....fs.errors import TideError
 from ...exits import Failure
 from ...interruption import SIGNALS
 
 
 async def together(
-    functions: Iterable[Callable[[], Awaitable[object]]], at_once: float = math.inf
+    functions: Iterable[Callable[[], Awaitable[object]]], at_once: int | None = None
 ) -> None:
     """Run the functions. The first Failure or TideError cancels the others, and is raised."""
-    limiter = trio.CapacityLimiter(at_once)
-    errors: list[Failure | TideError] = []
-
-    async def run(function: Callable[[], Awaitable[object]]) -> None:
-        try:
-            async with limiter:
-                await function()
-        except (Failure, TideError) as error:
-            errors.append(error)
-            nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        for function in functions:
-            nursery.start_soon(run, function)
-    if errors:
-        raise errors[0]
+    await trio.lowlevel.checkpoint_if_cancelled()  # an interrupted run starts no process
+    await each(operator.call, list(functions), at_once, expected=(Failure, TideError))
 
 
 @asynccontextmanager
