@@ -144,7 +144,8 @@ async def _serve(
                 opened = guard.wrap_on_open()
                 tasks.start_soon(guard.run)
             if isinstance(ports.network, IdentityNetwork):
-                tasks.start_soon(Renewer(ports.network).run, ports, config.metaservers)
+                renewer = Renewer(ports.network, ports.randomness)
+                tasks.start_soon(renewer.run, ports, config.metaservers)
             for listener in listeners:
                 tasks.start_soon(serve, ports, listener, identity, handler, tasks, opened)
             tasks.start_soon(generation.run, pending.wake)

@@ -14,6 +14,7 @@ from pathlib import Path
 import trio
 
 from ...fs.errors import TideError
+from ...fs.rpc.backoff import exact_delay
 from ..coda.disconnected.conflicts import Conflict
 from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.local import Local
@@ -104,16 +105,16 @@ class ConflictNotifier:
         """Run the command for pending conflicts, until cancelled."""
         while True:
             await self._wake.wait()
-            pause_s = PAUSE_S
-            await trio.sleep(pause_s)
+            await trio.sleep(PAUSE_S)
+            rounds = 0
             while self._pending or self._paused or self._recorded:
                 paused, self._paused = list(self._paused), {}
                 conflicts = self._take()
                 recorded = [] if conflicts else self._take_recorded()
                 if conflicts or paused or recorded:
                     await self._notify(conflicts, paused, recorded)
-                pause_s = min(2 * pause_s, PAUSE_MAX_S)
-                await trio.sleep(pause_s)
+                rounds += 1
+                await trio.sleep(exact_delay(rounds, PAUSE_S, PAUSE_MAX_S))
             self._wake = trio.Event()
 
     def _take(self) -> list[Conflict]:

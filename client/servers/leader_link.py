@@ -476,12 +476,12 @@ class LinkKeeper:
         """The callers get their replies first: a lock that was released must not count as lost."""
         locked: set[int] = set()
         for silent in self.silent:
-            await fetch_replies(peer, silent)
+            await fetch_replies(peer, silent, self._ports.randomness)
             self._waiters.unpark_all()
             while any(mutation.slot in silent.replies for mutation in silent.in_flight()):
                 self._slot_freed = trio.Event()
                 await self._slot_freed.wait()
-            locked = await reclaim_locks(peer, silent, session)
+            locked = await reclaim_locks(peer, silent, session, self._ports.randomness)
         log.info("session %d continues as session %d", self.silent[0].id, session.id)
         self.silent = []
         self._events.reclaimed(session.id, locked)

@@ -14,8 +14,10 @@ from contextlib import contextmanager
 import trio
 
 from ...fs.errors import Code, ErrorData, TideError
-from ...fs.limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, DATA_TIMEOUT_MS
+from ...fs.limits import DATA_TIMEOUT_MS
 from ...fs.ports.clock import Clock
+from ...fs.ports.randomness import Randomness
+from ...fs.rpc.backoff import Backoff, exact_delay
 
 NS_PER_MS = 1_000_000
 
@@ -58,11 +60,11 @@ class Retry:
     An attempt is never interrupted: a soft mount fails after the first attempt that ends too late.
     """
 
-    def __init__(self, clock: Clock, timeout_ms: int | None) -> None:
+    def __init__(self, clock: Clock, randomness: Randomness, timeout_ms: int | None) -> None:
         self._clock = clock
         self._timeout_ms = timeout_ms
         self._began_ns = clock.monotonic_ns()
-        self._delays = _Delays(BACKOFF_FIRST_MS, BACKOFF_MAX_MS, 2)
+        self._backoff = Backoff(randomness)
         self._full_attempts = 0
         self._damaged_attempts = 0
         self._full_since_ns = 0
@@ -98,7 +100,7 @@ class Retry:
             limit_ms = SPACE_TIMEOUT_MS if error.code is Code.NO_SPACE else DATA_TIMEOUT_MS
             if tried_ms - self._refused_at_ms >= limit_ms:
                 raise error
-        await trio.sleep(max(self._delays.next_ms(), error.delay_ms) / 1000)
+        await trio.sleep(self._backoff.next_ms(error.delay_ms) / 1000)
 
 
 async def request_until(is_leased: Callable[[], bool], ask: Callable[[], Awaitable[None]]) -> None:
@@ -108,25 +110,13 @@ async def request_until(is_leased: Callable[[], bool], ask: Callable[[], Awaitab
     is usually brief, but a dead session is waited for until its session lease ends, so the delays
     grow.
     """
-    delays = _Delays(LEASE_RETRY_MS, LEASE_RETRY_MAX_MS, LEASE_RETRY_FACTOR)
+    refusals = 0
     while not is_leased():
         await ask()
         if not is_leased():
-            await trio.sleep(delays.next_ms() / 1000)
-
-
-class _Delays:
-    """Delays that grow exponentially, up to a maximum."""
-
-    def __init__(self, first_ms: float, max_ms: float, factor: float) -> None:
-        self._next_ms = first_ms
-        self._max_ms = max_ms
-        self._factor = factor
-
-    def next_ms(self) -> float:
-        delay_ms = self._next_ms
-        self._next_ms = min(self._factor * delay_ms, self._max_ms)
-        return delay_ms
+            delay_ms = exact_delay(refusals, LEASE_RETRY_MS, LEASE_RETRY_MAX_MS, LEASE_RETRY_FACTOR)
+            refusals += 1
+            await trio.sleep(delay_ms / 1000)
 
 
 def _timed_out(after_ms: int, reason: str) -> TideError:

@@ -29,6 +29,7 @@ from ...fs.limits import START_TIMEOUT_MS
 from ...fs.messages.health import WARNING, Alert
 from ...fs.ports.clock import Clock
 from ...fs.process.start_progress import StartProgress
+from ...fs.rpc.backoff import exact_delay
 from ..console import shell_word
 from ..exits import Exit, Failure
 from . import data_directories
@@ -112,8 +113,7 @@ CHECK_STARTING_MS = 50
 
 def backoff_ms(failures: int) -> int:
     """The delay before the next start, after this many consecutive failures."""
-    doublings = min(failures - 1, BACKOFF_MAX_MS.bit_length())
-    return min(BACKOFF_MIN_MS << doublings, BACKOFF_MAX_MS)
+    return exact_delay(failures - 1, BACKOFF_MIN_MS, BACKOFF_MAX_MS)
 
 
 @dataclass

@@ -194,7 +194,8 @@ class ClientNetwork:
         returns."""
         await self._secured.wait()
         assert self._secure is not None
-        await Renewer(self._secure).run(self._ports._replace(network=self), addresses)
+        renewer = Renewer(self._secure, self._ports.randomness)
+        await renewer.run(self._ports._replace(network=self), addresses)
 
     async def listen(self, address: str) -> Listener:
         return await self._inner.listen(address)

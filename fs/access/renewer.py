@@ -15,6 +15,8 @@ from ..messages.authority import Renew, Renewal
 from ..messages.hello import CLIENT, METASERVER
 from ..messages.raft import GetMember
 from ..ports import Ports
+from ..ports.randomness import Randomness
+from ..rpc.backoff import Backoff
 from ..rpc.handshake import Identity
 from ..rpc.peer import Peer
 from .identity_files import IdentityFiles
@@ -23,7 +25,9 @@ from .one_request import with_peer
 
 PAUSE_S = 0.1
 """The pause between two reports, so that a disagreement cannot become a busy loop."""
-RETRY_FIRST_S, RETRY_MAX_S = 0.25, 5.0
+RETRY_FIRST_MS, RETRY_MAX_MS = 250, 5_000
+COMMAND_RETRY_S = 1.0
+"""The pause after the renewal of a command identity has failed."""
 _NEEDS_ATTENTION = (Code.ACCESS_DENIED, Code.BAD_CONFIG, Code.WRONG_CLUSTER)
 
 SendRenew = Callable[[Renew], Awaitable[Renewal]]
@@ -35,9 +39,9 @@ class Renewer:
     """Renews the identity of one process. A server also renews its directory's command
     identities."""
 
-    def __init__(self, network: IdentityNetwork) -> None:
+    def __init__(self, network: IdentityNetwork, randomness: Randomness) -> None:
         self._network = network
-        self._retry_s = RETRY_FIRST_S
+        self._backoff = Backoff(randomness, first_ms=RETRY_FIRST_MS, max_ms=RETRY_MAX_MS)
         self._once = WarningLimiter(log)
 
     async def run_with(self, send: SendRenew) -> None:
@@ -88,8 +92,8 @@ class Renewer:
             self._network.reload()  # the reported state must be in effect
             await self._network.apply(await send(request))
             wait = await self._renew_command_identities(send)
-            self._retry_s = RETRY_FIRST_S
-            await trio.sleep(PAUSE_S if wait else RETRY_MAX_S / 5)
+            self._backoff.reset()
+            await trio.sleep(PAUSE_S if wait else COMMAND_RETRY_S)
             if not wait:
                 return
 
@@ -115,8 +119,7 @@ class Renewer:
             log.debug("cannot renew the identity in %s: %s", directory, error)
 
     async def _pause(self) -> None:
-        await trio.sleep(self._retry_s)
-        self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
+        await trio.sleep(self._backoff.next_ms() / 1000)
 
 
 async def _renew(files: IdentityFiles, sponsor: IdentityFiles | None, send: SendRenew) -> None:

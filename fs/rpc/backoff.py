@@ -1,7 +1,23 @@
-"""Exponential backoff with jitter. Pure."""
+"""Exponential backoff, with and without jitter. Pure."""
+
+from typing import TypeVar
 
 from ..limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS
 from ..ports.randomness import Randomness
+
+N = TypeVar("N", int, float)
+
+_STEPS_MAX = 64
+"""Every delay has reached its limit by then. A float would overflow in an endless series."""
+
+
+def exact_delay(steps: int, first: N, largest: N, factor: N = 2) -> N:
+    """The delay after it has grown ``steps`` times, in the unit of ``first``.
+
+    It has no jitter: use ``Backoff``, unless a documented time or a limit depends on the delays.
+    """
+    delay: N = first * factor ** min(steps, _STEPS_MAX)
+    return min(delay, largest)
 
 
 class Backoff:
@@ -25,20 +41,15 @@ class Backoff:
         self._first_ms = first_ms
         self._max_ms = max_ms
         self._steady = steady
-        self._bound_ms = first_ms
-        self._left = steady
+        self._count = 0
 
     def next_ms(self, at_least_ms: int = 0) -> int:
         """Return the next delay in milliseconds. ``at_least_ms``: the delay of a BUSY error."""
-        bound_ms = self._bound_ms
-        if self._left:
-            self._left -= 1
-        else:
-            self._bound_ms = min(2 * bound_ms, self._max_ms)
+        bound_ms = exact_delay(max(0, self._count - self._steady), self._first_ms, self._max_ms)
+        self._count += 1
         drawn_ms = bound_ms - self._randomness.below(bound_ms // 2 + 1)
         return max(drawn_ms, at_least_ms)
 
     def reset(self) -> None:
         """Restart from the first interval, after a successful attempt."""
-        self._bound_ms = self._first_ms
-        self._left = self._steady
+        self._count = 0

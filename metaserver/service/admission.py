@@ -56,7 +56,7 @@ class Admission:
         ports: Ports,
     ) -> None:
         network = ports.network if isinstance(ports.network, IdentityNetwork) else None
-        self._renewals = Renewals(config.cluster, driver, transport, network)
+        self._renewals = Renewals(config.cluster, driver, transport, network, ports.randomness)
         self._replacement = AuthorityReplacement(config, driver, transport, ports.clock)
         self._cluster = config.cluster
         self._driver = driver

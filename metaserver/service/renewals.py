@@ -30,6 +30,7 @@ from ...fs.messages.access import OWNER
 from ...fs.messages.authority import KEY_ID_BYTES, OWNER_ROLE, KeyRecord, Phase, Renew, Renewal
 from ...fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from ...fs.ports.network import UNAUTHENTICATED, Principal
+from ...fs.ports.randomness import Randomness
 from ...fs.rpc.peer import Incoming
 from ...fs.tls.certificates import Authority, ParsedCertificate, examine, has_signed, issue, sign
 from ..replication.driver import Driver
@@ -59,12 +60,18 @@ class Renewals:
     TLS."""
 
     def __init__(
-        self, cluster: str, driver: Driver, transport: Transport, network: IdentityNetwork | None
+        self,
+        cluster: str,
+        driver: Driver,
+        transport: Transport,
+        network: IdentityNetwork | None,
+        randomness: Randomness,
     ) -> None:
         self._cluster = cluster
         self._driver = driver
         self._transport = transport
         self._network = network
+        self._randomness = randomness
         self._signed: tuple[_View, Renewal] | None = None
         self._changed = trio.Event()
         self._signing = trio.Lock()
@@ -77,7 +84,8 @@ class Renewals:
         cancelled."""
         async with trio.open_nursery() as nursery:
             if self._network is not None:
-                nursery.start_soon(Renewer(self._network).run_with, self._renew_own)
+                renewer = Renewer(self._network, self._randomness)
+                nursery.start_soon(renewer.run_with, self._renew_own)
             had_leader = False
             while True:
                 await trio.sleep(POLL_S)

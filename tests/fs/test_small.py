@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from tidefs.fs import log
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.process.quantities import format_size, parse_duration, parse_size
-from tidefs.fs.rpc.backoff import Backoff
+from tidefs.fs.rpc.backoff import Backoff, exact_delay
 
 
 @pytest.mark.parametrize(
@@ -82,6 +82,15 @@ def test_backoff_doubles_to_its_limit_and_resets(fraction):
     assert backoff.next_ms(at_least_ms=500) == 500
     backoff.reset()
     assert backoff.next_ms() <= 10
+
+
+def test_backoff_doubles_only_after_its_steady_delays():
+    backoff = Backoff(Drawn(0), first_ms=10, max_ms=100, steady=2)
+    assert [backoff.next_ms() for _ in range(5)] == [10, 10, 10, 20, 40]
+
+
+def test_an_exact_delay_grows_by_its_factor_to_its_limit():
+    assert [exact_delay(steps, 4, 100, 1.25) for steps in (0, 1, 2, 10**9)] == [4, 5, 6.25, 100]
 
 
 def test_a_record_is_one_line(capsys):

@@ -30,6 +30,7 @@ from ....fs.limits import (
 from ....fs.messages.meta import Publish, SetXattr
 from ....fs.messages.modlog import CREATING_CHANGES
 from ....fs.replicated_limits import GUARDS_MAX
+from ....fs.rpc.backoff import exact_delay
 from ...vfs.core import Core
 from ...wholefile.container import Container
 from ..disconnected.connection import LARGE_BYTES
@@ -70,7 +71,9 @@ POSTPONED_MAX = 3
 """After this many refusals of a later unit for lack of space, its volume is paused. A program that
 keeps saving the file keeps that unit behind other new changes, so it would never be the first."""
 PAUSE_MS = 5
-"""The pause after a lost race; each further pause is twice as long."""
+PAUSE_MAX_MS = PAUSE_MS << ATTEMPTS_MAX
+"""The pause doubles with each lost race. Jitter would shorten the time for which a change may be
+contended before it becomes a conflict."""
 APPEND_LOCK_TIMEOUT_MS = 5_000
 """How long a merge delays the rest of the log for the append lock."""
 APPEND_LOCK_ROUND_TRIPS = 8
@@ -338,7 +341,7 @@ class Sender:
             if attempts >= ATTEMPTS_MAX:
                 setting.contended.add(change)
             if attempts <= ATTEMPTS_MAX or (step is None and error.code is not Code.STALE_HANDLE):
-                await trio.sleep(PAUSE_MS / 1000 * 2 ** min(attempts, ATTEMPTS_MAX))
+                await trio.sleep(exact_delay(attempts, PAUSE_MS, PAUSE_MAX_MS) / 1000)
                 return
         made = [
             planned.request

@@ -22,5 +22,6 @@ async def test_another_member_is_tried_when_renewing_a_command_identity_fails(
 
     monkeypatch.setattr(renewer, "with_peer", with_peer)
     with trio.move_on_after(60):
-        await renewer.Renewer(network).run(Mock(), ["tcp:outdated:1", "tcp:current:1"])
+        renewing = renewer.Renewer(network, Mock(below=lambda limit: 0))
+        await renewing.run(Mock(), ["tcp:outdated:1", "tcp:current:1"])
     assert asked == {"tcp:outdated:1", "tcp:current:1"}
