@@ -58,7 +58,7 @@ class Background:
     async def run(
         self,
         job: Job,
-        upload: Callable[[], Awaitable[None]],
+        upload: Callable[[], Awaitable[object]],
         resources: AsyncExitStack,
         wait_ms: int,
     ) -> None:
@@ -77,7 +77,7 @@ class Background:
         if job.error is not None:
             raise job.error
 
-    async def _upload(self, job: Job, upload: Callable[[], Awaitable[None]]) -> None:
+    async def _upload(self, job: Job, upload: Callable[[], Awaitable[object]]) -> None:
         try:
             async with job.resources:
                 await upload()
