@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from ...fs.attributes import Attributes
 from ...fs.errors import TideError
-from ..servers.workers import each
+from ...fs.concurrent_calls import each
 from .ancestors import Ancestor
 from .container import Container
 from .container_files import (
