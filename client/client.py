@@ -341,7 +341,6 @@ def assemble(
         overview=overview,
         feed=feed,
         salvage=NoSalvage() if store is None else StoredSalvage(store, tasks),
-        randomness=ports.randomness,
     )
     vfs = _saving_vfs(environment, foundation)
     starter.start_soon(vfs.run)

@@ -10,7 +10,6 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.meta import Extents, GetExtents, GetLayout, Layout
 from ...fs.ports.clock import Clock
-from ...fs.ports.randomness import Randomness
 from ...fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ..modlog.write_back import WriteBack
 from ..salvage import Salvage
@@ -35,7 +34,6 @@ class Backend(NamedTuple):
     meta: MetaServers
     chunks: ChunkClient
     clock: Clock
-    randomness: Randomness
     nursery: trio.Nursery
     absorb: Absorb
     timeout_ms: int | None
@@ -60,10 +58,11 @@ class Backend(NamedTuple):
     def retry(self) -> Retry:
         """Create the retry state for an operation that starts now."""
         if self.offline_timeout_ms is None:
-            return Retry(self.clock, self.randomness, self.timeout_ms)
+            return Retry(self.clock, self.timeout_ms)
         round_trips = FIRST_CALL_ROUND_TRIPS + 2  # with a grant, and the report of a failure
-        timeout_ms = self.meta.round_trip().timeout_ms(self.offline_timeout_ms, round_trips)
-        return Retry(self.clock, self.randomness, timeout_ms)
+        return Retry(
+            self.clock, self.meta.round_trip().timeout_ms(self.offline_timeout_ms, round_trips)
+        )
 
 
 async def under_locks(file: File, send: Callable[..., Awaitable[T]]) -> T:

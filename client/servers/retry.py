@@ -14,10 +14,9 @@ from contextlib import contextmanager
 import trio
 
 from ...fs.errors import Code, ErrorData, TideError
-from ...fs.limits import DATA_TIMEOUT_MS
+from ...fs.limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, DATA_TIMEOUT_MS
 from ...fs.ports.clock import Clock
-from ...fs.ports.randomness import Randomness
-from ...fs.rpc.backoff import Backoff, exact_delay
+from ...fs.rpc.backoff import exact_delay
 
 NS_PER_MS = 1_000_000
 
@@ -60,11 +59,11 @@ class Retry:
     An attempt is never interrupted: a soft mount fails after the first attempt that ends too late.
     """
 
-    def __init__(self, clock: Clock, randomness: Randomness, timeout_ms: int | None) -> None:
+    def __init__(self, clock: Clock, timeout_ms: int | None) -> None:
         self._clock = clock
         self._timeout_ms = timeout_ms
         self._began_ns = clock.monotonic_ns()
-        self._backoff = Backoff(randomness)
+        self._pauses = 0
         self._full_attempts = 0
         self._damaged_attempts = 0
         self._full_since_ns = 0
@@ -100,7 +99,9 @@ class Retry:
             limit_ms = SPACE_TIMEOUT_MS if error.code is Code.NO_SPACE else DATA_TIMEOUT_MS
             if tried_ms - self._refused_at_ms >= limit_ms:
                 raise error
-        await trio.sleep(self._backoff.next_ms(error.delay_ms) / 1000)
+        delay_ms = exact_delay(self._pauses, BACKOFF_FIRST_MS, BACKOFF_MAX_MS)
+        self._pauses += 1
+        await trio.sleep(max(delay_ms, error.delay_ms) / 1000)
 
 
 async def request_until(is_leased: Callable[[], bool], ask: Callable[[], Awaitable[None]]) -> None:

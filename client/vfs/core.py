@@ -20,7 +20,6 @@ from ...fs.limits import CACHE_BYTES
 from ...fs.messages.meta import Link, Rename
 from ...fs.messages.modlog import XATTRS_VERSION
 from ...fs.ports.clock import Clock
-from ...fs.ports.randomness import Randomness
 from ..cache.atimes import AtimeUpdates
 from ..cache.dentries import CachedNames, Places
 from ..feed.closes import CloseReports, FeedLink
@@ -88,7 +87,6 @@ class Environment(NamedTuple):
     feed: FeedLink | None
     """Where closed files are reported for change feeds; None: they are not."""
     salvage: Salvage
-    randomness: Randomness
     timeout_ms: int | None = None
     """The timeout of a soft mount; None: a hard mount."""
     cache_bytes: int = CACHE_BYTES
@@ -178,7 +176,6 @@ class Core:
             meta,
             environment.chunks,
             clock,
-            environment.randomness,
             nursery,
             self.metadata.absorb,
             environment.timeout_ms,

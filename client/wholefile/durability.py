@@ -10,8 +10,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ...fs.attributes import Attributes
-from ...fs.errors import TideError
 from ...fs.concurrent_calls import each
+from ...fs.errors import TideError
 from .ancestors import Ancestor
 from .container import Container
 from .container_files import (

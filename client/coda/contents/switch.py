@@ -202,8 +202,7 @@ class SwitchingPublisher:
     async def _sync_published(self, opened: OpenFile, *, data_only: bool) -> None:
         """An attempt excludes publications. It times out even on a hard mount, so that they can
         move to the offline log."""
-        backend = self._core.backend
-        retry = Retry(backend.clock, backend.randomness, backend.timeout_ms)
+        retry = Retry(self._core.clock, self._core.backend.timeout_ms)
         while True:
             try:
                 return await self._connected.sync_published(opened, data_only=data_only)

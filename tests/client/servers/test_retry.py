@@ -18,13 +18,6 @@ class Clock:
         return round(trio.current_time() * 1e9)
 
 
-class NoJitter:
-    """The randomness port, which selects the longest delay."""
-
-    def below(self, limit):
-        return 0
-
-
 async def test_a_soft_mount_times_out_a_slow_operation(autojump_clock):
     with time_limit(1_000, lambda: "a question"):
         await trio.sleep(0.9)
@@ -37,7 +30,7 @@ async def test_a_soft_mount_times_out_a_slow_operation(autojump_clock):
 
 
 async def test_pauses_grow_and_a_hard_mount_never_gives_up(autojump_clock):
-    retry, pauses_ms = Retry(Clock(), NoJitter(), None), []
+    retry, pauses_ms = Retry(Clock(), None), []
     for _ in range(20):
         began_s = trio.current_time()
         await retry.pause(BUSY)
@@ -48,7 +41,7 @@ async def test_pauses_grow_and_a_hard_mount_never_gives_up(autojump_clock):
 
 
 async def test_a_soft_mount_gives_up_after_an_attempt(autojump_clock):
-    retry = Retry(Clock(), NoJitter(), 1_000)
+    retry = Retry(Clock(), 1_000)
     await trio.sleep(0.9)
     await retry.pause(BUSY)
     await trio.sleep(0.2)
@@ -58,7 +51,7 @@ async def test_a_soft_mount_gives_up_after_an_attempt(autojump_clock):
 
 
 async def test_retries_for_lost_data_time_out(autojump_clock):
-    retry, lost = Retry(Clock(), NoJitter(), None), TideError(Code.NO_CHUNK, "lost")
+    retry, lost = Retry(Clock(), None), TideError(Code.NO_CHUNK, "lost")
     await retry.pause(lost)
     await trio.sleep(DATA_TIMEOUT_MS / 1000)
     await retry.pause(BUSY)
