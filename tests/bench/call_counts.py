@@ -5,7 +5,7 @@ import sys
 from collections import Counter
 from contextlib import contextmanager
 
-from tidefs.tests.sim.determinism import HOST
+from tidefs.tests.sim.harness.determinism import HOST
 
 INLINED = ("<listcomp>", "<setcomp>", "<dictcomp>")
 """These are calls only in Python 3.11 (PEP 709)."""

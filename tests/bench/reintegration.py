@@ -23,7 +23,7 @@ from tidefs.client.coda.disconnected.phases import State
 from tidefs.fs.limits import INLINE_MAX_BYTES
 from tidefs.fs.process.process import COLLECT_AFTER
 from tidefs.tests.client.reintegration.conftest import Laptop, laptops
-from tidefs.tests.sim.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
 from trio.testing import MockClock
 
 HEADINGS = "shape", "changes", "conflicts", "CPU s", "µs per change", "round trips"

@@ -1,6 +1,6 @@
 """The Python calls that a file operation costs, from the kernel's request to the servers' disks.
 
-A ``strict`` mount serves the kernel of ``tests/sim/linux.py``, on simulated time.
+A ``strict`` mount serves the kernel of ``tests/sim/harness/linux.py``, on simulated time.
 """
 
 import os
@@ -13,9 +13,9 @@ import trio
 from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.client.fuse.protocol.structures import FSYNC_IN
 from tidefs.tests.bench.call_counts import counted_calls
-from tidefs.tests.sim.linux_connection import Sight
-from tidefs.tests.sim.linux_programs import TOP, mount_kernels
-from tidefs.tests.sim.stage import play
+from tidefs.tests.sim.harness.linux_connection import Sight
+from tidefs.tests.sim.harness.stage import play
+from tidefs.tests.sim.workloads.linux_programs import TOP, mount_kernels
 
 pytestmark = pytest.mark.smoke
 

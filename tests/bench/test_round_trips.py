@@ -6,8 +6,8 @@ import random
 import pytest
 import trio
 from tidefs.fs.limits import KIB, MIB
-from tidefs.tests.sim.distant import directory, measured, mount_far, read_file, write_files
-from tidefs.tests.sim.stage import play
+from tidefs.tests.sim.harness.stage import play
+from tidefs.tests.sim.scenes.distant import directory, measured, mount_far, read_file, write_files
 
 pytestmark = pytest.mark.smoke
 

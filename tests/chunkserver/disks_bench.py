@@ -14,8 +14,8 @@ from tidefs.fs.messages.disks import ApplyToDisk
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.fs.ports import Ports
 from tidefs.fs.rpc.handshake import Identity
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedClock, SimulatedRandomness
 from trio.testing import MockClock
 
 FIRST, SECOND, THIRD = "/first", "/second", "/third"

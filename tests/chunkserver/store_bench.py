@@ -9,8 +9,8 @@ from tidefs.chunkserver.disks.stores import Stores
 from tidefs.chunkserver.storage.store import Settings, Store, make_directories, run_inline
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB, MIB
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedClock, SimulatedRandomness
 
 SETTINGS = Settings(server=77, segment_bytes=5 * MIB)
 BLOCK = 64 * KIB

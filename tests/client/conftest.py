@@ -62,8 +62,8 @@ from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.read_requests import get_names
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.client.fake_chunks import FakeChunks, Weather
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 NEWER_THAN_0_2 = (meta.KeepUpload, meta.DiscardUpload)
 START_NS = 1_700_000_000_000_000_000

@@ -21,11 +21,11 @@ from tidefs.fs.messages.meta import (
 from tidefs.fs.messages.raft import Configuration, GetMember, MembersAre, MemberStatus
 from tidefs.fs.ports import Ports
 from tidefs.fs.rpc.peer import Identity, Incoming, Mutation, Peer, serve
-from tidefs.tests.sim.network import HostNetwork, SimulatedNetwork
-from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
-from tidefs.tests.sim.postman import Postman
-from tidefs.tests.sim.trace import Trace
-from tidefs.tests.sim.wire import split
+from tidefs.tests.sim.harness.network import HostNetwork, SimulatedNetwork
+from tidefs.tests.sim.harness.ports import SimulatedClock, SimulatedRandomness
+from tidefs.tests.sim.harness.postman import Postman
+from tidefs.tests.sim.harness.trace import Trace
+from tidefs.tests.sim.harness.wire import split
 
 CLUSTER = "0123456789abcdef"
 

@@ -37,11 +37,11 @@ from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.metaserver.storage.data_directory import format_directory
 from tidefs.metaserver.storage.store_memory import MemoryStore, MemoryStores
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.network import SimulatedNetwork
-from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
-from tidefs.tests.sim.postman import Postman
-from tidefs.tests.sim.trace import Trace
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.network import SimulatedNetwork
+from tidefs.tests.sim.harness.ports import SimulatedClock, SimulatedRandomness
+from tidefs.tests.sim.harness.postman import Postman
+from tidefs.tests.sim.harness.trace import Trace
 
 CLUSTER = "fuzzed"
 LEADER = "tcp:leader:1"

@@ -18,7 +18,7 @@ from tidefs.fs.limits import CHUNK_BYTES, FRAME_HEADER_MAX_BYTES, INLINE_MAX_BYT
 from tidefs.fs.messages import chunk, meta, modlog
 from tidefs.fs.messages.base import Notice
 from tidefs.tests.rights_table import asked
-from tidefs.tests.sim.ports import EPOCH_NS
+from tidefs.tests.sim.harness.ports import EPOCH_NS
 
 NUMBERS = sorted(
     number

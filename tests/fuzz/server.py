@@ -30,7 +30,7 @@ from tidefs.fs.tls.certificates import Authority, issue, new_authority, new_key,
 from tidefs.fs.tls.network import Credentials, TlsNetwork
 from tidefs.fs.tls.stream import TlsStream
 from tidefs.tests.fuzz.samples import CLIENT, SERVER, sample
-from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
+from tidefs.tests.sim.harness.ports import SimulatedClock, SimulatedRandomness
 from trio.testing import wait_all_tasks_blocked
 
 ADDRESS = "tcp:sea:1"

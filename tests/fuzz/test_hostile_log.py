@@ -17,7 +17,7 @@ from tidefs.tests.fuzz.cluster import LimitedKeys, running
 from tidefs.tests.fuzz.hostile import EXTREMES, kinds
 from tidefs.tests.fuzz.scene import Scene, check_state, check_twin
 from tidefs.tests.released import source
-from tidefs.tests.sim import determinism
+from tidefs.tests.sim.harness import determinism
 
 ENTRIES = 1_000
 

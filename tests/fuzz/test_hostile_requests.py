@@ -13,7 +13,7 @@ from tidefs.tests.fuzz.cluster import CHUNKSERVERS, LEADER, running
 from tidefs.tests.fuzz.hostile import kinds
 from tidefs.tests.fuzz.scene import ACCESSES, Scene, check_state, check_twin, walk
 from tidefs.tests.rights_table import AT_CHUNKSERVERS
-from tidefs.tests.sim import determinism
+from tidefs.tests.sim.harness import determinism
 
 REQUESTS = 700
 WEIGHTS = {

@@ -15,7 +15,7 @@ from tidefs.fs.snapshot_inodes import inode_in
 from tidefs.metaserver.state.versions import BUFFERED_XATTRS, NEWEST
 from tidefs.tests.fuzz.cluster import running
 from tidefs.tests.fuzz.scene import DATA, USER, Scene, check_state
-from tidefs.tests.sim import determinism
+from tidefs.tests.sim.harness import determinism
 
 
 def in_scene(test):

@@ -31,8 +31,8 @@ from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.tests.client.conftest import FakeCluster, FakeMeta, TrioClock, settled, vfs_on
 from tidefs.tests.client.fake_chunks import FakeChunks
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 from . import local_disk
 from .cases import FULL_CLUSTER, FULL_SALVAGE, LATE_REMOTE, LOST_REPLY

@@ -12,7 +12,7 @@ from tidefs.metaserver.sessions.session_manager import SessionConnections
 from tidefs.metaserver.state.locks import queries
 from tidefs.metaserver.state.operations import lock, sessions
 
-from ..sim.mutation import nothing, patching
+from ..sim.mutations.mutation import nothing, patching
 from ..tiers import full
 from .search import Bounds, ViolationError, explore
 

@@ -3,7 +3,7 @@
 import random
 
 import trio
-from tidefs.tests.sim.crash_disk import CrashDisk, Died
+from tidefs.tests.sim.harness.crash_disk import CrashDisk, Died
 
 
 class Dice:

@@ -30,7 +30,7 @@ from tidefs.fs.ports.network import Principal
 from tidefs.metaserver.service.health import checks
 from tidefs.metaserver.service.monitoring import activity, monitor
 from tidefs.tests.fuzz.cluster import CLUSTER, LEADER, running
-from tidefs.tests.sim import determinism
+from tidefs.tests.sim.harness import determinism
 
 DATA = b"x" * 300_000
 

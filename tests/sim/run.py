@@ -15,15 +15,15 @@ from types import FrameType
 import click
 
 if __name__ == "__main__":
-    from tidefs.tests.sim.small_limits import shrink
+    from tidefs.tests.sim.harness.small_limits import shrink
 
     shrink()
 
 from tidefs.client.modes import MODES
 from tidefs.fs.process.process import tune_memory
 from tidefs.tests.sim.campaign import Campaign
-from tidefs.tests.sim.mutations import MUTATIONS
-from tidefs.tests.sim.options import PAGED
+from tidefs.tests.sim.harness.options import PAGED
+from tidefs.tests.sim.mutations.catalog import MUTATIONS
 from tidefs.tests.sim.simulation import How, Outcome, simulate
 
 SEED_CPU_MAX_S = 120

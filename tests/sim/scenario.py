@@ -23,46 +23,46 @@ from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.fs.messages.meta import MakeDirectory
 
-from .authors import Author
-from .callers import Caller, Metaservers, Places, prepare
-from .client_host import Application, ClientHost
-from .cluster import Cluster, Lies, Process
-from .compose import build_cluster, mount, open_session
-from .conditions import Conditions, ViolationError
-from .deletion import check_no_chunk_files, delete_everything
-from .disconnection import all_sent, check_agreement, check_no_conflicts, unsent
-from .final_checks import check_servers
-from .group_watch import GroupWatch
-from .history import History
-from .housekeeper import Housekeeper, new_volume
-from .inside import check_state, orphans, what_is_left
-from .links import Links
-from .linux_programs import share_directory
-from .lock_callers import LockCaller
-from .movers import make_movers
-from .nemesis import Nemesis
-from .nemesis_outages import OUTAGE
-from .objects import tree
-from .offline_setup import OfflineSetup
-from .options import Options
-from .passersby import Passerby
-from .progress import Progress
-from .rivals import Rival
-from .sharers import Sharer
-from .sharing import make_sharers
-from .stage import Script, Stage
-from .stranded import strand_calls
-from .taste import Taste
-from .timeline import Timeline
-from .trace import Trace
-from .travellers import Traveller
-from .updates import Updates
-from .user import User
-from .versions import Versions
-from .visitors import Ledger
-from .walkers import make_walkers
-from .witnesses import make_mappers, make_visitors, make_witnesses, taken_apart
-from .workload import Worker
+from .harness.checkers.conditions import Conditions, ViolationError
+from .harness.checkers.deletion import check_no_chunk_files, delete_everything
+from .harness.checkers.disconnection import all_sent, check_agreement, check_no_conflicts, unsent
+from .harness.checkers.final_checks import check_servers
+from .harness.checkers.group_watch import GroupWatch
+from .harness.checkers.history import History
+from .harness.checkers.objects import tree
+from .harness.checkers.progress import Progress
+from .harness.checkers.timeline import Timeline
+from .harness.checkers.updates import Updates
+from .harness.checkers.versions import Versions
+from .harness.client_host import Application, ClientHost
+from .harness.cluster import Cluster, Lies, Process
+from .harness.compose import build_cluster, mount, open_session
+from .harness.inside import check_state, orphans, what_is_left
+from .harness.links import Links
+from .harness.nemesis import Nemesis
+from .harness.nemesis_outages import OUTAGE
+from .harness.options import Options
+from .harness.stage import Script, Stage
+from .harness.trace import Trace
+from .harness.user import User
+from .workloads.authors import Author
+from .workloads.callers import Caller, Metaservers, Places, prepare
+from .workloads.housekeeper import Housekeeper, new_volume
+from .workloads.linux_programs import share_directory
+from .workloads.lock_callers import LockCaller
+from .workloads.movers import make_movers
+from .workloads.offline_setup import OfflineSetup
+from .workloads.passersby import Passerby
+from .workloads.rivals import Rival
+from .workloads.sharers import Sharer
+from .workloads.sharing import make_sharers
+from .workloads.stranded import strand_calls
+from .workloads.taste import Taste
+from .workloads.travellers import Traveller
+from .workloads.visitors import Ledger
+from .workloads.walkers import make_walkers
+from .workloads.witnesses import make_mappers, make_visitors, make_witnesses, taken_apart
+from .workloads.workload import Worker
 
 SAFETY_MAX_S = 60.0
 MAJORITY_MAX_S = 10.0

@@ -12,14 +12,12 @@ from tidefs.client.modes import mode_named
 from tidefs.deploy.fstest.stress import model
 from tidefs.deploy.fstest.stress.checkers.excuses import Usage
 
-from . import determinism
-from .cluster import ErrorLog
-from .conditions import ViolationError
-from .group_watch import GroupWatch
-from .inside import observed
-from .mutation import Mutation
-from .mutations import MUTATIONS
-from .options import (
+from .harness import determinism
+from .harness.checkers.conditions import ViolationError
+from .harness.checkers.group_watch import GroupWatch
+from .harness.cluster import ErrorLog
+from .harness.inside import observed
+from .harness.options import (
     CLONES_IN,
     ELECTION_PATIENCES_MS,
     LOGGERS_IN,
@@ -32,8 +30,10 @@ from .options import (
     VOLUMES_IN,
     Options,
 )
+from .harness.trace import Trace
+from .mutations.catalog import MUTATIONS
+from .mutations.mutation import Mutation
 from .scenario import Scenario
-from .trace import Trace
 
 
 @dataclass

@@ -12,7 +12,7 @@ from tidefs.metaserver.sessions.tail_gate import TailGate
 from tidefs.metaserver.state.entries import CutTail, KeepTail
 from tidefs.metaserver.state.operations.registry import OPERATIONS
 
-from ..sim.mutation import patching
+from ..sim.mutations.mutation import patching
 from .search import Bounds, ViolationError, explore
 
 QUICK, CI, FULL = pytest.mark.smoke, (pytest.mark.full, pytest.mark.ci), pytest.mark.full

@@ -10,7 +10,7 @@ from tidefs.fs.limits import CHUNK_BYTES, KIB, MIB
 from tidefs.fs.messages.chunk import CloneChunk, ReadChunk, SetVersion, SetWriteFloor, WriteChunk
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.tests.chunkserver.store_bench import BLOCK, Bench, content, refused_later, write
-from tidefs.tests.sim import determinism
+from tidefs.tests.sim.harness import determinism
 
 V = 1 << 32
 SEEDS = range(30)

@@ -31,7 +31,7 @@ from tidefs.tests.chunkserver.store_bench import (
     write,
 )
 from tidefs.tests.released.source import unpack
-from tidefs.tests.sim import determinism
+from tidefs.tests.sim.harness import determinism
 
 DATA = b"a" * 1000
 END = SyncedEnd(3, 900, -5)

@@ -18,8 +18,8 @@ from tidefs.tests.chunkserver.store_bench import (
     refused_later,
     write,
 )
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 pytestmark = pytest.mark.usefixtures("small_journal_syncs")
 

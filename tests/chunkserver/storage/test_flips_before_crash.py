@@ -4,7 +4,7 @@ import pytest
 from tidefs.chunkserver.storage.chunk_format import DATA_START, chunk_path
 from tidefs.fs.errors import Code
 from tidefs.tests.chunkserver.store_bench import BLOCK, Bench, content, refused_later, write
-from tidefs.tests.sim import determinism
+from tidefs.tests.sim.harness import determinism
 
 pytestmark = pytest.mark.usefixtures("small_journal_syncs")
 

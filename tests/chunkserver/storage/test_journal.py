@@ -10,9 +10,9 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.ports.rounds import run_round
 from tidefs.tests.chunkserver.store_bench import nothing_soon
-from tidefs.tests.sim import determinism
-from tidefs.tests.sim.crash_disk import CrashDisk, CrashFile
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness import determinism
+from tidefs.tests.sim.harness.crash_disk import CrashDisk, CrashFile
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 
 def journal_on(disk: CrashDisk) -> Journal:

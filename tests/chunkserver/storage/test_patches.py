@@ -6,8 +6,8 @@ from tidefs.chunkserver.storage.durability import APPLY_AFTER_S
 from tidefs.fs.ports.rounds import run_round
 from tidefs.tests.chunkserver.store_bench import BLOCK, Bench, content, write
 from tidefs.tests.depth import deep
-from tidefs.tests.sim import determinism
-from tidefs.tests.sim.crash_disk import CrashFile
+from tidefs.tests.sim.harness import determinism
+from tidefs.tests.sim.harness.crash_disk import CrashFile
 
 
 def write_synced(store, offset, data):

@@ -10,8 +10,8 @@ from tidefs.fs.limits import JOURNAL_SYNC_MAX_BYTES, KIB
 from tidefs.fs.messages.chunk import SyncedEnd
 from tidefs.fs.ports.disk_zeros import PIECE
 from tidefs.tests.chunkserver.store_bench import Bench, content, sync_with_end, write
-from tidefs.tests.sim import determinism
-from tidefs.tests.sim.crash_disk import CrashDisk, CrashFile
+from tidefs.tests.sim.harness import determinism
+from tidefs.tests.sim.harness.crash_disk import CrashDisk, CrashFile
 from tidefs.tests.tiers import full
 
 OPERATIONS = {

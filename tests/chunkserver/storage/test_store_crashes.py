@@ -5,8 +5,8 @@ import trio
 from tidefs.chunkserver.storage.chunk_format import chunk_path
 from tidefs.fs.messages.chunk import SyncedEnd
 from tidefs.tests.chunkserver.store_bench import BLOCK, Bench, content, write
-from tidefs.tests.sim import determinism
-from tidefs.tests.sim.crash_disk import CrashFile, Died
+from tidefs.tests.sim.harness import determinism
+from tidefs.tests.sim.harness.crash_disk import CrashFile, Died
 
 pytestmark = pytest.mark.usefixtures("small_journal_syncs")
 

@@ -18,9 +18,9 @@ from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES, KIB, MIB
 from tidefs.fs.messages.chunk import SyncedEnd
 from tidefs.tests.chunkserver.store_bench import OnlyStore, sync_with_end
 from tidefs.tests.depth import deep
-from tidefs.tests.sim import determinism
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
+from tidefs.tests.sim.harness import determinism
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedClock, SimulatedRandomness
 
 pytestmark = pytest.mark.usefixtures("small_journal_syncs")
 

@@ -27,8 +27,8 @@ from tidefs.tests.client.conftest import (
     vfs_on,
 )
 from tidefs.tests.client.fake_chunks import FakeChunks
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 ME = Caller(1000, 1000, 1, 0o022)
 ROOT = 1

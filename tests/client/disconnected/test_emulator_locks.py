@@ -8,8 +8,8 @@ from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.tests.client.disconnected.cut_link import ROOT, State, on_a_link
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 ALL = LockRange(True, 0, LOCK_END, 7)
 ANNE, BERT = 1, 2

@@ -13,8 +13,8 @@ from tidefs.fs.limits import KIB
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.metaserver.state import keys
 from tidefs.tests.depth import deep
-from tidefs.tests.sim.crash_disk import CrashDisk, Died
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk, Died
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 PATH = "journal"
 

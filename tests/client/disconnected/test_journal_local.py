@@ -7,8 +7,8 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import Create
 from tidefs.fs.ports import Ports
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedClock, SimulatedRandomness
 
 
 @pytest.fixture

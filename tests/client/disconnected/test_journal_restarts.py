@@ -13,7 +13,7 @@ from tidefs.fs.ports import Ports
 from tidefs.tests.client.conftest import TrioClock
 from tidefs.tests.client.reintegration.conftest import laptops
 from tidefs.tests.depth import deep
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 
 async def start_alone(laptop):

@@ -7,7 +7,7 @@ import trio
 from tidefs.fs.errors import TideError
 from tidefs.tests.client.reintegration.conftest import laptops
 from tidefs.tests.depth import deep
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 from .test_journal_restarts import start_alone
 

@@ -22,8 +22,8 @@ from tidefs.tests.client.file_io.test_written_back import (
     make_large,
     on_alone,
 )
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 __all__ = ["on_alone"]
 

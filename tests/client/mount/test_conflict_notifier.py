@@ -16,8 +16,8 @@ from tidefs.fs.ports import Ports
 from tidefs.metaserver.state import keys
 from tidefs.tests.client.conftest import TrioClock
 from tidefs.tests.metaserver.live import eventually
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 RECORD = """
 import json, os, sys

@@ -33,9 +33,9 @@ from tidefs.tests.client.conftest import (
     vfs_on,
 )
 from tidefs.tests.client.fake_chunks import FakeChunks
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
-from tidefs.tests.sim.user import User
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.user import User
 
 TIMEOUT_S = 300
 

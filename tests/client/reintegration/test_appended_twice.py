@@ -10,15 +10,15 @@ from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import WRITE_BEHIND_AGE_MS
 from tidefs.metaserver.state.tables import sessions
 from tidefs.tests.client.wholefile.test_hand_over import writing_back
-from tidefs.tests.sim.disconnection import conflicts_of, met_servers
-from tidefs.tests.sim.stage import play
-from tidefs.tests.sim.test_lost_replies import (
+from tidefs.tests.sim.harness.checkers.disconnection import conflicts_of, met_servers
+from tidefs.tests.sim.harness.stage import play
+from tidefs.tests.sim.harness.user import User, settled
+from tidefs.tests.sim.scenes.test_lost_replies import (
     DOCUMENT,
     all_contents,
     laptop_and_office,
     unanswered,
 )
-from tidefs.tests.sim.user import User, settled
 
 APPEND = os.O_WRONLY | os.O_APPEND
 

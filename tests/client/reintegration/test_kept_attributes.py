@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.fs.messages.meta import GetXattr
-from tidefs.tests.sim.user import settled
+from tidefs.tests.sim.harness.user import settled
 
 
 @pytest.mark.parametrize("is_removed", [True, False], ids=["removed", "changed"])

@@ -3,7 +3,7 @@
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.phases import State
-from tidefs.tests.sim.stage import play
+from tidefs.tests.sim.harness.stage import play
 
 KEPT, WRITTEN, REPLACED, NEW = (b"kept",), (b"written",), (b"replaced",), (b"new",)
 

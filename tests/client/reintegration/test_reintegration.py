@@ -17,7 +17,7 @@ from tidefs.metaserver.state.entries import EndSession
 from tidefs.tests.client.conftest import FakeCluster
 from tidefs.tests.client.reintegration.conftest import laptops
 from tidefs.tests.depth import deep
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 LARGE = b"0123456789abcdef" * 2 * KIB
 

@@ -23,7 +23,7 @@ from tidefs.fs.messages.meta import (
     Unlink,
 )
 from tidefs.tests.client.fake_servers import FakeMeta, Group, World, always, until
-from tidefs.tests.sim.ports import SimulatedClock
+from tidefs.tests.sim.harness.ports import SimulatedClock
 
 ATTRIBUTES = Attributes(5, Kind.FILE, 0o644, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1)
 REMOVED = Removed(ATTRIBUTES, ATTRIBUTES)

@@ -4,7 +4,7 @@ import pytest
 import trio
 from tidefs.client.servers.pace import IDLE_MS, RETAINED_MS, WINDOW_FIRST_BYTES, Pace
 from tidefs.fs.limits import MIB, ROUND_TRIP_MAX_MS
-from tidefs.tests.sim.ports import SimulatedClock
+from tidefs.tests.sim.harness.ports import SimulatedClock
 
 BYTES_PER_S = 125_000
 

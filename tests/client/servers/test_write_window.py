@@ -16,7 +16,7 @@ from tidefs.fs.limits import (
     WRITE_WINDOW_MAX_BYTES,
     WRITE_WINDOW_MIN_BYTES,
 )
-from tidefs.tests.sim.ports import SimulatedClock
+from tidefs.tests.sim.harness.ports import SimulatedClock
 
 
 class Link:

@@ -16,8 +16,8 @@ from tidefs.client.wholefile.store import Containers
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CONTAINER_PIECE_BYTES, KIB, MIB
 from tidefs.fs.ports.disk_real import RealDisk
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 NOW = 1234
 

@@ -7,8 +7,8 @@ from tidefs.client.wholefile.container import exactly
 from tidefs.client.wholefile.frozen import frozen
 from tidefs.client.wholefile.opening import open_containers
 from tidefs.fs.errors import Code, TideError
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 SIZE = 1_000
 

@@ -14,8 +14,8 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import HOARD_WALK_MS, KIB, MIB, OFFLINE_PREFETCH_DELAY_MS
 from tidefs.tests.client.disconnected import cut_link
 from tidefs.tests.client.disconnected.cut_link import ME, ROOT, on_a_link
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 from trio.testing import wait_all_tasks_blocked
 
 SMALL, LARGE = b"small" * 100, b"large" * 10 * KIB

@@ -12,8 +12,8 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB, LOCK_END, MIB
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.volumes import CreateVolume, Settings
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 ME = Caller(1000, 1000, 1, 0o022)
 RW = os.O_RDWR

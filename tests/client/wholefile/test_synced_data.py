@@ -10,8 +10,8 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages import meta
 from tidefs.metaserver.state.entries import DoubtChunks
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 OLD = b"o" * 40_000
 SYNCED = b"synced" + OLD[6:]

@@ -10,8 +10,8 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB, WRITE_BACK_MS
 from tidefs.fs.messages.modlog import Reintegrate
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 ME = Caller(1000, 1000, 1, 0o022)
 RW = os.O_RDWR

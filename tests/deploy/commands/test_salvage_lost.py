@@ -26,7 +26,7 @@ from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import Link, MakeSymlink, Rename, SetAttributes
 from tidefs.fs.ports.real import real_ports
 from tidefs.tests.deploy.commands.test_salvage import LATIN, POINT, files_in, salvage
-from tidefs.tests.sim.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
 
 CAUSE = TideError(Code.LAYOUT_CHANGED, "another client was first")
 OLD = 5

@@ -46,12 +46,12 @@ from tidefs.metaserver.service.moves import home_link
 from tidefs.metaserver.storage.data_directory import format_directory
 from tidefs.metaserver.storage.store_memory import MemoryStores
 from tidefs.tests.deploy.mirror_histories.lockstep import run_in_loop, run_in_thread
-from tidefs.tests.sim import cluster as simulated
-from tidefs.tests.sim.group_watch import GroupWatch
-from tidefs.tests.sim.limited_access import PlaceholderAuthority
-from tidefs.tests.sim.network import Weather
-from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
-from tidefs.tests.sim.trace import Trace
+from tidefs.tests.sim.harness import cluster as simulated
+from tidefs.tests.sim.harness.checkers.group_watch import GroupWatch
+from tidefs.tests.sim.harness.limited_access import PlaceholderAuthority
+from tidefs.tests.sim.harness.network import Weather
+from tidefs.tests.sim.harness.ports import SimulatedClock, SimulatedRandomness
+from tidefs.tests.sim.harness.trace import Trace
 
 TIMEOUT_MS = 60_000
 _COMMANDS = {"mirror": mirror, "volume": volume}

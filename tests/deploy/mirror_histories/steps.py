@@ -22,7 +22,7 @@ from tidefs.tests.deploy.mirror_histories.oracle import (
 )
 from tidefs.tests.deploy.mirror_histories.surveys import MARK, PATHS, STATE_VOLUME
 from tidefs.tests.deploy.mirror_histories.users import Users
-from tidefs.tests.sim import determinism
+from tidefs.tests.sim.harness import determinism
 
 STEPS = 6, 9
 """Of the administrator, after the opening of the theme. Users work between them."""

@@ -3,7 +3,7 @@
 import pytest
 from tidefs.deploy.fstest.stress.checkers.close_to_open import CloseToOpenHistory
 from tidefs.deploy.fstest.stress.checkers.linearizability import Verdict, check
-from tidefs.tests.sim.objects import tree
+from tidefs.tests.sim.harness.checkers.objects import tree
 
 MINE, YOURS, THEIRS = 1, 2, 3
 

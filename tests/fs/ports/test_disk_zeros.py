@@ -4,8 +4,8 @@ import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB, MIB
 from tidefs.fs.ports.disk_zeros import PIECE, SMALL_BYTES, ZerosAhead
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 
 class Appended:

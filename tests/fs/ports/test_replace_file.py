@@ -7,7 +7,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.replace_file import replace_file, temporary_path
 from tidefs.tests.metaserver.stepped_disk import SteppedDisk
-from tidefs.tests.sim.crash_disk import Died
+from tidefs.tests.sim.harness.crash_disk import Died
 
 PATH = "folder/name"
 OLD, NEW = b"old" * 3000, [b"new", b"er" * 4000]

@@ -9,7 +9,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.access import Access
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.metaserver.chunks.capabilities import ROTATION_INTERVAL_S, Capabilities
-from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
+from tidefs.tests.sim.harness.ports import SimulatedClock, SimulatedRandomness
 
 PLACE = SimpleNamespace(handle=5)
 END_S = 1_000

@@ -14,8 +14,8 @@ from tidefs.metaserver.replication.peers import snapshot_receiver
 from tidefs.metaserver.replication.peers.snapshot_file import unfinished
 from tidefs.metaserver.replication.peers.snapshot_receiver import SnapshotReceiver
 from tidefs.metaserver.storage.checkpoint import Checkpoints
-from tidefs.tests.sim.crash_disk import CrashDisk, Died
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk, Died
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 CLUSTER = "sea"
 LEADER = 1

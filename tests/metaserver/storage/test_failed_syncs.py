@@ -10,7 +10,7 @@ from tidefs.metaserver.raft.contract import HardState, Record
 from tidefs.metaserver.storage.hard_state import PATH as HARD_STATE
 from tidefs.metaserver.storage.hard_state import HardStateFile
 from tidefs.metaserver.storage.log import Log
-from tidefs.tests.sim.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
 
 from ..stepped_disk import Dice
 

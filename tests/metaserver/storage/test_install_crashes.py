@@ -17,7 +17,7 @@ from tidefs.metaserver.storage.hard_state import HardStateFile
 from tidefs.metaserver.storage.log import Log
 from tidefs.metaserver.storage.recovery import recover
 from tidefs.metaserver.storage.store_memory import MemoryStore, MemoryStores
-from tidefs.tests.sim.working_copies import Kept, KeptStores
+from tidefs.tests.sim.harness.working_copies import Kept, KeptStores
 
 from ..drivers import SEGMENT_BYTES, FakeClock, start_one
 from ..stepped_disk import SteppedDisk, died

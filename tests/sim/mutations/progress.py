@@ -1,0 +1,72 @@
+"""Mutations that lose no data, but keep a mount from making progress: see ``catalog.py``."""
+
+from typing import Any
+
+import trio
+from tidefs.client import recall_phases
+from tidefs.client.coda.disconnected.connection import Connection
+from tidefs.client.coda.disconnected.revalidation import Revalidation
+from tidefs.client.coda.reintegration import reintegration
+from tidefs.fs.discovery import leader_search
+from tidefs.fs.errors import Code, TideError
+
+from ..harness import links
+from ..harness.checkers import progress
+from .disconnection import ALONE
+from .fault_scripts import outage_until_healed, scripted
+from .mutation import Mutation, Patched, all_of, constants, nothing_soon, patching
+
+
+def _within_a_second(connect: Any) -> Any:
+    """Allow a fixed time for the whole handshake."""
+
+    async def connect_soon(*arguments: Any, **named: Any) -> Any:
+        with trio.move_on_after(1.0):
+            return await connect(*arguments, **named)
+        raise TideError(Code.DISCONNECTED, "no connection within 1 s")
+
+    return connect_soon
+
+
+def _without_deadline_for_reads(rows: Any) -> Any:
+    phase = recall_phases.Phase.FINISHING_READS
+    return rows | {phase: rows[phase]._replace(limit_ms=None)}
+
+
+def _returning(round_trip_s: float, *, has_logger: bool) -> Patched:
+    """The mount returns from an outage, on a link of 1 Mbit/s."""
+    return all_of(
+        constants(links, ROUND_TRIPS_S=(round_trip_s,), RATES_BYTES_PER_S=(125_000,)),
+        constants(progress, LOGGERS_IN=float(has_logger)),
+        scripted(outage_until_healed),
+    )
+
+
+DISTANT = {**ALONE, "steps": 10, "think_max_s": 10.0, "random_links": True, "progress": True}
+
+BROKEN_PROGRESS: dict[str, Mutation] = {
+    "never-drains": Mutation(
+        patched=patching(Connection, "admit", nothing_soon),
+        options=DISTANT,
+        set_up=_returning(0.15, has_logger=True),
+    ),
+    "never-revalidates": Mutation(
+        patched=patching(Revalidation, "_pass", nothing_soon),
+        options=DISTANT,
+        set_up=_returning(0.6, has_logger=False),
+    ),
+    "fixed-handshake-timeout": Mutation(
+        patched=patching(leader_search, "connect", _within_a_second),
+        options=DISTANT,
+        set_up=_returning(0.6, has_logger=False),
+    ),
+    "waits-for-stranded-reads": Mutation(
+        patched=patching(recall_phases, "ROWS", _without_deadline_for_reads),
+        options={**ALONE, "mode": "strict", "steps": 1, "stranded": True},
+    ),
+    "ages-for-an-hour": Mutation(
+        patched=constants(reintegration, AGEING_MS=3_600_000),
+        options=DISTANT,
+        set_up=_returning(0.6, has_logger=True),
+    ),
+}
