@@ -41,6 +41,20 @@ BUSY = 3
 COMMAND_TIMEOUT_S = 100
 UMOUNT_TIMEOUT_S = 20
 
+# These helper modules contain whole tests, so a failed assertion must show its values. A relative
+# import gives a module the name that starts with `tests`.
+pytest.register_assert_rewrite(
+    "tests.client.reintegration.merge_table",
+    "tests.metaserver.raft.scenes",
+    "tests.metaserver.state.model_machines",
+    "tidefs.tests.api.kernel_comparison",
+    "tidefs.tests.client.reintegration.merge_table",
+    "tidefs.tests.client.vfs.bytes_model",
+    "tidefs.tests.mount.kernel_cache_suite",
+    "tidefs.tests.mount.mapping_suite",
+    "tidefs.tests.mount.posix_suite",
+)
+
 # A quick run uses the same examples each time; a deeper run uses random ones. Deadlines are
 # disabled, because the duration of an example reflects only the machine's load.
 IS_QUICK = DEPTH == 1

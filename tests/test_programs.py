@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.tests.capabilities import OF_DEBIAN, REMEDIES
-from tidefs.tests.deploy.test_set_up import Machine
+from tidefs.tests.deploy.bare_machine import Machine
 from tidefs.tests.exports.gateway import PACKAGES
 from tidefs.tests.tidy.packages import ROOT
 

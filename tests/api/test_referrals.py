@@ -18,9 +18,9 @@ from tidefs.fs import acl
 from tidefs.fs.codec import decode
 from tidefs.fs.messages.meta import GetStatus
 from tidefs.fs.messages.monitoring import GetSamples, Sample
+from tidefs.tests.api.kernel_comparison import CALLS, compare
 from tidefs.tests.api.linking import create_volume, link
 from tidefs.tests.api.random_calls import ACLS, acting_as
-from tidefs.tests.api.test_like_the_kernel import CALLS, compare
 from tidefs.tests.api.urls import address_of
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount.posix import failed, write

@@ -7,8 +7,8 @@ import fsspec
 import pytest
 import tidefs
 from tidefs import admin
+from tidefs.tests.api.expiry import expire
 from tidefs.tests.api.random_calls import acting_as
-from tidefs.tests.api.test_sessions import expire
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.waiting import wait_until
 

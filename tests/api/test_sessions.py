@@ -8,7 +8,6 @@ import pickle
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from queue import SimpleQueue
 from types import SimpleNamespace
 
@@ -19,33 +18,11 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.meta import CloseSession, GetAttributes, GetReply
 from tidefs.fs.messages.volumes import CreateVolume, Settings
+from tidefs.tests.api.expiry import expire, meta_of, paused
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.smoke
-
-
-def meta_of(fs, mode="nfs"):
-    return fs._connected().fs._tree.clients.opened(mode).core.meta
-
-
-@contextmanager
-def paused(fs):
-    """Stop the client's thread, as a call that holds the GIL does."""
-    turn = threading.Barrier(2)
-    fs._connected().loop.call_soon(lambda: (turn.wait(), turn.wait()))
-    turn.wait()
-    try:
-        yield
-    finally:
-        turn.wait()
-
-
-def expire(live, fs, mode="nfs"):
-    """Have the effect of a pause in which the session ends."""
-    with paused(fs), tidefs.connect(live.directory) as other:
-        other._connected().loop.run(meta_of(other).call, CloseSession(meta_of(fs, mode).session))
-        meta_of(fs, mode)._links.lease_end_ns = 0
 
 
 @pytest.mark.parametrize("size", [0, 5, 3 * MIB])

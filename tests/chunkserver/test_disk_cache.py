@@ -18,7 +18,7 @@ from tidefs.fs.limits import DISK_CACHE_PART_BYTES, DISK_CACHE_THREADS_MAX, MIB
 from tidefs.fs.ports import cache_files_real
 from tidefs.fs.ports.cache_files import Part
 from tidefs.fs.ports.cache_files_real import RealCacheFiles
-from tidefs.tests.chunkserver.test_local_reads import Reader
+from tidefs.tests.chunkserver.local_reader import Reader
 from tidefs.tests.depth import deep
 
 CLUSTER = "0123456789abcdef"

@@ -23,7 +23,7 @@ from tidefs.tests.client.fake_servers import (
     always,
     until,
 )
-from tidefs.tests.client.servers.test_metaserver import ATTRIBUTES, CREATE, ENTRY, REMOVED
+from tidefs.tests.client.servers.scripted_metaservers import ATTRIBUTES, CREATE, ENTRY, REMOVED
 
 GET = GetAttributes(5)
 NODE = Node(ATTRIBUTES)

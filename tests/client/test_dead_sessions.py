@@ -10,7 +10,7 @@ from tidefs.client.mount import status_file
 from tidefs.client.mount.dead_sessions import end_sessions, sessions_of
 from tidefs.fs.messages.meta import Position
 from tidefs.tests.fuzz.cluster import running
-from tidefs.tests.monitoring.test_leader import mount
+from tidefs.tests.monitoring.clients import mount
 from tidefs.tests.sim.harness import determinism
 
 

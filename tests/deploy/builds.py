@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 from tidefs.tests.tidy.packages import ROOT
-from tidefs.tests.tidy.test_source import product
+from tidefs.tests.tidy.source import product
 
 EXPERIMENTS = [
     str(path.relative_to(ROOT)) for path in ROOT.glob("deploy/fstest/semantics/experiments/*.txt")

@@ -6,7 +6,7 @@ import random
 
 import pytest
 from tidefs.tests.conftest import call
-from tidefs.tests.deploy.test_recovery import lose
+from tidefs.tests.deploy.recovery_steps import lose
 
 pytestmark = [pytest.mark.mount, pytest.mark.full, pytest.mark.timeout(600)]
 

@@ -18,7 +18,6 @@ from pathlib import Path
 
 import pytest
 from tidefs import admin
-from tidefs.client.mount.status_file import runtime_directory
 from tidefs.deploy.admin.leader.session import in_session
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit, Failure
@@ -26,10 +25,9 @@ from tidefs.deploy.recovery import file_backup, manifest
 from tidefs.deploy.recovery.file_backup import PREFIX, living_volumes
 from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import TIDEFS
-from tidefs.tests.docs.shell import assert_all_succeeded, run_in_shell
+from tidefs.tests.deploy.file_backups import back_up, follow, has_failed, leftovers, of_manual
 from tidefs.tests.mount.posix import a_list
-from tidefs.tests.mount.test_snapshots import look
-from tidefs.tests.tidy.packages import ROOT
+from tidefs.tests.mount.sample_trees import look
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount
@@ -43,18 +41,6 @@ case $PWD in */volume-*)
     {python} -Sc 'import os; print(os.getxattr(".", "user.tidefs.stats").decode())' >>{log}
 esac
 """
-
-
-def of_manual(heading):
-    page = (ROOT / "docs/guides/back-up.md").read_text()
-    return re.search(rf"### {heading}\n.*?```sh\n(.*?)```", page, re.S)[1].splitlines()
-
-
-def follow(commands, stage):
-    results = run_in_shell(commands, stage)
-    assert not results[-1].status, results[-1].output
-    assert_all_succeeded(commands, results)
-    return results[-1].output
 
 
 @pytest.fixture
@@ -71,20 +57,6 @@ def old(cluster):
 
 def is_recorded(connection):
     return "FILE_BACKUP_OLD" not in {alert.name for alert in connection.status().alerts}
-
-
-def has_failed(connection):
-    return "FILE_BACKUP_FAILED" in {alert.name for alert in connection.status().alerts}
-
-
-def leftovers(connection):
-    snapshots = [one for one in connection.list_snapshots() if one.name.startswith(PREFIX)]
-    directory = runtime_directory() / f"backup-{connection.status().cluster}"
-    return [*snapshots, *os.listdir(directory)]
-
-
-def back_up(cluster, script):
-    return cluster.call("backup", "run", cluster.directory, "--", "sh", "-c", script, check=False)
 
 
 @pytest.fixture(params=["restic", "borg", "s3"])

@@ -21,18 +21,13 @@ from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.tables.catalog import Tables
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.deploy.fsck_steps import flip, fsck, restart
 
 pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]
 
 FILES = 5
 FILE_BYTES = 16 * MIB + 5
 FLIPS = 1_000
-
-
-def fsck(cluster, *options):
-    """Run fsck; return its exit code and its report."""
-    done = cluster.call("fsck", cluster.directory, "--json", *options, check=False)
-    return done.returncode, json.loads(done.stdout)
 
 
 def kill(pid):
@@ -72,21 +67,6 @@ class Reader:
                 if found != wanted:
                     self.wrong.append((name, found))
             self.rounds += 1
-
-
-def restart(cluster):
-    """Restart the cluster, which moves all data from the journals into the chunk files."""
-    cluster.down()
-    cluster.up()
-
-
-def flip(path, offset, bit=0):
-    """Flip one bit of a file."""
-    with path.open("r+b") as file:
-        file.seek(offset)
-        byte = file.read(1)[0]
-        file.seek(offset)
-        file.write(bytes([byte ^ 1 << bit]))
 
 
 def flip_bits(directory, count):

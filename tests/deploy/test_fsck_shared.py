@@ -7,8 +7,8 @@ from tidefs.chunkserver.storage.chunk_format import DATA_START, unpack_header
 from tidefs.deploy.exits import Exit
 from tidefs.fs.chunk_blocks import BLOCK_BYTES, block_sum
 from tidefs.tests.conftest import LiveCluster, call
-from tidefs.tests.deploy.test_fsck import flip, fsck, restart
-from tidefs.tests.deploy.test_recovery import lose
+from tidefs.tests.deploy.fsck_steps import flip, fsck, restart
+from tidefs.tests.deploy.recovery_steps import lose
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 

@@ -4,7 +4,6 @@ import json
 import os
 import re
 import shutil
-import signal
 import stat
 
 import pytest
@@ -16,51 +15,21 @@ from tidefs.deploy.local_cluster.cluster import Started, open_cluster
 from tidefs.fs.errors import TideError
 from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.machines import fails
-from tidefs.tests.deploy.test_by_hand import servers  # noqa: F401
+from tidefs.tests.deploy.manual_servers import servers  # noqa: F401
+from tidefs.tests.deploy.recovery_steps import (
+    CHUNKED,
+    chunk_files,
+    has,
+    kill,
+    lose,
+    refused,
+    says,
+    write,
+)
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
-
-CHUNKED = 200_000
-
-
-def write(path, content, mode="wb"):
-    with path.open(mode) as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-
-
-def kill(cluster, *names):
-    found = open_cluster(cluster.directory)
-    for name in names:
-        os.kill(found.running()[name], signal.SIGKILL)
-    wait_until(lambda: not set(names) & set(found.running()))
-
-
-def lose(cluster, *names):
-    kill(cluster, *names)
-    for name in names:
-        shutil.rmtree(cluster.directory / name / "data")
-
-
-def refused(exit_code, words, *arguments):
-    done = call(*arguments, check=False)
-    assert (done.returncode, words in done.stderr) == (exit_code, True), done.stderr
-
-
-def says(words, *arguments):
-    done = call(*arguments, check=False)
-    return words in done.stdout + done.stderr
-
-
-def chunk_files(directory):
-    return {path.name for path in directory.glob("chunk-*/data/chunks/*/*")}
-
-
-def has(path, content):
-    return not fails(path.read_bytes) and path.read_bytes() == content
 
 
 @pytest.mark.mount

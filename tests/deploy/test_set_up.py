@@ -1,50 +1,16 @@
 """The set-up script installs missing system packages where it can, and otherwise lists them."""
 
 import os
-import shutil
-import subprocess
-import sys
 
 import pytest
+from tidefs.tests.deploy.bare_machine import Machine
 from tidefs.tests.tidy.packages import ROOT
 
-SCRIPT = ROOT / "deploy" / "system-packages"
-BASICS = ["sh", "env", "mktemp", "tail", "rm", "dirname", "ln"]
 APT_GET = """#!/bin/sh
 echo "$@" >>{log}
 [ "$1" = update ] && exit 0
 for name in gcc pkg-config fusermount3; do ln -s "$(command -v true)" {directory}/$name; done
 """
-
-
-class Machine:
-    """A PATH with only the programs that the test provides."""
-
-    def __init__(self, directory):
-        self.directory = directory / "bin"
-        self.directory.mkdir()
-        self.log = directory / "apt-log"
-        for name in BASICS:
-            (self.directory / name).symlink_to(shutil.which(name))
-        (self.directory / "true").symlink_to(shutil.which("true"))
-        self.put("id", "#!/bin/sh\necho 0\n")
-
-    def put(self, name, text):
-        """Add a stub program to the PATH."""
-        path = self.directory / name
-        path.unlink(missing_ok=True)
-        path.write_text(text)
-        path.chmod(0o755)
-
-    def set_up(self, *extras, python=sys.executable):
-        """Run the script."""
-        return subprocess.run(
-            [SCRIPT, *extras],
-            env={"PATH": str(self.directory), "PYTHON": python},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
 
 
 @pytest.fixture

@@ -5,27 +5,15 @@ import re
 from functools import cache
 
 import pytest
+from tidefs.tests.docs.pages import anchors_of, prose_of, text_of
 from tidefs.tests.tidy.packages import ROOT, packages
-from tidefs.tests.tidy.test_source import modules
+from tidefs.tests.tidy.source import modules
 
 PAGES = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md"))]
-FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 CODE = re.compile(r"`([^`\n]+)`")
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 DIRECTORIES = ["/".join(package.split(".")[1:]) for package in packages()]
 """Of the product, from the root of the tree on; the root itself is the empty string."""
-
-
-@cache
-def text_of(page: str) -> str:
-    """A page as it stands."""
-    return (ROOT / page).read_text()
-
-
-@cache
-def prose_of(page: str) -> str:
-    """The same without blocks of commands and examples."""
-    return FENCE.sub("", text_of(page))
 
 
 @cache
@@ -35,12 +23,6 @@ def classes() -> set[str]:
         path.read_text() for directory in DIRECTORIES for path in (ROOT / directory).glob("*.py")
     ]
     return {name for text in sources for name in re.findall(r"^class (\w+)", text, re.MULTILINE)}
-
-
-def anchors_of(page: str) -> set[str]:
-    """What GitHub calls the headings of a page: lower case, hyphens, no other punctuation."""
-    headings = re.findall(r"^#+ (.+)$", prose_of(page), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def leads_somewhere(page: str, link: str) -> bool:

@@ -2,8 +2,8 @@
 
 import pytest
 import tidefs
-from tidefs.tests.deploy.test_recovery import kill
-from tidefs.tests.guest.test_shutdown import DATA, SOURCE
+from tidefs.tests.deploy.recovery_steps import kill
+from tidefs.tests.guest.fstab import DATA, SOURCE
 
 INSTALL = f"""mkdir -p /var/store /etc/tidefs /etc/systemd/system/backup-tidefs.timer.d
     echo STORE=/var/store >/etc/tidefs/backup.env

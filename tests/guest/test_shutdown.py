@@ -5,8 +5,9 @@ import shlex
 
 import pytest
 import tidefs
-from tidefs.tests.deploy.test_recovery import kill
-from tidefs.tests.guest.disks import HOST, TREE
+from tidefs.tests.deploy.recovery_steps import kill
+from tidefs.tests.guest.disks import TREE
+from tidefs.tests.guest.fstab import CLUSTER, DATA, SOURCE
 from tidefs.tests.guest.machine import as_ann, python
 
 pytestmark = pytest.mark.timeout(1_200)
@@ -14,10 +15,7 @@ pytestmark = pytest.mark.timeout(1_200)
 MANUAL = (TREE / "docs/guides/mount-at-boot.md").read_text()
 REMOTE_FSTAB, LOCAL_FSTAB = re.findall(r"```text\n(.*?)```", MANUAL, re.DOTALL)
 SERVICE, LOCAL_ORDER = re.findall(r"```ini\n(.*?)```", MANUAL, re.DOTALL)
-SOURCE, CLUSTER = f"{HOST}:7000", "/var/lib/tidefs/cluster"
 SLOW_UPLINK = "tc qdisc add dev eth0 root tbf rate 1500kbit burst 32k latency 100ms"
-DATA = "".join(f"{number}\n" for number in range(1, 160_001)).encode()
-"""It fits in one write. A second write could wait while the first is being sent."""
 
 
 def set_up(guest, fstab, service):

@@ -11,7 +11,7 @@ from tidefs.metaserver.service.health import checks, moves
 from tidefs.metaserver.state.check.invariants import check
 
 from .live import eventually
-from .test_moves_live import Moving, move, sites  # noqa: F401 - fixtures
+from .move_sites import Moving, move, sites  # noqa: F401 - fixtures
 
 # ruff: noqa: F811 - the imported fixtures
 

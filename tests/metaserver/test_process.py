@@ -23,7 +23,7 @@ from tidefs.fs.rpc.peer import Mutation, connect, no_requests
 from tidefs.tests.patient_clock import PatientClock
 
 from .live import TIMEOUT_S, eventually, until
-from .storage.test_log_full_disk import small_disk
+from .storage.small_disk import small_disk
 
 CONFIG = """
 cluster = "cluster"

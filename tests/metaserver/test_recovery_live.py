@@ -25,7 +25,7 @@ from tidefs.metaserver.state.new_history import FIRST_TERM
 
 from .live import CLUSTER, Metaserver, eventually
 from .placing import again, chunkservers, written_file
-from .storage.test_founding import found
+from .storage.founding import found
 
 
 async def code_of(call):

@@ -9,7 +9,7 @@ from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 
 from .lease_holder import LeaseHolder
 from .live import Metaserver, until
-from .sessions.test_recalls import Task, kept_waiting, mode
+from .sessions.waiting_requests import Task, kept_waiting, mode
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta, raft
 from tidefs.fs.messages.clients import ListClients
 from tidefs.metaserver.state.versions import NEWEST, PROTOCOL_2_FIELDS
+from tidefs.tests.metaserver.group_processes import SERVERS, Caller, Processes
 from tidefs.tests.metaserver.live import until
-from tidefs.tests.metaserver.test_group_process import SERVERS, Caller, Processes
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]

@@ -4,17 +4,14 @@ import functools
 import os
 
 import trio
-from tidefs.client.client import Identity, open_client
-from tidefs.client.options import parse_options
 from tidefs.client.servers import counters as transfer_meter
 from tidefs.client.servers.future import settled
 from tidefs.client.vfs.interface import Caller
 from tidefs.fs.codec import decode
 from tidefs.fs.errors import Code
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.access import OWNER, Access
+from tidefs.fs.messages.access import Access
 from tidefs.fs.messages.health import WARNING, Alert
-from tidefs.fs.messages.hello import CLIENT
 from tidefs.fs.messages.monitoring import (
     WATCH_MS,
     GetActivity,
@@ -26,10 +23,10 @@ from tidefs.fs.messages.monitoring import (
 from tidefs.fs.messages.quotas import OwnerKind, SetQuota
 from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.fs.metrics.catalog import HELP
-from tidefs.fs.ports.network import Principal
 from tidefs.metaserver.service.health import checks
 from tidefs.metaserver.service.monitoring import activity, monitor
-from tidefs.tests.fuzz.cluster import CLUSTER, LEADER, running
+from tidefs.tests.fuzz.cluster import running
+from tidefs.tests.monitoring.clients import mount
 from tidefs.tests.sim.harness import determinism
 
 DATA = b"x" * 300_000
@@ -62,12 +59,6 @@ async def metrics(admin):
     found = {(one.name, *one.labels.values()): one.buckets or one.value for one in samples}
     assert len(found) == len(samples)
     return found
-
-
-async def mount(cluster, host, options):
-    ports = cluster.ports(host, Principal(CLUSTER, CLIENT, OWNER))
-    identity = Identity([LEADER], host, 42)
-    return await open_client(ports, identity, parse_options([options]), cluster.nursery)
 
 
 async def write(client, directory, name, data):

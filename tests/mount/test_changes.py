@@ -10,7 +10,7 @@ from unittest.mock import ANY
 import pytest
 from tidefs.deploy.exits import Exit
 
-from .test_snapshots import look
+from .sample_trees import look
 
 pytestmark = pytest.mark.mount
 

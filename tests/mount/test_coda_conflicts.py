@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from tidefs.tests.client.reintegration.test_merge_table import BESIDE, ROWS
+from tidefs.tests.client.reintegration.merge_table import BESIDE, ROWS
 
 pytestmark = pytest.mark.mount
 

@@ -1,13 +1,11 @@
 """A laptop with limited access sends its offline work after its session has ended."""
 
 import json
-import re
 
 import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import LiveCluster
-from tidefs.tests.mount.laptop import Laptop
-from tidefs.tests.mount.test_limited_access import LARGE, USER, WORK, as_user
+from tidefs.tests.mount.limited_laptop import LARGE, USER, WORK, as_user, offline_laptop
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]
@@ -21,27 +19,6 @@ echo laptop > base.db-wal
 echo saved > saved.new
 mv saved.new saved
 """
-
-
-def offline_laptop(cluster, *limits):
-    """The directory in the office, a disconnected laptop that has cached it, and its source."""
-    cluster.up("--chunkservers", 1, "--address", "127.0.0.1")
-    cluster.call("volume", "create", cluster.directory, "projects")
-    office = cluster.mount() / "projects"
-    if "--path" in limits:
-        office /= "part"
-    (office / "gone").mkdir(parents=True)
-    for name in ("shared", "theirs", "needless", "both", "base.db", "saved", "gone/file"):
-        (office / name).write_text(f"{name}\n")
-    for path in (office, *office.rglob("*")):
-        path.chmod(0o777 if path.is_dir() else 0o666)
-    laptop = Laptop(cluster.directory.parent, "laptop")
-    said = cluster.call("access", "add", cluster.directory, "laptop", *limits).stdout
-    source = re.search(r"tidefs mount (\S+)", said)[1]
-    laptop.mount(None, source, "--mode", "coda")
-    assert all(path.read_text() for path in laptop.point.rglob("*") if path.is_file())
-    cluster.call("disconnect", laptop.point)
-    return office, laptop, source.rpartition("@")[2]
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The tests of ``test_posix.py`` on an offline mount in mode coda, which emulates the
+"""The tests of ``posix_suite.py`` on an offline mount in mode coda, which emulates the
 metaserver."""
 
 import contextlib
@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from tidefs.client.options import DriverName
 from tidefs.tests.conftest import LiveCluster, Stage
-from tidefs.tests.mount import test_posix
+from tidefs.tests.mount import posix_suite
 from tidefs.tests.mount.drivers import privileged_options
 
-pytestmark = test_posix.pytestmark
-here, pair = test_posix.here, test_posix.pair
-globals().update({name: test for name, test in vars(test_posix).items() if name[:5] == "test_"})
+pytestmark = [pytest.mark.mount, pytest.mark.smoke]
+here, pair = posix_suite.here, posix_suite.pair
+globals().update({name: test for name, test in vars(posix_suite).items() if name[:5] == "test_"})
 
 
 @pytest.fixture

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 from tidefs.tests.conftest import LiveCluster
-from tidefs.tests.mount.test_coda_resolve import (
+from tidefs.tests.mount.descriptions import shown
+from tidefs.tests.mount.desk import (
     LARGE,
     Desk,
     ReleasedDesk,
@@ -17,7 +18,6 @@ from tidefs.tests.mount.test_coda_resolve import (
     save_with_backup,
     write,
 )
-from tidefs.tests.mount.test_released import shown
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = pytest.mark.mount

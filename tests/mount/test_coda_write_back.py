@@ -4,7 +4,7 @@ import os
 import signal
 
 import pytest
-from tidefs.tests.mount.test_guarantees import client_pids, kill_and_wait
+from tidefs.tests.mount.client_processes import client_pids, kill_and_wait
 
 pytestmark = pytest.mark.mount
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from tidefs.tests.mount.test_locks import SHORT_LEASE, client_pid, kill_and_wait
+from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid, kill_and_wait
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.waiting import wait_until
 

@@ -13,23 +13,14 @@ import subprocess
 import pytest
 import tidefs
 from tidefs.fs.limits import WRITE_BACK_FREE_MIN_BYTES
-from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import clients
+from tidefs.tests.mount.small_disk import small_disk
+
+__all__ = ["small_disk"]
 
 pytestmark = pytest.mark.mount
 
 MIB = 1 << 20
-
-
-@pytest.fixture
-def small_disk(stage):
-    """A file system of 200 MiB, for a cluster to fill."""
-    require("mounts")
-    directory = stage / "disk"
-    directory.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=200m", "tmpfs", directory], check=True)
-    yield directory
-    subprocess.run(["umount", "-l", directory], check=True)
 
 
 @pytest.mark.smoke

@@ -2,16 +2,15 @@
 
 import os
 import random
-import select
 import shutil
-import signal
 import subprocess
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from tidefs.fs import linux
 from tidefs.fs.limits import INLINE_MAX_BYTES
+
+from .client_processes import client_pids, kill_and_wait
 
 pytestmark = pytest.mark.mount
 
@@ -20,21 +19,6 @@ pytestmark = pytest.mark.mount
 def noise():
     """Random bytes, the same in each run."""
     return random.Random(7).randbytes
-
-
-def kill_and_wait(*pids):
-    """Send SIGKILL, and wait until the processes have exited."""
-    descriptors = [linux.pidfd_open(pid) for pid in pids]
-    for descriptor in descriptors:
-        linux.pidfd_send_signal(descriptor, signal.SIGKILL)
-    for descriptor in descriptors:
-        assert select.select([descriptor], [], [], 30)[0], "a killed process is still there"
-        os.close(descriptor)
-
-
-def client_pids(cluster):
-    """The processes that serve mounts of a cluster."""
-    return [mount["pid"] for mount in cluster.status()["mounts"]]
 
 
 def test_close_to_open_consistency(make_cluster, noise):

@@ -8,14 +8,14 @@ import subprocess
 import time
 
 import pytest
-from tidefs.tests.mount import test_workday
+from tidefs.tests.mount.workday import FIXED, machines
 from tidefs.tests.tiers import exhaustive, full
 
 pytestmark = pytest.mark.mount
 
-machines = test_workday.machines
+__all__ = ["machines"]
 
-ENVIRONMENT = {**os.environ, **test_workday.FIXED}
+ENVIRONMENT = {**os.environ, **FIXED}
 BEGIN = """
 git init -q -b main .
 git config maintenance.auto false

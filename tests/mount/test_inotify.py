@@ -12,13 +12,12 @@ from pathlib import Path
 
 import pytest
 import tidefs
-from tidefs.client.fuse import mountinfo
 from tidefs.client.mount import status_file
 from tidefs.deploy.fstest.stress.workloads.file_calls import sync_directory
 from tidefs.fs.linux import rename_exchange
 from tidefs.tests.conftest import call
 from tidefs.tests.mount.drivers import NEEDS_PYFUSE3
-from tidefs.tests.mount.watching import Watcher, stats, status
+from tidefs.tests.mount.watching import Watcher, client_of, replayers, stats, status
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount
@@ -70,19 +69,6 @@ def paused(point):
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
-
-
-def client_of(point):
-    return status_file.status_of(mountinfo.mount_at(str(point))).pid
-
-
-def replayers(point):
-    found = []
-    for children in Path(f"/proc/{client_of(point)}/task").glob("*/children"):
-        for pid in children.read_text().split():
-            if b"replayer_process" in Path(f"/proc/{pid}/cmdline").read_bytes():
-                found.append(int(pid))
-    return found
 
 
 def is_running(pid):

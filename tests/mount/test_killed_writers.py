@@ -5,6 +5,7 @@ import random
 from contextlib import ExitStack
 
 import pytest
+from tidefs.tests.mount.lock_processes import client_pid
 from tidefs.tests.mount.synced_files import (
     SETTINGS,
     Database,
@@ -14,7 +15,6 @@ from tidefs.tests.mount.synced_files import (
     recovered_sizes,
     writing,
 )
-from tidefs.tests.mount.test_locks import client_pid
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 

@@ -3,42 +3,14 @@ nothing."""
 
 import json
 import os
-import pwd
 import re
 import shutil
-import subprocess
 
 import pytest
 from tidefs.tests.mount.laptop import Laptop
+from tidefs.tests.mount.limited_laptop import LARGE, USER, WORK, as_user
 
 pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]
-
-USER = pwd.getpwnam("nobody")
-WORK = """
-mkdir -p mine/deep mine/closed
-seq 200000 > mine/large
-echo small > mine/deep/small
-echo more >> mine/large
-cp -a mine/large mine/closed/copy
-chmod 444 mine/closed/copy
-chmod 555 mine/closed
-ln mine/large mine/link
-ln -s large mine/arrow
-mv mine/deep mine/moved
-echo and mine >> shared
-mv theirs renamed
-rm needless
-"""
-LARGE = "".join(f"{number}\n" for number in range(1, 200_001)) + "more\n"
-
-
-def as_user(script, directory):
-    who = {"user": USER.pw_uid, "group": USER.pw_gid, "extra_groups": []}
-    done = subprocess.run(
-        ["sh", "-ec", script], cwd=directory, capture_output=True, text=True, check=False, **who
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 @pytest.fixture

@@ -1,11 +1,9 @@
 """Directory listings that the kernel caches, with each driver: a listing is never too stale."""
 
-import ctypes
 import json
 import os
 import random
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -14,11 +12,11 @@ from tidefs.client.vfs.interface import Caller, Known, OpenedDirectory
 from tidefs.fs.attributes import Kind
 from tidefs.fs.messages.meta import DirectoryEntry
 from tidefs.tests.mount.drivers import mounted, needs
+from tidefs.tests.mount.listings import ENTRIES, LIBC, listed, make_files, read, stream
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
 
 pytestmark = pytest.mark.mount
 
-ENTRIES = 1_100
 HOUR_MS = 3_600_000
 
 
@@ -28,21 +26,6 @@ def pair(standing, driver_name):
     places = standing.pair("-o", f"driver={driver_name}")
     (places[0] / "folder").mkdir()
     return [place / "folder" for place in places]
-
-
-def make_files(directory, count=ENTRIES):
-    names = {f"file-{at}" for at in range(count)}
-    for name in names:
-        os.close(os.open(directory / name, os.O_CREAT))
-    return names
-
-
-def listed(directory):
-    """Return the set of names in a directory, asserting that none is listed twice."""
-    found = os.listdir(directory)
-    names = set(found)
-    assert len(found) == len(names)
-    return names
 
 
 def have_the_kernel_keep_it(directory):
@@ -151,34 +134,6 @@ def test_a_listing_that_another_mount_changes(pair, keeps):
     assert {name for name in names if name.startswith("file")} <= set(seen)
     for _ in range(3):
         assert listed(here) == names
-
-
-LIBC = ctypes.CDLL(None, use_errno=True)
-LIBC.opendir.restype = LIBC.readdir.restype = ctypes.c_void_p
-LIBC.telldir.restype = ctypes.c_long
-for function in (LIBC.readdir, LIBC.telldir, LIBC.rewinddir, LIBC.closedir):
-    function.argtypes = [ctypes.c_void_p]
-LIBC.seekdir.argtypes = [ctypes.c_void_p, ctypes.c_long]
-NAME_AT = 19
-"""The offset of the name in a struct dirent of 64-bit Linux."""
-
-
-@contextmanager
-def stream(directory):
-    """Open a C directory stream, which os.scandir() does not expose."""
-    opened = LIBC.opendir(os.fsencode(directory))
-    assert opened, os.strerror(ctypes.get_errno())
-    yield opened
-    LIBC.closedir(opened)
-
-
-def read(opened):
-    """Return the next name other than "." and "..", or None at the end."""
-    name = "."
-    while name in (".", ".."):
-        entry = LIBC.readdir(opened)
-        name = None if entry is None else os.fsdecode(ctypes.string_at(entry + NAME_AT))
-    return name
 
 
 def test_a_listing_ends_although_its_entries_are_renamed(pair):

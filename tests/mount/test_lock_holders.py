@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from tidefs.tests.mount.test_locks import SHORT_LEASE, client_pid, new_locker  # noqa: F401
+from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid, new_locker  # noqa: F401
 
 pytestmark = pytest.mark.mount
 

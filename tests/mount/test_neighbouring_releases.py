@@ -10,21 +10,17 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.mount.last_release import last_release
+from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid, new_locker  # noqa: F401
 from tidefs.tests.mount.outages import set_session_lease
-from tidefs.tests.mount.test_locks import SHORT_LEASE, client_pid, new_locker  # noqa: F401
-from tidefs.tests.released.source import LAST_RELEASE, unpack
+
+__all__ = ["last_release"]
 
 pytestmark = pytest.mark.mount
 
 MODES = ["strict", "nfs", "afs", "uncached"]
 LARGE = bytes(range(256)) * 4096
 INCREMENTS = 30
-
-
-@pytest.fixture(scope="module")
-def last_release():
-    """A directory in which Python finds the last release."""
-    return unpack(LAST_RELEASE)
 
 
 @pytest.fixture(scope="module", params=["last servers", "these servers"])

@@ -6,6 +6,8 @@ from contextlib import contextmanager, suppress
 
 import pytest
 from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.mount.lock_processes import client_pid
+from tidefs.tests.mount.round_trips import round_trips
 from tidefs.tests.mount.synced_files import (
     SETTINGS,
     Database,
@@ -16,8 +18,6 @@ from tidefs.tests.mount.synced_files import (
     writing,
 )
 from tidefs.tests.mount.synced_writer import record
-from tidefs.tests.mount.test_locks import client_pid
-from tidefs.tests.mount.test_sessions import round_trips
 from tidefs.tests.released.source import unpack
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]

@@ -9,9 +9,7 @@ from tidefs.client.fuse.protocol.opcodes import InitFlag
 from tidefs.client.modes import MODES
 from tidefs.tests.deploy.stress.reference_sites import open_sites, random_programs
 from tidefs.tests.depth import deep
-from tidefs.tests.mount.mixed_reads import count_mixed, writer
-from tidefs.tests.mount.standing import Standing
-from tidefs.tests.mount.test_kernel_leases import (  # noqa: F401 - they run with these fixtures
+from tidefs.tests.mount.kernel_cache_suite import (  # noqa: F401 - they run with these fixtures
     mounts,
     test_appends_by_several_mounts_are_read_at_once,
     test_attribute_reads_are_linearizable,
@@ -20,10 +18,12 @@ from tidefs.tests.mount.test_kernel_leases import (  # noqa: F401 - they run wit
     test_stale_data_is_not_read,
     test_stale_listings_are_not_shown,
 )
-from tidefs.tests.mount.test_remote_mappings import (  # noqa: F401
+from tidefs.tests.mount.mapping_suite import (  # noqa: F401
     test_a_clean_page_behind_dirty_ones_follows_a_write,
     test_a_mapping_follows_a_write,
 )
+from tidefs.tests.mount.mixed_reads import count_mixed, writer
+from tidefs.tests.mount.standing import Standing
 
 pytestmark = [pytest.mark.mount, pytest.mark.full]
 

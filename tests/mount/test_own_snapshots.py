@@ -17,7 +17,7 @@ from tidefs.fs.messages.snapshots import CreateSnapshot
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.mount.posix import as_user
-from tidefs.tests.mount.test_snapshots import look
+from tidefs.tests.mount.sample_trees import look
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [

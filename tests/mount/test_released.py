@@ -19,6 +19,7 @@ import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
 from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.mount.descriptions import shown
 from tidefs.tests.released.source import AS_DATA, LAST_RELEASE, RELEASES
 
 pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]  # the stored files are root's
@@ -53,37 +54,6 @@ def clock_at(unix_s, directory):
 def digests(root, paths):
     """The SHA-256 of each of these files below ``root``."""
     return {path: hashlib.sha256((root / path).read_bytes()).hexdigest() for path in paths}
-
-
-def shown(root):
-    """Return the description of every path below ``root``."""
-    found = {}
-    for directory, directories, files in os.walk(root):
-        for name in [*directories, *files]:
-            path = Path(directory, name)
-            found[str(path.relative_to(root))] = described(path)
-    return found
-
-
-def described(path):
-    """Describe a path in the format of ``expected.json``, which counts links only for files."""
-    status = path.lstat()
-    facts = {
-        "mode": status.st_mode,
-        "uid": status.st_uid,
-        "gid": status.st_gid,
-        "links": status.st_nlink if stat.S_ISREG(status.st_mode) else 0,
-        "mtime_ns": status.st_mtime_ns,
-    }
-    if stat.S_ISLNK(status.st_mode):
-        return facts | {"target": os.readlink(path)}
-    facts["xattrs"] = {name: os.getxattr(path, name).hex() for name in os.listxattr(path)}
-    if stat.S_ISREG(status.st_mode):
-        facts |= {
-            "size": status.st_size,
-            "sha256": hashlib.sha256(path.read_bytes()).hexdigest(),
-        }
-    return facts
 
 
 def run(*words):

@@ -1,6 +1,5 @@
 """A mapping shows the data and the size that another mount has written."""
 
-import fcntl
 import mmap
 import os
 from mmap import PAGESIZE
@@ -9,45 +8,18 @@ import pytest
 from tidefs.client.fuse.protocol.negotiation import BACKGROUND_MAX
 from tidefs.deploy.fstest.stress.workloads.file_calls import PUNCH_HOLE, read_mapped
 from tidefs.fs.linux import fallocate
+from tidefs.tests.mount.mapping_suite import (
+    CALLS,
+    REVALIDATIONS,
+    test_a_clean_page_behind_dirty_ones_follows_a_write,
+    test_a_mapping_follows_a_write,
+    two_paths,
+    write,
+)
+
+__all__ = ["test_a_clean_page_behind_dirty_ones_follows_a_write", "test_a_mapping_follows_a_write"]
 
 pytestmark = pytest.mark.mount
-
-
-def two_paths(standing, mode, data):
-    here, there = (one / "file" for one in standing.pair("--mode", mode))
-    there.write_bytes(data)
-    assert os.listdir(here.parent) == ["file"]  # in nfs, the directory is cached as empty
-    return here, there
-
-
-def write(path, data, offset):
-    with path.open("r+b", buffering=0) as file:
-        os.pwrite(file.fileno(), data, offset)
-
-
-CALLS = {
-    "open": lambda path, file: os.close(os.open(path, os.O_RDONLY)),
-    "lock": lambda path, file: fcntl.flock(file, fcntl.LOCK_SH),
-    "stat": lambda path, file: path.stat(),
-    "read": lambda path, file: os.pread(file.fileno(), 1, 0),
-    "nothing": lambda path, file: None,
-}
-REVALIDATIONS = [
-    *((mode, call) for mode in ("strict", "uncached", "nfs") for call in ("open", "lock")),
-    *((mode, "stat") for mode in ("strict", "uncached")),
-]
-
-
-@pytest.mark.parametrize(
-    ("mode", "call"), [*REVALIDATIONS, ("uncached", "read"), ("strict", "nothing")]
-)
-def test_a_mapping_follows_a_write(standing, mode, call):
-    here, there = two_paths(standing, mode, b"old")
-    with here.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
-        assert mapping[:] == b"old"
-        write(there, b"new", 0)
-        CALLS[call](here, file)
-        assert mapping[:] == b"new"
 
 
 @pytest.mark.parametrize(("mode", "call"), REVALIDATIONS)
@@ -84,21 +56,6 @@ def test_a_new_size_does_not_hide_new_permissions(standing, tmp_path):
             there.chmod(mode)
             assert os.access(f"/proc/self/fd/{file.fileno()}", os.X_OK) is (mode == 0o755)
             assert read_mapped(file.fileno(), 3, pages * PAGESIZE, str(tmp_path)) == b"new"
-
-
-@pytest.mark.parametrize("dirty", [pytest.param(3, marks=pytest.mark.smoke), 40])
-def test_a_clean_page_behind_dirty_ones_follows_a_write(standing, dirty):
-    """The write-back of the dirty pages needs a lease, and so waits for the other mount's write."""
-    here, there = two_paths(standing, "strict", bytes((dirty + 1) * PAGESIZE))
-    with here.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
-        for value in range(1, 6):
-            assert mapping[-1] == value - 1
-            for page in range(dirty):
-                mapping[page * PAGESIZE] = value
-            write(there, bytes([value]), len(mapping) - 1)
-            assert mapping[-1] == value
-            mapping.flush()
-            assert there.read_bytes()[::PAGESIZE] == bytes([value] * dirty + [0])
 
 
 def test_a_recall_ends_although_the_kernel_withholds_write_backs(standing):

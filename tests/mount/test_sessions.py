@@ -10,6 +10,7 @@ import subprocess
 
 import pytest
 from tidefs.fs import linux
+from tidefs.tests.mount.round_trips import round_trips
 
 pytestmark = pytest.mark.mount
 
@@ -25,11 +26,6 @@ def mount(make_cluster, stage):
 
     mount.cluster = cluster
     return mount
-
-
-def round_trips(point):
-    """Return the number of requests sent to the servers so far, by request name."""
-    return json.loads(os.getxattr(point, "user.tidefs.stats"))["round_trips"]
 
 
 def test_an_open_file_keeps_its_version(mount):

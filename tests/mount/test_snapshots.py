@@ -3,7 +3,6 @@
 import filecmp
 import json
 import os
-import random
 import shutil
 import subprocess
 import sys
@@ -16,45 +15,15 @@ from tidefs.deploy.admin.snapshots import mounted
 from tidefs.fs.errors import Code, TideError
 
 from .posix import a_list
+from .sample_trees import MIB, grow, look
 
 pytestmark = pytest.mark.mount
-
-MIB = 1 << 20
 
 
 @pytest.fixture
 def snapshot(tidefs_command):
     """``tidefs snapshot``: ``snapshot("create", path, "name")``."""
     return lambda *arguments, **options: tidefs_command("snapshot", *arguments, **options)
-
-
-def look(directory):
-    """Return the contents and the stat(2) attributes, except atime, of a whole tree."""
-    found = {}
-    for path in [directory, *sorted(directory.rglob("*"))]:
-        status = path.lstat()
-        content = b""
-        if path.is_symlink():
-            content = os.fsencode(os.readlink(path))
-        elif path.is_file():
-            content = path.read_bytes()
-        size = 0 if path.is_dir() else status.st_size
-        numbers = (status.st_mode, status.st_uid, status.st_gid, status.st_nlink, size)
-        found[str(path.relative_to(directory))] = (*numbers, status.st_mtime_ns, content)
-    return found
-
-
-def grow(directory):
-    """Create a tree with files of various types."""
-    (directory / "sub" / "deep").mkdir(parents=True)
-    (directory / "small").write_text("small")
-    (directory / "large").write_bytes(random.Random(1).randbytes(3 * MIB))
-    os.link(directory / "small", directory / "sub" / "linked")
-    (directory / "link").symlink_to("small")
-    os.mkfifo(directory / "pipe")
-    (directory / "small").chmod(0o640)
-    os.setxattr(directory / "small", "user.colour", b"blue")
-    os.utime(directory / "sub", ns=(1, 2))
 
 
 @pytest.mark.smoke

@@ -25,9 +25,8 @@ from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import TIDEFS, LiveCluster
 from tidefs.tests.inherited_mounts import without_foreign_mounts
 from tidefs.tests.mount import watching
-from tidefs.tests.mount.test_inotify import replayers
-from tidefs.tests.mount.test_locks import new_locker  # noqa: F401 - a fixture
-from tidefs.tests.mount.watching import Watcher, until_reported
+from tidefs.tests.mount.lock_processes import new_locker  # noqa: F401 - a fixture
+from tidefs.tests.mount.watching import Watcher, replayers, until_reported
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 

@@ -14,7 +14,7 @@ from tidefs.deploy.local_cluster.cluster_file import read, write
 from tidefs.tests.conftest import call
 from tidefs.tests.mount.posix import as_user
 
-from .test_snapshots import grow, look
+from .sample_trees import grow, look
 
 pytestmark = pytest.mark.mount
 

@@ -11,8 +11,8 @@ from itertools import islice
 
 import pytest
 from tidefs.client.modes import MODES
-from tidefs.tests.mount.test_listings import LIBC, listed, make_files, read, stream
-from tidefs.tests.mount.test_locks import SHORT_LEASE, client_pid
+from tidefs.tests.mount.listings import LIBC, listed, make_files, read, stream
+from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid
 
 pytestmark = [
     pytest.mark.mount,

@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from .test_guarantees import client_pids, kill_and_wait
+from .client_processes import client_pids, kill_and_wait
 
 pytestmark = pytest.mark.mount
 
@@ -87,23 +87,12 @@ def start_making_more(directory):
     writer = textwrap.dedent(f"""
         import pathlib, sys
         sys.path[:0] = {sys.path!r}
-        from tidefs.tests.mount.test_written_back import make_more
+        from tidefs.tests.mount.file_maker import make_more
         make_more(pathlib.Path({str(directory)!r}))
     """)
     return subprocess.Popen(
         [sys.executable, "-c", writer], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
     )
-
-
-def make_more(directory):
-    """Create files until killed; print a line after file 200."""
-    for number in range(50, 100_000):
-        temporary = directory / "temporary"
-        size = 40_000 if number % 10 == 5 else 100
-        temporary.write_bytes(b"%07d," % number * (size // 8))
-        os.rename(temporary, directory / f"file{number}")
-        if number == 200:
-            os.write(1, b"200\n")
 
 
 def test_a_leader_kill_loses_no_changes(make_cluster, mode):

@@ -4,6 +4,8 @@ import json
 import os
 from pathlib import Path
 
+from tidefs.client.fuse import mountinfo
+from tidefs.client.mount import status_file
 from tidefs.deploy.fstest.stress.workloads.file_calls import sync_directory
 from tidefs.deploy.fstest.stress.workloads.inotify_calls import Inotify, Mask
 from tidefs.tests.waiting import wait_until
@@ -70,3 +72,16 @@ class Watcher:
         until_reported(there, self.has_seen)
         events, self.events = self.events, []
         return [event for event in events if "probe-" not in event]
+
+
+def client_of(point):
+    return status_file.status_of(mountinfo.mount_at(str(point))).pid
+
+
+def replayers(point):
+    found = []
+    for children in Path(f"/proc/{client_of(point)}/task").glob("*/children"):
+        for pid in children.read_text().split():
+            if b"replayer_process" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                found.append(int(pid))
+    return found

@@ -1,22 +1,13 @@
 """Tests of the simulator's command: seeds pass, repeat their traces, and can be replayed."""
 
 import json
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 from tidefs.client.modes import MODES
 from tidefs.tests import tiers
 from tidefs.tests.depth import deep
 
-RUN = Path(__file__).with_name("run.py")
-
-
-def run(*arguments: str) -> "subprocess.CompletedProcess[str]":
-    """Run ``run.py`` with these arguments, and capture its output as text."""
-    command = [sys.executable, str(RUN), *arguments]
-    return subprocess.run(command, check=False, capture_output=True, text=True)
+from .command import run
 
 
 @pytest.mark.timeout(300)

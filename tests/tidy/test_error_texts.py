@@ -4,7 +4,7 @@ import ast
 import re
 
 import pytest
-from tidefs.tests.tidy.test_source import product, tree
+from tidefs.tests.tidy.source import product, tree
 
 TEXT = re.compile(r"([\w.]+\.)?detail|str\((error|refusal|failure|outcome)\)|failure_of.*\.message")
 READERS = re.compile(

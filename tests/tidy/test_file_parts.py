@@ -2,7 +2,7 @@
 
 import ast
 
-from .test_source import modules, nodes
+from .source import modules, nodes
 
 PARTS = {"data", "writes", "locks"}
 

@@ -4,7 +4,7 @@ import zipfile
 
 from tidefs.tests.deploy.builds import EXPERIMENTS, build_wheel, copy_product
 from tidefs.tests.tidy.packages import ROOT
-from tidefs.tests.tidy.test_source import product
+from tidefs.tests.tidy.source import product
 
 
 def test_the_wheel_contains_every_module(tmp_path):

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from .test_source import FUNCTIONS, modules, nodes
+from .source import FUNCTIONS, modules, nodes
 
 ALLOWED = {
     "_Runner.do": "the function of the current run, not a collaborator",

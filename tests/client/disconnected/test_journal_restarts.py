@@ -4,7 +4,6 @@ import random
 
 import pytest
 import trio
-from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.restart import open_cache
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
@@ -15,12 +14,7 @@ from tidefs.tests.client.reintegration.conftest import laptops
 from tidefs.tests.depth import deep
 from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
-
-async def start_alone(laptop):
-    """Start the mount offline."""
-    await laptop.start()
-    laptop.servers.connectivity.order = Order.DISCONNECT
-    laptop.servers.decide()
+from .offline_start import start_alone
 
 
 async def written_back(disk):

@@ -9,7 +9,7 @@ from tidefs.tests.client.reintegration.conftest import laptops
 from tidefs.tests.depth import deep
 from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
-from .test_journal_restarts import start_alone
+from .offline_start import start_alone
 
 OLD, NEW = b"-" * 8192, b"+" * 12_000
 

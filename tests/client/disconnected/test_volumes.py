@@ -9,7 +9,7 @@ from tidefs.fs.errors import Code
 from tidefs.fs.messages.meta import Lookup, RenameFlags
 from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.tests.client.disconnected.cut_link import ME, ROOT
-from tidefs.tests.client.wholefile.test_hoard import SOON, hoarding, new_disk, refused
+from tidefs.tests.client.wholefile.link_scenes import SOON, hoarding, new_disk, refused
 
 
 def volume(cluster, name, parent=ROOT):

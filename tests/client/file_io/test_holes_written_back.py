@@ -5,7 +5,7 @@ import random
 import pytest
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.limits import KIB
-from tidefs.tests.client.file_io.test_written_back import calls, compare, has_alone, make
+from tidefs.tests.client.file_io.write_back_scenes import calls, compare, has_alone, make
 
 SIZE = 1_024 * KIB  # four chunks under small limits
 

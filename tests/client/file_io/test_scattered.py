@@ -10,7 +10,7 @@ from tidefs.client.file_io.writeback_errors import WritebackErrors
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.limits import CACHE_BYTES, CHUNK_BYTES
 from tidefs.fs.messages.locations import ChunkLocation
-from tidefs.tests.client.file_io.test_written_back import ME, ROOT
+from tidefs.tests.client.file_io.write_back_scenes import ME, ROOT
 
 PAGE = 4096
 

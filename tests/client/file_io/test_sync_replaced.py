@@ -3,7 +3,7 @@
 import pytest
 import trio
 from tidefs.client.vfs.interface import NewAttributes
-from tidefs.tests.client.vfs.test_leases import new_file, open_file
+from tidefs.tests.client.vfs.leased_files import new_file, open_file
 
 OURS, THEIRS = b"a" * 100_000, b"b" * 90_000
 

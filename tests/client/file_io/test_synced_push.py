@@ -4,7 +4,7 @@ import pytest
 from tidefs.client.servers.future import Future
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.modlog import Reintegrate
-from tidefs.tests.client.file_io.test_written_back import LARGE, calls, make_large, on_alone
+from tidefs.tests.client.file_io.write_back_scenes import LARGE, calls, make_large, on_alone
 
 __all__ = ["on_alone"]
 

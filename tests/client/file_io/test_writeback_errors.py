@@ -12,8 +12,8 @@ from tidefs.fs.errors import Code, ErrorData, TideError
 from tidefs.fs.limits import APPEND_LOCK_HOLD_MS, WRITE_BACK_MS
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import Reintegrate
-from tidefs.tests.client.file_io.test_written_back import ME, ROOT, RW, has_alone, make
-from tidefs.tests.client.vfs.test_files import new_file
+from tidefs.tests.client.file_io.write_back_scenes import ME, ROOT, RW, has_alone, make
+from tidefs.tests.client.vfs.new_files import new_file
 
 FULL = TideError(Code.NO_SPACE, "full")
 FILE = 5

@@ -36,6 +36,8 @@ from tidefs.tests.client.file_io.write_back_scenes import (
 )
 from tidefs.tests.depth import deep
 
+from .write_back_scenes import LARGE, make_large
+
 __all__ = ["has_alone", "on_alone"]
 
 
@@ -191,19 +193,6 @@ async def test_a_tree_scan_fetches_each_directory_with_its_first_file(autojump_c
         found = calls(cluster)
         assert found.count("GetContents") <= len(directories) + 2
         assert found.count("GetContent") == 0
-
-
-async def make_large(mount, cluster, data):
-    """Create and sync a file with chunks, write to it once, and return its inode and handle."""
-    inode, handle = await make(mount, data=data)
-    await mount.fsync(handle, False)
-    assert await mount.write(handle, 0, data[:10]) == 10  # acquires the write lease
-    await mount.vfs.beforehand.flush()
-    calls(cluster)
-    return inode, handle
-
-
-LARGE = bytes(range(256)) * 100
 
 
 async def test_a_file_with_chunks_is_changed_with_write_back(autojump_clock, cluster, on_alone):

@@ -61,3 +61,16 @@ def compare(cluster, mount):
     for inode in cluster.state.tables.inodes.all():
         if mount.vfs.attributes.has_write_lease(inode.number):
             assert mount.vfs.attributes.peek(inode.number).attributes == inode.attributes()
+
+
+async def make_large(mount, cluster, data):
+    """Create and sync a file with chunks, write to it once, and return its inode and handle."""
+    inode, handle = await make(mount, data=data)
+    await mount.fsync(handle, False)
+    assert await mount.write(handle, 0, data[:10]) == 10  # acquires the write lease
+    await mount.vfs.beforehand.flush()
+    calls(cluster)
+    return inode, handle
+
+
+LARGE = bytes(range(256)) * 100

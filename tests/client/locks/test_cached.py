@@ -11,7 +11,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import locks
 from tidefs.tests.client.conftest import FakeCluster, mounted
-from tidefs.tests.client.locks.test_manager import (
+from tidefs.tests.client.locks.lock_calls import (
     A,
     B,
     fcntl,

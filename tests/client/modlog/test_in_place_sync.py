@@ -4,8 +4,9 @@ import trio
 from tidefs.client.modlog.in_place_sync import InPlaceSyncs
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.limits import OVERWRITTEN_MAX, WRITE_BACK_MS
+from tidefs.tests.client.file_io.write_back_scenes import calls, compare, has_alone
 
-from ..file_io.test_written_back import LARGE, calls, compare, has_alone, make_large
+from ..file_io.write_back_scenes import LARGE, make_large
 
 
 async def test_repeated_syncs_do_not_each_contact_the_metaserver(autojump_clock, cluster, on):

@@ -5,7 +5,7 @@ from itertools import product
 import trio
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.messages.modlog import Reintegrate
-from tidefs.tests.client.file_io.test_written_back import compare, make, on_alone
+from tidefs.tests.client.file_io.write_back_scenes import compare, make, on_alone
 
 __all__ = ["on_alone"]
 

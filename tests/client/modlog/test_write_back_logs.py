@@ -10,7 +10,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import WRITE_LEASE_BACKOFF_MS
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import Reintegrate
-from tidefs.tests.client.file_io.test_written_back import (
+from tidefs.tests.client.file_io.write_back_scenes import (
     LARGE,
     ME,
     ROOT,

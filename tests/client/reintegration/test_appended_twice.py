@@ -9,11 +9,11 @@ from tidefs.client.wholefile import upload
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import WRITE_BEHIND_AGE_MS
 from tidefs.metaserver.state.tables import sessions
-from tidefs.tests.client.wholefile.test_hand_over import writing_back
+from tidefs.tests.client.wholefile.link_scenes import writing_back
 from tidefs.tests.sim.harness.checkers.disconnection import conflicts_of, met_servers
 from tidefs.tests.sim.harness.stage import play
 from tidefs.tests.sim.harness.user import User, settled
-from tidefs.tests.sim.scenes.test_lost_replies import (
+from tidefs.tests.sim.scenes.lost_replies import (
     DOCUMENT,
     all_contents,
     laptop_and_office,

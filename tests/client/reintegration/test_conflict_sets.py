@@ -2,14 +2,8 @@
 
 import pytest
 from tidefs.client.coda.planner import content_rules
-from tidefs.client.coda.resolution.inspection import Inspector, Locator
-from tidefs.fs.ids import ROOT
 
-
-async def inspected(laptop):
-    (conflict,) = laptop.conflicts()
-    inspector = Inspector(laptop.servers, Locator(laptop.servers, laptop.local.tree, ROOT), str)
-    return await inspector.state(conflict, await inspector.versions(conflict), None, "")
+from .conflict_records import inspected
 
 
 @pytest.mark.parametrize("change", ["write", "remove", "create", "create ours"])

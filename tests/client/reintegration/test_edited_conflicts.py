@@ -3,10 +3,10 @@
 import pytest
 from tidefs.fs.ids import ROOT
 
+from .conflict_records import inspected
 from .conftest import set_quota
-from .test_conflict_sets import inspected
-from .test_merge_refused import LARGE
-from .test_merge_table import play
+from .interference import LARGE
+from .merge_table import play
 
 FILE = [("put", "/x", b"anna")]
 SET = [*FILE, ("put", "/x-wal", b"anna")]

@@ -9,8 +9,8 @@ from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import Change
 from tidefs.tests.client.conftest import FakeMeta
-from tidefs.tests.client.reintegration.test_merge_refused import LARGE
-from tidefs.tests.client.reintegration.test_merge_table import play
+from tidefs.tests.client.reintegration.interference import LARGE
+from tidefs.tests.client.reintegration.merge_table import play
 
 DB, WAL = "/app.db", "/app.db-wal"
 COPY = "/app (conflict, anna 2023-11-14).db"

@@ -10,8 +10,8 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Rename, RenameFlags
 from tidefs.tests.client.conftest import FakeCluster
 from tidefs.tests.client.reintegration.conftest import laptops
-from tidefs.tests.client.reintegration.test_merge_races import Calls
-from tidefs.tests.client.reintegration.test_merge_table import play
+from tidefs.tests.client.reintegration.interference import Calls
+from tidefs.tests.client.reintegration.merge_table import play
 
 
 @pytest.fixture(params=["in batches", "one by one"])

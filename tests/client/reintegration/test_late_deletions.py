@@ -9,7 +9,7 @@ from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.messages.volumes import CreateVolume, Settings
 
-from .test_merge_table import play
+from .merge_table import play
 
 FILE = "/top/private/sub/f"
 DELETIONS = {

@@ -5,7 +5,7 @@ import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.reintegration import sender
 from tidefs.client.coda.reintegration.channel import Ledger
-from tidefs.tests.client.reintegration.test_merge_table import ROWS, play
+from tidefs.tests.client.reintegration.merge_table import ROWS, play
 
 
 @pytest.fixture(autouse=True)

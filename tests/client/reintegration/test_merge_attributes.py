@@ -11,7 +11,7 @@ from tidefs.fs.codec import pack
 from tidefs.fs.messages.meta import StoredReply
 from tidefs.fs.rpc.connection import Mutation
 from tidefs.metaserver.state.keys import numbered
-from tidefs.tests.client.reintegration.test_merge_table import F, play, replace
+from tidefs.tests.client.reintegration.merge_table import F, play, replace
 
 YEAR_NS = 365 * 86_400 * 10**9
 

@@ -6,7 +6,8 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Open, Publish, Unlink
 from tidefs.tests.client.conftest import FakeCluster
 from tidefs.tests.client.reintegration.conftest import laptops
-from tidefs.tests.client.reintegration.test_merge_table import F, anew, back_up, play, replace
+from tidefs.tests.client.reintegration.interference import Calls
+from tidefs.tests.client.reintegration.merge_table import F, anew, back_up, play, replace
 from tidefs.tests.depth import deep
 
 MINE = {
@@ -16,21 +17,6 @@ MINE = {
     "backed up": back_up(b"anna"),
     "written": [("put", F, b"anna")],
 }
-
-
-class Calls(list):
-    """A request list that sets ``there`` after ``left`` more requests."""
-
-    def __init__(self):
-        super().__init__()
-        self.left = 0
-        self.there = trio.Event()
-
-    def append(self, request):
-        super().append(request)
-        self.left -= 1
-        if not self.left:
-            self.there.set()
 
 
 @pytest.fixture(params=["in batches", "one by one"])

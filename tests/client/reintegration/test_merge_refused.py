@@ -6,19 +6,10 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import CreateUnnamed
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings
 from tidefs.tests.client.conftest import FakeMeta
-from tidefs.tests.client.reintegration.test_merge_table import D, F
+from tidefs.tests.client.reintegration.merge_table import D, F
 
-LARGE = bytes(range(1, 251)) * 100
-
-
-def kept(laptop, conflict):
-    """Return the conflict's quarantined data from the cache directory."""
-    assert not conflict.ours.startswith("/")
-    file = laptop.disk.open(conflict.ours)
-    try:
-        return file.read_nowait(0, 1 << 20)
-    finally:
-        file.close()
+from .conflict_records import kept
+from .interference import LARGE
 
 
 async def test_data_that_the_servers_do_not_accept(autojump_clock, two, is_refused):

@@ -7,7 +7,7 @@ from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.hoard import refresh
 from tidefs.client.coda.hoard.refresh import Refresher, UsedInodes
 from tidefs.fs.errors import TideError
-from tidefs.tests.client.reintegration.test_merge_table import BESIDE_F, F
+from tidefs.tests.client.reintegration.merge_table import BESIDE_F, F
 
 COPY = BESIDE_F.replace("WHO", "anna")
 NAME = (b"f.txt",)

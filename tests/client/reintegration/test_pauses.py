@@ -4,18 +4,14 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.revalidation import INTERVAL_S
-from tidefs.client.coda.disconnected.volumes import put_volume_roots
 from tidefs.client.coda.reintegration.sender import Sender
-from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import CreateUnnamed
-from tidefs.fs.messages.volumes import CreateVolume, Settings
 
 from .conftest import set_quota
-from .test_merge_refused import LARGE
-from .test_merge_table import F, play
-from .test_saves import WAYS
+from .interference import LARGE, leave
+from .merge_table import F, play
+from .saves import WAYS
 
-FILES = ("/full/f", "/full/objects/loose", "/free/f", "/free/d/f", "/free/db", "/free/db-wal")
 PROGRAMS = {
     "gzip": lambda data: [("put", "/full/f.gz", data), ("remove", "/full/f")],
     "git gc": lambda data: [
@@ -38,20 +34,6 @@ PROGRAMS = {
     "copy and overwrite": lambda data: [("put", "/full/f.1", data), ("put", "/full/f", b"new")],
 }
 each_size = pytest.mark.parametrize("data", [LARGE, LARGE[:3_000]], ids=["staged", "inline"])
-
-
-async def leave(anna):
-    """Disconnect from two volumes, and return the one that then gets a quota."""
-    full, free = (
-        anna.cluster.apply(CreateVolume(name, ROOT, name.encode(), 0o755, 0, 0, Settings())).root
-        for name in ("full", "free")
-    )
-    await play(anna, [("mkdir", "/full/objects"), ("mkdir", "/free/d")])
-    await play(anna, [("put", path, b"old") for path in FILES])
-    put_volume_roots(anna.local.tree, [full, free])
-    await anna.leave()
-    set_quota(anna, full, bytes_max=2_000)
-    return full
 
 
 async def check_arrival(anna, bert):

@@ -9,8 +9,9 @@ from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.fs.process.quantities import format_size
 
+from .conflict_records import kept
 from .conftest import set_quota
-from .test_merge_refused import LARGE, kept
+from .interference import LARGE
 
 
 @pytest.mark.parametrize("writes_again", [False, True])

@@ -7,7 +7,7 @@ import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.tests.sim.harness.checkers.disconnection import conflicts_of, met_servers
 from tidefs.tests.sim.harness.stage import play
-from tidefs.tests.sim.scenes.test_lost_replies import EXPIRED_S, create, names
+from tidefs.tests.sim.scenes.lost_replies import EXPIRED_S, create, names
 
 WORK = (b"work",)
 DOCUMENT, DRAFT = (*WORK, b"document"), (*WORK, b"draft")

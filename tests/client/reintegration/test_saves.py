@@ -7,19 +7,12 @@ from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.fs.messages.meta import Change
 from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.tests.client.conftest import FakeMeta
-from tidefs.tests.client.reintegration.test_merge_refused import LARGE, kept
-from tidefs.tests.client.reintegration.test_merge_table import F, G, anew, back_up, play, replace
+from tidefs.tests.client.reintegration.conflict_records import kept
+from tidefs.tests.client.reintegration.interference import LARGE
+from tidefs.tests.client.reintegration.merge_table import F, G, back_up, play, replace
 
-BACKUP = f"{F}~"
-WAYS = {
-    "in place": lambda data: [("put", F, data)],
-    "replaced": replace,
-    "backed up": back_up,
-    "anew": anew,
-    "backup kept": lambda data: back_up(data)[:2],
-    "backup linked": lambda data: [("link", F, BACKUP), *replace(data)],
-    "twice": lambda data: [*back_up(b"first"), *back_up(data)],
-}
+from .saves import BACKUP, WAYS
+
 each_way = pytest.mark.parametrize("way", WAYS)
 
 

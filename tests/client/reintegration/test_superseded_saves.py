@@ -8,7 +8,7 @@ from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.volumes import Settings, SetVolume
 
-from .test_merge_refused import LARGE
+from .interference import LARGE
 
 
 def sizes_of_file(cluster, monkeypatch):

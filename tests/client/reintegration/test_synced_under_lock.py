@@ -6,9 +6,10 @@ from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.volumes import Settings, SetVolume
+from tidefs.tests.client.reintegration.conflict_records import kept
 from tidefs.tests.client.reintegration.conftest import TIMEOUT_S, set_quota
-from tidefs.tests.client.reintegration.test_merge_refused import LARGE, kept
-from tidefs.tests.client.reintegration.test_merge_table import F
+from tidefs.tests.client.reintegration.interference import LARGE
+from tidefs.tests.client.reintegration.merge_table import F
 
 
 async def locked_and_synced(laptop, *, flock):

@@ -12,7 +12,7 @@ from tidefs.fs.messages.chunk import WriteChunk, Written
 from tidefs.fs.messages.locations import ChunkLocation
 from tidefs.tests.client.fake_servers import CUT, SILENCE, always, once
 
-from .test_chunkserver import DATA, cluster
+from .scripted_chunkservers import DATA, cluster
 
 OUT_OF_ORDER = TideError(Code.OUT_OF_ORDER)
 

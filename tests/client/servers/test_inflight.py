@@ -42,7 +42,7 @@ from tidefs.tests.client.holding import (
     linked,
     still_waits,
 )
-from tidefs.tests.client.servers.test_metaserver import CREATE, REMOVED, UNLINK
+from tidefs.tests.client.servers.scripted_metaservers import CREATE, REMOVED, UNLINK
 
 REFUSED = sorted(REPEATED - {Code.SESSION_EXPIRED})
 

@@ -17,7 +17,7 @@ from tidefs.tests.client.fake_servers import (
     until,
 )
 from tidefs.tests.client.holding import CONTENT, NODE, OPEN, UNNAMED, Heard, linked
-from tidefs.tests.client.servers.test_metaserver import CREATE, ENTRY, UNLINK
+from tidefs.tests.client.servers.scripted_metaservers import CREATE, ENTRY, UNLINK
 
 OPENINGS = pytest.mark.parametrize(
     "request_", [OPEN, CREATE, UNNAMED], ids=["open", "create", "unnamed"]

@@ -1,13 +1,9 @@
 """The metaclient: failover, exactly-once mutations, resumption, expiry, soft mounts, releases."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-
 import pytest
 import trio
 from tidefs.client.servers.leader_link import SessionOwner
 from tidefs.client.servers.metaserver import MetaClient
-from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MOUNT_CONNECT_TIMEOUT_MS
 from tidefs.fs.messages.hello import CHUNKSERVER
@@ -16,14 +12,12 @@ from tidefs.fs.messages.meta import (
     Content,
     Create,
     CreateUnnamed,
-    Entry,
     GetAttributes,
     KeepAlive,
     Node,
     Open,
     OpenSession,
     Release,
-    Removed,
     ResumeSession,
     SetXattr,
     Unlink,
@@ -38,25 +32,14 @@ from tidefs.tests.client.fake_servers import (
     once,
     until,
 )
-
-ATTRIBUTES = Attributes(5, Kind.FILE, 0o644, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1)
-REMOVED = Removed(ATTRIBUTES, ATTRIBUTES)
-ENTRY = Entry(ATTRIBUTES, ATTRIBUTES)
-UNLINK = Unlink(1, b"name")
-CREATE = Create(1, b"name", Kind.FILE, 0o644, 0, 0, 0, False, True)
-
-
-@asynccontextmanager
-async def running(
-    world: World, *metas: FakeMeta, timeout_ms: int | None = None
-) -> AsyncIterator[MetaClient]:
-    client = MetaClient(
-        world.ports("client"), [m.address for m in metas], SessionOwner("client", 42, timeout_ms)
-    )
-    world.nursery.start_soon(client.run)
-    yield client
-    await client.close()
-    world.nursery.cancel_scope.cancel()
+from tidefs.tests.client.servers.scripted_metaservers import (
+    ATTRIBUTES,
+    CREATE,
+    ENTRY,
+    REMOVED,
+    UNLINK,
+    running,
+)
 
 
 async def test_finds_the_leader_among_the_addresses(autojump_clock):

@@ -16,7 +16,7 @@ from tidefs.fs.messages.locks import (
 )
 from tidefs.fs.messages.meta import GetAttributes, KeepAlive, Node, SetXattr
 from tidefs.tests.client.fake_servers import CUT, SILENCE, FakeMeta, World, always, once, until
-from tidefs.tests.client.servers.test_metaserver import ATTRIBUTES, running
+from tidefs.tests.client.servers.scripted_metaservers import ATTRIBUTES, running
 
 SET = SetXattr(5, b"user.a", b"v", 0)
 LOCK = SetLock(5, LockKind.WHOLE, 1, True, 0, 1 << 63, True, 42)

@@ -7,7 +7,7 @@ import trio
 import trio.testing
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import TideError
-from tidefs.tests.client.file_io.test_written_back import ME, ROOT, has_alone, make
+from tidefs.tests.client.file_io.write_back_scenes import ME, ROOT, has_alone, make
 
 
 async def test_an_unlink_while_another_unlink_announces_open_files(

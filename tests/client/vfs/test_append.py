@@ -10,7 +10,7 @@ from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import APPEND_LOCK_HOLD_MS, KIB
 from tidefs.fs.messages import locks, meta
-from tidefs.tests.client.locks.test_manager import ME, names, refused
+from tidefs.tests.client.locks.lock_calls import ME, names, refused
 
 APPEND = os.O_RDWR | os.O_APPEND
 

@@ -4,7 +4,7 @@ import os
 
 import pytest
 import trio
-from tidefs.tests.client.vfs.test_files import names, new_file
+from tidefs.tests.client.vfs.new_files import names, new_file
 
 
 @pytest.mark.parametrize("write_back", [False, True])

@@ -5,7 +5,7 @@ import os
 import pytest
 import trio
 from tidefs.client.servers.inflight import UnansweredError
-from tidefs.client.vfs.interface import Caller, NewAttributes
+from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import (
     CACHE_BLOCK_BYTES,
@@ -17,18 +17,7 @@ from tidefs.fs.limits import (
     MIB,
 )
 from tidefs.fs.messages import meta
-
-ME = Caller(1000, 1000, 1, 0o022)
-RW = os.O_RDWR
-
-
-def names(cluster):
-    return [type(call).__name__ for call in cluster.calls]
-
-
-async def new_file(mount, name=b"file", flags=RW):
-    known, opened = await mount.create(1, name, 0o644, flags | os.O_CREAT, ME)
-    return known.attributes.inode, opened.handle
+from tidefs.tests.client.vfs.new_files import RW, names, new_file
 
 
 async def test_a_small_file_costs_one_create_and_one_commit(autojump_clock, cluster, on):

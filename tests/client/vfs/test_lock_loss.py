@@ -13,7 +13,7 @@ from tidefs.client.vfs.interface import NewAttributes
 from tidefs.client.vfs.mount_xattrs import FENCE_XATTR
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
-from tidefs.tests.client.locks.test_manager import (
+from tidefs.tests.client.locks.lock_calls import (
     ME,
     A,
     B,

@@ -8,7 +8,7 @@ from tidefs.client.servers.future import settled
 from tidefs.client.vfs.interface import Caller
 from tidefs.fs.limits import KIB
 
-from .test_kernel_leases import Leased
+from .fake_kernel import Leased
 
 ME = Caller(1000, 1000, 1, 0o022)
 ROOT = 1

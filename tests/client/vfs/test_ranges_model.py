@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from tidefs.client.vfs.files import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
-from tidefs.tests.client.vfs import test_model as plain
+from tidefs.tests.client.vfs import bytes_model as plain
 
 CHUNK = 256 * KIB
 CACHE_BYTES = 12 * CHUNK

@@ -6,7 +6,7 @@ import pytest
 import trio
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.limits import KIB
-from tidefs.tests.client.file_io.test_written_back import ME, calls, compare, has_alone, make
+from tidefs.tests.client.file_io.write_back_scenes import ME, calls, compare, has_alone, make
 
 
 @pytest.mark.parametrize("size", [0, 5, 100 * KIB])

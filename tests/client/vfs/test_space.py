@@ -6,7 +6,7 @@ import pytest
 import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.messages.meta import Space
-from tidefs.tests.client.locks.test_manager import ME
+from tidefs.tests.client.locks.lock_calls import ME
 
 
 @pytest.mark.parametrize("mode", ["strict", "afs"])

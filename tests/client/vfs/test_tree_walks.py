@@ -4,7 +4,7 @@ from tidefs.client.vfs.interface import Caller
 from tidefs.fs.attributes import Kind
 from tidefs.fs.messages.prefetch import ReadTree
 
-from .test_leases import names
+from .leased_files import names
 
 ME = Caller(1000, 1000, 1, 0o022)
 ROOT = 1

@@ -1,7 +1,7 @@
 """The link fails while the write-back log has unsent changes."""
 
 import os
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 
 import pytest
 import trio
@@ -10,41 +10,10 @@ from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import KIB, WRITE_LEASE_BACKOFF_MS
 from tidefs.tests.client.disconnected.cut_link import ME, ROOT, State, on_a_link
+from tidefs.tests.client.wholefile.link_scenes import has_alone, writing_back
 
 LARGE = b"0123456789" * 5 * KIB
 PROMPT_S = 8
-
-
-@asynccontextmanager
-async def writing_back(cluster, **options):
-    """Yield a mount that holds a write lease on its directory, and so uses the write-back log."""
-    async with on_a_link(cluster, **options) as mount:
-        await mount.write_file(ROOT, b"old", b"old")
-        await mount.write_file(ROOT, b"gone", b"gone")
-        await has_alone(mount)
-        yield mount
-
-
-async def has_alone(mount):
-    log = mount.vfs.core.write_back
-    for number in range(20):
-        with suppress(TideError):
-            await mount.lookup(ROOT, b"try%d" % number)
-        await mount.write_file(ROOT, b"try%d" % number, b"")
-        await mount.unlink(ROOT, b"try%d" % number)
-        if log.is_any:
-            await mount.vfs.core.pages.fetch_names(ROOT)
-            await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
-            for name in (b"old", b"moved"):  # acquires write leases on the entries too
-                with suppress(TideError):
-                    await mount.rename(ROOT, name, ROOT, b"other", 0)
-                    await trio.sleep(1)
-                    await mount.rename(ROOT, b"other", ROOT, name, 0)
-            await trio.sleep(1)
-            await log.flush()
-            return
-        await trio.sleep(0.2)
-    raise AssertionError("it never has the directory alone")
 
 
 def contents(cluster, directory=ROOT):

@@ -1,46 +1,22 @@
 """What is available offline: the hoard, and files that were used."""
 
 import os
-from contextlib import asynccontextmanager
 
 import pytest
 import trio
 from tidefs.client.coda.disconnected.records import HoardCheck
 from tidefs.client.coda.hoard import refresh
-from tidefs.client.coda.hoard.hoard import open_hoard
 from tidefs.client.wholefile import store
 from tidefs.client.wholefile.fetch import Fetcher
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import HOARD_WALK_MS, KIB, MIB, OFFLINE_PREFETCH_DELAY_MS
+from tidefs.fs.limits import HOARD_WALK_MS, KIB, MIB
 from tidefs.tests.client.disconnected import cut_link
-from tidefs.tests.client.disconnected.cut_link import ME, ROOT, on_a_link
-from tidefs.tests.sim.harness.crash_disk import CrashDisk
-from tidefs.tests.sim.harness.ports import SimulatedRandomness
+from tidefs.tests.client.disconnected.cut_link import ME, ROOT
+from tidefs.tests.client.wholefile.link_scenes import SOON, hoarding, new_disk, refused
 from trio.testing import wait_all_tasks_blocked
 
 SMALL, LARGE = b"small" * 100, b"large" * 10 * KIB
-SOON = 3 * OFFLINE_PREFETCH_DELAY_MS / 1000
 REFRESHED_S = 3
-
-
-@asynccontextmanager
-async def hoarding(cluster, **options):
-    """A mount on a link, with its hoard, and another mount."""
-    async with (
-        on_a_link(cluster, **options) as mount,
-        on_a_link(cluster) as other,
-        trio.open_nursery() as nursery,
-    ):
-        parts = mount.local, mount.servers, mount.containers, mount.vfs
-        mount.hoard = open_hoard(*parts, nursery)
-        mount.parts = mount.parts._replace(
-            cut_off=mount.hoard.cut_off, changed_elsewhere=mount.hoard.changed_elsewhere
-        )
-        if mount.servers.emulates:
-            mount.hoard.cut_off(is_disconnected=not options.get("linked", True))
-        with trio.fail_after(5 * HOARD_WALK_MS / 1000):
-            yield mount, other
-        nursery.cancel_scope.cancel()
 
 
 async def make_tree(mount):
@@ -68,12 +44,6 @@ async def listed(mount, inode):
     found = [entry.name for entry, _ in await mount.readdir(handle, 0)]
     mount.vfs.releasedir(handle)
     return found
-
-
-async def refused(coming):
-    with pytest.raises(TideError) as caught:
-        await coming
-    return caught.value.code
 
 
 async def test_hoarded_files_are_available_offline(autojump_clock, cluster):
@@ -256,10 +226,6 @@ async def check_hoard_offline(mount):
         await mount.leave()
     for number in range(FILES):
         assert await read(mount, f"/kept/{number}") == LARGE
-
-
-def new_disk(**options):
-    return CrashDisk(SimulatedRandomness("the laptop's disk"), **options)
 
 
 @pytest.mark.parametrize("is_offline", [False, True])

@@ -11,7 +11,7 @@ from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.fs.messages import meta
-from tidefs.tests.client.wholefile.test_sessions import (
+from tidefs.tests.client.wholefile.file_calls import (
     close,
     new_file,
     open_file,

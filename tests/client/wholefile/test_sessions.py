@@ -7,57 +7,32 @@ from functools import partial
 import pytest
 import trio
 import trio.testing
-from tidefs.client.vfs.interface import Caller, LockRange, NewAttributes
+from tidefs.client.vfs.interface import LockRange, NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB, LOCK_END, MIB
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.volumes import CreateVolume, Settings
+from tidefs.tests.client.wholefile.file_calls import (
+    ME,
+    ROOT,
+    RW,
+    close,
+    new_file,
+    open_file,
+    put,
+    put_again,
+    read,
+    read_file,
+)
 from tidefs.tests.sim.harness.crash_disk import CrashDisk
 from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
-ME = Caller(1000, 1000, 1, 0o022)
-RW = os.O_RDWR
-ROOT = 1
 ALL = LockRange(True, 0, LOCK_END, 1)
 
 
 def names(cluster):
     found = [type(call).__name__ for call in cluster.calls]
     cluster.calls.clear()
-    return found
-
-
-async def new_file(mount, data=b"", name=b"file"):
-    known, opened = await mount.create(ROOT, name, 0o644, RW | os.O_CREAT, ME)
-    if data:
-        await mount.write(opened.handle, 0, data)
-    return known.attributes.inode, opened.handle
-
-
-async def close(mount, handle):
-    await mount.flush(handle)
-    await mount.release(handle)
-
-
-async def put(mount, data, name=b"file"):
-    inode, handle = await new_file(mount, data, name)
-    await close(mount, handle)
-    return inode
-
-
-async def open_file(mount, name=b"file", flags=RW):
-    inode = (await mount.lookup(ROOT, name)).attributes.inode
-    return (await mount.open(inode, flags)).handle
-
-
-async def read(mount, handle, offset=0, length=64 * MIB):
-    return bytes(await mount.read(handle, offset, length))
-
-
-async def read_file(mount, name=b"file"):
-    handle = await open_file(mount, name, os.O_RDONLY)
-    found = await read(mount, handle)
-    await close(mount, handle)
     return found
 
 
@@ -156,12 +131,6 @@ async def test_a_write_to_an_old_version_publishes_that_version(autojump_clock, 
         assert await read(first, newer) == b"newer"
         await close(first, newer)
         assert await read_file(first) == await read_file(second) == b"old!"
-
-
-async def put_again(mount, data, name=b"file"):
-    handle = await open_file(mount, name, RW | os.O_TRUNC)
-    await mount.write(handle, 0, data)
-    await close(mount, handle)
 
 
 async def test_large_files(autojump_clock, cluster, on, small):

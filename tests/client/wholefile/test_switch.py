@@ -5,8 +5,7 @@ import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.phases import Phase
 from tidefs.tests.client.reintegration.conftest import laptops
-from tidefs.tests.client.reintegration.test_merge_refused import LARGE
-from tidefs.tests.client.reintegration.test_pauses import leave
+from tidefs.tests.client.reintegration.interference import LARGE, leave
 
 
 async def reach(laptop, phase):

@@ -7,18 +7,15 @@ from pathlib import Path
 
 import pytest
 import trio
-from click.testing import CliRunner
 from tidefs.client.wholefile.cache_dir import cache_directory
 from tidefs.deploy.admin.offline import unsent_work
 from tidefs.deploy.admin.offline.cache_export import Export, ExportDirectory
-from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.tests.client.conftest import FakeCluster
 from tidefs.tests.client.reintegration.conftest import Laptop
+from tidefs.tests.deploy.commands.salvaging import LATIN, POINT, files_in, salvage
 
-POINT = "/no/such/point"
-LATIN = os.fsdecode(b"-caf\xe9\n")
 SPARSE_BYTES = 16 << 20
 
 
@@ -63,15 +60,6 @@ def cache(tmp_path):
     with cache_directory(str(tmp_path / "elsewhere"), POINT, works_offline=True) as (directory, _):
         trio.run(work, directory)
     return Path(directory)
-
-
-def salvage(*words):
-    return CliRunner().invoke(tidefs, ["salvage", *map(str, words)], catch_exceptions=False)
-
-
-def files_in(directory):
-    found = (path for path in directory.rglob("*") if path.is_file())
-    return {str(path.relative_to(directory)): path.read_bytes() for path in found}
 
 
 def test_unsent_files_are_found_and_exported_and_the_cache_stays(cache, tmp_path):

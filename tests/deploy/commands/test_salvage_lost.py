@@ -25,7 +25,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import Link, MakeSymlink, Rename, SetAttributes
 from tidefs.fs.ports.real import real_ports
-from tidefs.tests.deploy.commands.test_salvage import LATIN, POINT, files_in, salvage
+from tidefs.tests.deploy.commands.salvaging import LATIN, POINT, files_in, salvage
 from tidefs.tests.sim.harness.crash_disk import CrashDisk
 
 CAUSE = TideError(Code.LAYOUT_CHANGED, "another client was first")

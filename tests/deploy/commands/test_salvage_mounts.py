@@ -7,7 +7,7 @@ import sys
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.tests.deploy.commands.test_salvage import files_in
+from tidefs.tests.deploy.commands.salvaging import files_in
 from tidefs.tests.deploy.private_machine import Machine
 from tidefs.tests.waiting import wait_until
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from tidefs.tests.inherited_mounts import without_foreign_mounts
 from tidefs.tests.tidy.packages import ROOT
-from tidefs.tests.tidy.test_source import product
+from tidefs.tests.tidy.source import product
 
 PREFIX = "/opt/tidefs"
 

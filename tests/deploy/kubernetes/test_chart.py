@@ -12,7 +12,7 @@ from tidefs import __version__
 from tidefs.tests.deploy.kubernetes import image
 from tidefs.tests.deploy.kubernetes.control_plane import CHART, IMAGE
 from tidefs.tests.tidy.packages import ROOT
-from tidefs.tests.tidy.test_source import product
+from tidefs.tests.tidy.source import product
 
 needs_helm = pytest.mark.requires(programs=["helm"])
 VALUES = yaml.safe_load((CHART / "values.yaml").read_text())

@@ -27,7 +27,7 @@ from tidefs.tests.deploy.mirror.pairs import (
     overwrite,
     send,
 )
-from tidefs.tests.mount.test_full_disk import small_disk  # noqa: F401
+from tidefs.tests.mount.small_disk import small_disk  # noqa: F401
 from tidefs.tests.waiting import wait_until
 
 smoke = pytest.mark.smoke

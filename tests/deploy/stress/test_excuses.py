@@ -10,7 +10,7 @@ from tidefs.deploy.fstest.stress.checkers import excused
 from tidefs.deploy.fstest.stress.checkers.excuses import Excuse
 from tidefs.deploy.fstest.stress.model import Mount, Setting, Verdict
 from tidefs.tests.deploy.stress.outcomes import PLAN
-from tidefs.tests.docs.test_pages import anchors_of
+from tidefs.tests.docs.pages import anchors_of
 
 EXCUSES = {one.name: one for one in vars(excused).values() if isinstance(one, Excuse)}
 

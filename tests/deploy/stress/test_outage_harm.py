@@ -17,7 +17,7 @@ from tidefs.deploy.fstest.stress.workloads.file_calls import sync_directory
 from tidefs.deploy.fstest.testbed.time_source import now_s
 from tidefs.fs.flight_recorder import DIRECTORY_VARIABLE, NAMED, RING_SUFFIX, Event, events_in
 from tidefs.fs.ids import ROOT
-from tidefs.tests.mount.test_locks import SHORT_LEASE, client_pid, new_locker  # noqa: F401
+from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid, new_locker  # noqa: F401
 
 HARMS = {
     "alone": {},

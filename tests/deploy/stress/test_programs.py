@@ -4,8 +4,6 @@ import os
 import re
 import subprocess
 import sys
-from contextlib import suppress
-from pathlib import Path
 
 import pytest
 from tidefs.deploy.fstest.stress.model import CannotContinueError, Fault, Verdict, ViolationError
@@ -16,6 +14,7 @@ from tidefs.deploy.fstest.stress.report.page import page
 from tidefs.deploy.fstest.stress.workloads import programs
 from tidefs.deploy.fstest.stress.workloads.commands import anchored
 from tidefs.deploy.fstest.stress.workloads.programs import Fio, StressNg
+from tidefs.tests.deploy.stress.liveness import is_alive
 from tidefs.tests.deploy.stress.local_round import local_round
 from tidefs.tests.deploy.stress.outcomes import PLAN
 from tidefs.tests.waiting import wait_until
@@ -23,12 +22,6 @@ from tidefs.tests.waiting import wait_until
 
 def commands(tmp_path, *lines):
     return local_round("run", tmp_path, commands=lines)
-
-
-def is_alive(pid):
-    with suppress(FileNotFoundError, ProcessLookupError):
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
-    return False
 
 
 def test_each_run_has_an_empty_directory_no_input_and_the_variables(tmp_path):

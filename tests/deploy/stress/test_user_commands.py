@@ -11,8 +11,8 @@ import pytest
 import tidefs
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.testbed import user_command
+from tidefs.tests.deploy.stress.liveness import is_alive
 from tidefs.tests.deploy.stress.runs import TIDEFS, stress, violations
-from tidefs.tests.deploy.stress.test_programs import is_alive
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.full

@@ -24,7 +24,7 @@ from tidefs.fs.messages.meta import Commit
 from tidefs.fs.messages.modlog import BatchedChange, Reintegrate
 from tidefs.fs.messages.refusals import NEEDS_OWNER
 from tidefs.fs.rpc.connection import DETAIL_MAX, ERROR
-from tidefs.tests.fs.rpc.test_connection import Ends, frame_of
+from tidefs.tests.fs.rpc.ends import Ends, frame_of
 from tidefs.tests.fuzz.samples import sample
 from tidefs.tests.released import source
 

@@ -9,13 +9,11 @@ import pytest
 from . import harness
 from .mutants import Mutation, mutant
 from .nemesis import walk
-from .test_paper_5_logs import (
-    test_a_follower_commits_only_records_that_match_the_leader,
+from .scenes import (
+    a_follower_commits_only_records_that_match_the_leader,
+    a_late_timeout_now_violates_no_lease,
+    a_removed_member_can_be_elected_until_its_removal_is_committed,
 )
-from .test_paper_6_members import (
-    test_a_removed_member_can_be_elected_until_its_removal_is_committed,
-)
-from .test_paper_7_8 import test_a_late_timeout_now_violates_no_lease
 
 SEEDS = 150
 STEPS = 400
@@ -150,7 +148,7 @@ BY_HAND = {
         )""",
             "return self.is_voter",
         ),
-        test_a_removed_member_can_be_elected_until_its_removal_is_committed,
+        a_removed_member_can_be_elected_until_its_removal_is_committed,
     ),
     "lease-after-handing-over": (
         Mutation(
@@ -158,7 +156,7 @@ BY_HAND = {
             "if transfer.successor or transfer.sent_timeout_now:",
             "if transfer.successor:",
         ),
-        test_a_late_timeout_now_violates_no_lease,
+        a_late_timeout_now_violates_no_lease,
     ),
     "believes-every-commit-index": (
         Mutation(
@@ -166,7 +164,7 @@ BY_HAND = {
             "log.commit(min(message.commit_index, last_new))",
             "log.commit(min(message.commit_index, log.last_index))",
         ),
-        test_a_follower_commits_only_records_that_match_the_leader,
+        a_follower_commits_only_records_that_match_the_leader,
     ),
 }
 """Mutations that a few walks are unlikely to find, each with a dedicated test."""

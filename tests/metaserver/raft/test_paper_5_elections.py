@@ -3,34 +3,10 @@
 import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.raft import Append, AppendReply, Heartbeat, RequestVote, VoteReply
-from tidefs.metaserver.raft.contract import Envelope, HardState, Record, Role
+from tidefs.metaserver.raft.contract import Envelope, HardState, Role
 
 from .harness import MS, TIMING, World
-
-
-def said(world, sender, receiver, kind):
-    """The messages of one type in flight between two members."""
-    return [
-        packet.envelope.message
-        for packet in world.network.flying(sender, receiver)
-        if isinstance(packet.envelope.message, kind)
-    ]
-
-
-def timeout_over(world):
-    """Advance time without ticks, until every member would grant a vote."""
-    world.now_ns += 2 * TIMING.election_min_ns
-
-
-def impatient(world, server):
-    """Advance time until this member starts a pre-vote; no other member ticks."""
-    timeout_over(world)
-    for _ in range(3):
-        if world[server].running.role is Role.PRE_CANDIDATE:
-            return
-        world.now_ns = max(world.now_ns, world.due_ns(world[server]))
-        world[server].tick()
-    raise AssertionError(f"{server} does not stand")
+from .steps import impatient, said, timeout_over, with_logs
 
 
 def candidate(world, server):
@@ -41,17 +17,6 @@ def candidate(world, server):
         world.deliver_all(sender=other, receiver=server)
     assert world[server].running.role is Role.CANDIDATE
     return world[server]
-
-
-def with_logs(*terms, voters=(1, 2, 3), monitor=None):
-    """A group with these logs, one list of terms each, on the disks."""
-    world = World(voters, monitor=monitor)
-    for server, log in zip(voters, terms, strict=True):
-        disk = world[server].disk
-        disk.hard_state = HardState(max(map(max, terms)), 0)
-        disk.write([Record(term, index, b"%d" % term) for index, term in enumerate(log, 1)])
-        world.monitor.persisted(world[server], disk.records)
-    return world.start()
 
 
 def vote(world, voter, term, last_index, last_term, sender=1):

@@ -3,37 +3,11 @@
 import pytest
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.raft import Append, AppendReply, Heartbeat
-from tidefs.metaserver.raft.contract import Envelope, Kind, Record
+from tidefs.metaserver.raft.contract import Envelope, Record
 
 from .harness import MS, TIMING, World
-from .monitor import Silent
-from .test_paper_5_elections import impatient, said, with_logs
-
-
-def led(voters=(1, 2, 3)):
-    """An up-to-date group with leader 1; messages must be delivered explicitly."""
-    world = World(voters).start()
-    world.elect(1)
-    world.run(2 * TIMING.heartbeat_ns)
-    assert world[1].leads
-    world.settle()
-    return world
-
-
-def bodies(server):
-    """The records that a member has applied, excluding Raft's own."""
-    return [record.body for record in server.applied if record.kind is Kind.ENTRY]
-
-
-def terms(server):
-    return [record.term for record in server.disk.records]
-
-
-def append(world, to, term, previous, records, commit=0, sender=1):
-    """Inject an Append as if ``sender`` had sent it."""
-    message = Append(term, *previous, commit, len(records), [])
-    found = [Record(one, index, b"%d" % one) for index, one in enumerate(records, previous[0] + 1)]
-    return world[to].step(Envelope(sender, to, message, tuple(found)))
+from .scenes import a_follower_commits_only_records_that_match_the_leader
+from .steps import append, bodies, impatient, led, said, terms, with_logs
 
 
 def replies(world, sender, receiver):
@@ -116,9 +90,7 @@ def test_followers_learn_the_commit_index_from_the_next_message():
 
 def test_a_follower_commits_only_records_that_match_the_leader():
     """5.3 with Figure 2, point 5 of AppendEntries: commit only up to the last matched record."""
-    world = with_logs([1, 1], [1, 1], [1, 1, 2], monitor=Silent())
-    append(world, 3, 3, (1, 1), [1], commit=3)
-    assert world[3].running.commit_index == 2
+    a_follower_commits_only_records_that_match_the_leader()
 
 
 def test_a_heartbeat_commits_nothing_beyond_the_match_index():

@@ -1,49 +1,13 @@
 """Raft, extended version, section 6, and thesis 4.2: one test for each sentence on members."""
 
 import pytest
-from tidefs.fs.codec import decode
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.raft import Configuration, Heartbeat, RequestVote, VoteReply
-from tidefs.metaserver.raft.contract import Envelope, Kind, Role
+from tidefs.fs.messages.raft import Heartbeat, RequestVote, VoteReply
+from tidefs.metaserver.raft.contract import Envelope, Role
 
 from .harness import JOINING, MS, TIMING, World
-from .test_paper_5_elections import impatient, said, timeout_over
-from .test_paper_5_logs import bodies, led
-
-
-def grown(*spares, voters=(1, 2, 3)):
-    """A group with leader 1, and spare servers that can join."""
-    world = World(voters)
-    for spare in spares:
-        world.add(spare)
-    world.start()
-    world.elect(1)
-    world.run(2 * TIMING.heartbeat_ns)
-    world.settle()
-    return world
-
-
-def catch_up(world, *learners):
-    """Add the servers as learners, and replicate the log to them."""
-    world[1].change(world[1].running.configuration.voters, learners)
-    world.run(3 * TIMING.heartbeat_ns)
-    world.settle()
-
-
-def logged(server):
-    """The configurations in its log: (voters, voters before) of each."""
-    found = [record for record in server.disk.records if record.kind is Kind.MEMBERS]
-    return [
-        (one.voters, one.voters_before)
-        for one in (decode(Configuration, record.body) for record in found)
-    ]
-
-
-def exchange(world, leader, follower):
-    """Deliver the leader's messages to a member, and the replies."""
-    world.deliver_all(leader, follower)
-    world.deliver_all(follower, leader)
-
+from .scenes import a_removed_member_can_be_elected_until_its_removal_is_committed
+from .steps import bodies, catch_up, exchange, grown, impatient, led, logged, said, timeout_over
 
 # --- 6, two phases
 
@@ -241,18 +205,7 @@ def test_a_removed_leader_leads_until_its_removal_is_committed():
 def test_a_removed_member_can_be_elected_until_its_removal_is_committed():
     """Thesis 4.2.2: the new group is 4 alone, which lacks the configuration record. Only a removed
     member has the record and can replicate it."""
-    world = grown(4)
-    catch_up(world, 4)
-    world[1].change((4,))
-    for other in (4, 2):
-        exchange(world, 1, other)
-    world.network.drop_all(1, 4)
-    world.deliver_all(1, 2)
-    world[1].crash()
-    assert logged(world[2])[-1] == ([4], [])
-    assert logged(world[4])[-1] == ([4], [1, 2, 3])
-    assert world.run(5_000 * MS, lambda: world[4].leads)
-    assert logged(world[4])[-1] == ([4], [])
+    a_removed_member_can_be_elected_until_its_removal_is_committed()
 
 
 def test_a_removed_server_does_not_disrupt_the_group():

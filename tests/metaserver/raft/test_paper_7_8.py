@@ -15,9 +15,8 @@ from tidefs.metaserver.raft.contract import Envelope, HardState, Kind, Role
 
 from .fake_log import Checkpoint
 from .harness import MS, TIMING, Read, World, founding
-from .test_paper_5_elections import impatient, said, with_logs
-from .test_paper_5_logs import append, bodies, led, terms
-from .test_paper_6_members import catch_up, exchange, grown
+from .scenes import a_late_timeout_now_violates_no_lease
+from .steps import append, bodies, catch_up, exchange, grown, impatient, led, said, terms, with_logs
 
 
 def lease_ends(server):
@@ -433,20 +432,7 @@ def test_only_another_voter_can_be_the_target_of_a_transfer(target):
 def test_a_late_timeout_now_violates_no_lease():
     """Thesis 3.10 and 6.4.1: votes for a transfer ignore leases, so a leader must not use its lease
     after it has sent TimeoutNow."""
-    world = led()
-    world[1].transfer(2)
-    (late,) = [p for p in world.network.flying(1, 2) if isinstance(p.envelope.message, TimeoutNow)]
-    world.network.take(late)
-    world.network.cut = {(1, 2)}
-    world.run(4 * TIMING.election_min_ns)
-    world.heal()
-    world[1].propose(b"it goes on leading")
-    world.run(2 * TIMING.heartbeat_ns)
-    world.network.cut = {(2, 1)}
-    world[2].step(late.envelope)
-    world.settle()  # the monitor checks the leases
-    assert world[2].leads
-    assert world[1].leads
+    a_late_timeout_now_violates_no_lease()
 
 
 # --- thesis 6.2 and 9.6

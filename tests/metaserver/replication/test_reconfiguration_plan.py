@@ -3,17 +3,9 @@
 import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.locations import ServerAddress
-from tidefs.fs.messages.raft import Configuration
 from tidefs.metaserver.replication.reconfiguration_plan import check_majority, plan_change
 
-
-def place(server, address=None):
-    return ServerAddress(server, f"host{server}", [address or f"tcp:h:{server}"])
-
-
-def group(*voters, learners=(), removed=()):
-    places = [place(server) for server in (*voters, *learners)]
-    return Configuration(list(voters), [], list(learners), places, list(removed))
+from .configurations import group, place
 
 
 def refused(now, add, remove, code=Code.INVALID):

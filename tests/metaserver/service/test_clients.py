@@ -5,29 +5,13 @@ import logging
 import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
-from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.clients import EvictClient, ListClients, ListFileClients
-from tidefs.fs.messages.locks import LockKind, SetLock
 from tidefs.fs.process.config import Duration
 
 from ..lease_holder import LeaseHolder
 from ..live import Metaserver, eventually, until
-
-
-def lock(inode):
-    return SetLock(inode, LockKind.WHOLE, 1, True, 0, LOCK_END, False, 1)
-
-
-async def listed(admin):
-    return {one.session: one for one in (await admin.call(ListClients(0, 100))).sessions}
-
-
-async def wait_ended(admin, session):
-    async def has_ended():
-        return session not in await listed(admin)
-
-    await eventually(has_ended)
+from .client_steps import listed, lock, wait_ended
 
 
 @pytest.fixture

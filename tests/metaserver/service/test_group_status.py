@@ -4,7 +4,7 @@ from tidefs.metaserver.raft.contract import Progress
 from tidefs.metaserver.replication.clocks import Clocks
 from tidefs.metaserver.service.group_status import FAR_BEHIND_ENTRIES, GroupView
 
-from ..replication.test_reconfiguration_plan import group
+from ..replication.configurations import group
 
 SECOND = 10**9
 NOW = 1_000 * SECOND

@@ -17,6 +17,8 @@ from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver, eventually
 from tidefs.tests.metaserver.placing import chunkservers, refused, written_file
 from tidefs.tests.tidy.packages import ROOT
 
+from .alerts import alerts, clears, fires
+
 SOURCES = [
     *(ROOT / "metaserver/service/health").glob("*.py"),
     ROOT / "metaserver/service/group_status.py",
@@ -33,26 +35,6 @@ PATIENT = {"chunkserver_dead": Duration(5_000)}
 def quick(monkeypatch):
     monkeypatch.setattr("tidefs.metaserver.chunks.maintenance.BUSY_INTERVAL_MS", 10)
     monkeypatch.setattr("tidefs.metaserver.chunks.maintenance.IDLE_INTERVAL_MS", 50)
-
-
-async def alerts(client):
-    """The severity of each check that fires."""
-    return {one.name: one.severity for one in (await client.call(meta.GetStatus())).alerts}
-
-
-async def fires(client, name):
-    async def is_there():
-        return name in await alerts(client)
-
-    await eventually(is_there)
-    return next(one for one in (await client.call(meta.GetStatus())).alerts if one.name == name)
-
-
-async def clears(client, name):
-    async def is_gone():
-        return name not in await alerts(client)
-
-    await eventually(is_gone)
 
 
 def test_the_catalog_lists_every_check_and_no_other():

@@ -8,7 +8,7 @@ from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.metaserver.service.health import checks
 from tidefs.metaserver.state.tables.accesses import KeyRecords, Rotation
 from tidefs.tests.metaserver.live import FakeChunkserver
-from tidefs.tests.metaserver.service.test_rights import server  # noqa: F401 - a fixture
+from tidefs.tests.metaserver.service.guarded import server  # noqa: F401 - a fixture
 
 
 def test_only_the_check_of_the_authority_is_hidden():

@@ -19,7 +19,7 @@ from tidefs.tests.metaserver.group_live import LiveGroup
 from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver, eventually, until
 from tidefs.tests.metaserver.placing import again, chunkservers, numbers, refused, written_file
 
-from .test_health import alerts, fires
+from .alerts import alerts, fires
 
 HOUR_MS = 3_600_000
 

@@ -23,7 +23,7 @@ from tidefs.fs.messages.snapshots import CreateSnapshot, ListSnapshots, SetSched
 from tidefs.metaserver.service import snapshot_owners, snapshot_schedule
 from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver, eventually, until
 from tidefs.tests.metaserver.placing import refused
-from tidefs.tests.metaserver.service.test_rights import server  # noqa: F401 - a fixture
+from tidefs.tests.metaserver.service.guarded import server  # noqa: F401 - a fixture
 from tidefs.tests.patient_clock import PatientClock
 
 USER, OTHER = 1000, 1001

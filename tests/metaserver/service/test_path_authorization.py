@@ -3,90 +3,26 @@
 import pytest
 from msgspec.structs import replace
 from tidefs.fs.acl import ACCESS, AclEntry, Tag, encode
-from tidefs.fs.attributes import Kind
-from tidefs.fs.errors import Code, TideError
+from tidefs.fs.errors import Code
 from tidefs.fs.messages import meta, modlog
-from tidefs.fs.messages.access import Access, AddAccess
-from tidefs.fs.messages.base import to_wire
-from tidefs.fs.messages.hello import CLIENT
 from tidefs.fs.messages.leases import ClaimFree, Confirm
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.fs.messages.volumes import ListVolumes
-from tidefs.fs.ports.network import Principal
 from tidefs.fs.snapshot_inodes import TRASH, TRASH_NAME, inode_in
 from tidefs.metaserver.state.ancestry import LINKED_DIRECTORIES_MAX
 from tidefs.tests.metaserver.lease_holder import LeaseHolder
-from tidefs.tests.metaserver.live import CLUSTER, Client, eventually
-from tidefs.tests.metaserver.service.test_rights import server  # noqa: F401 - a fixture
+from tidefs.tests.metaserver.live import eventually
+from tidefs.tests.metaserver.service.guarded import server  # noqa: F401 - a fixture
 
-ANNA = 1000
-USER = Access(20, "user", uid=ANNA, groups=[ANNA])
+from .limited_tree import ANNA, USER, create, error, made, read, tree
+
+__all__ = ["tree"]
+
 MISSING = Code.STALE_HANDLE
-
-
-class Tree:
-    """``/top/inner/file`` and ``/beside/outside``, owned by root and accessible to all users."""
-
-    def __init__(self, metaserver):
-        self.server = metaserver
-        self.owner = metaserver.owner
-
-    async def grow(self):
-        self.top = await self.directory(b"top")
-        self.inner = await self.directory(b"inner", self.top)
-        self.beside = await self.directory(b"beside")
-        self.file = await self.owner.create("file", parent=self.inner)
-        self.outside = await self.owner.create("outside", parent=self.beside)
-        for file in (self.file, self.outside):
-            await self.chmod(file, 0o666)
-        return self
-
-    async def directory(self, name, parent=1, mode=0o777):
-        made = await self.owner.change(meta.MakeDirectory(parent, name, mode, 0, 0))
-        return made.attributes.inode
-
-    async def chmod(self, inode, mode):
-        await self.owner.change(meta.SetAttributes(inode, mode=mode))
-
-    async def machine(self, access=USER, kind=Client):
-        await self.owner.change(AddAccess(access))
-        self.server.network.principal = Principal(CLUSTER, CLIENT, access.number)
-        client = kind(self.server)
-        await client.open_session()
-        return client
-
-    async def limited_to(self, directory):
-        return await self.machine(Access(21, "subtree", volume=-directory))
-
-
-@pytest.fixture
-async def tree(server):  # noqa: F811
-    return await Tree(server).grow()
-
-
-async def error(client, request):
-    """The code of the refusal, or None."""
-    try:
-        await (client.change if isinstance(request, meta.Change) else client.call)(request)
-    except TideError as refusal:
-        return refusal.code
-    return None
-
-
-def read(inode):
-    return meta.GetContent(inode, 0)
 
 
 def truncate(inode):
     return meta.SetAttributes(inode, size=1)
-
-
-def create(parent):
-    return meta.Create(parent, b"new", Kind.FILE, 0o644, ANNA, ANNA, 0, True, False)
-
-
-def made(request, inode=0):
-    return modlog.BatchedChange(request.METHOD, list(to_wire(request)), 1, 0, inode)
 
 
 async def test_unsearchable_directory_hides_everything_below(tree):

@@ -13,12 +13,12 @@ from tidefs.fs.snapshot_inodes import DIRECTORY, TRASH, inode_in
 from tidefs.metaserver.service import prefetch
 from tidefs.tests.metaserver.lease_holder import LeaseHolder
 from tidefs.tests.metaserver.live import until
-from tidefs.tests.metaserver.service.test_path_authorization import (
+from tidefs.tests.metaserver.service.guarded import server  # noqa: F401 - a fixture
+from tidefs.tests.metaserver.service.limited_tree import (
     error,
-    server,  # noqa: F401 - a fixture
     tree,  # noqa: F401 - a fixture
 )
-from tidefs.tests.metaserver.sessions.test_recalls import Task
+from tidefs.tests.metaserver.sessions.waiting_requests import Task
 
 # ruff: noqa: F811
 

@@ -18,7 +18,7 @@ from tidefs.metaserver.service import reachability
 from tidefs.tests.metaserver.live import CLUSTER, FakeChunkserver, Metaserver
 from tidefs.tests.metaserver.placing import refused
 
-from .test_health import clears, fires
+from .alerts import clears, fires
 
 HOUR_MS = 3_600_000
 

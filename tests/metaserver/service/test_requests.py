@@ -12,6 +12,7 @@ from tidefs.fs.process.config import Duration
 from tidefs.fs.rpc.peer import Mutation
 
 from ..live import Metaserver, eventually, until
+from .request_steps import _gone, refused, step
 
 
 @pytest.fixture
@@ -21,17 +22,6 @@ async def server(tmp_path, nursery):
 
 def unlink(name: str) -> meta.Unlink:
     return meta.Unlink(1, name.encode())
-
-
-def step(request) -> meta.Step:
-    return meta.Step(request.METHOD, [getattr(request, f) for f in request.__struct_fields__])
-
-
-async def refused(code: Code, awaitable) -> TideError:
-    with pytest.raises(TideError) as caught:
-        await awaitable
-    assert caught.value.code is code, caught.value
-    return caught.value
 
 
 # --- the name space ------------------------------------------------------------------------------
@@ -275,17 +265,6 @@ async def test_orphan_closed_by_a_resumed_session_is_deleted(server):
     await server.start()
     await client.resume()
     await _gone(client, inode)
-
-
-async def _gone(client, inode):
-    async def gone():
-        try:
-            await client.call(meta.GetAttributes(inode))
-        except TideError as error:
-            return error.code is Code.STALE_HANDLE
-        return False
-
-    await eventually(gone)
 
 
 async def test_opening_needs_a_session(server):

@@ -6,14 +6,14 @@ from tidefs.fs.messages import meta
 from tidefs.fs.messages.access import Access
 from tidefs.metaserver.sessions.orphan_reaper import RetainedUploads
 from tidefs.tests.metaserver.live import Client
-from tidefs.tests.metaserver.service.test_path_authorization import (  # noqa: F401 - a fixture
+from tidefs.tests.metaserver.service.guarded import server  # noqa: F401 - a fixture
+from tidefs.tests.metaserver.service.limited_tree import (  # noqa: F401 - a fixture
     ANNA,
     error,
     read,
     tree,
 )
-from tidefs.tests.metaserver.service.test_requests import _gone
-from tidefs.tests.metaserver.service.test_rights import server  # noqa: F401 - a fixture
+from tidefs.tests.metaserver.service.request_steps import _gone
 
 
 async def staged(client, directory):

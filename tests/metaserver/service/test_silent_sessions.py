@@ -23,9 +23,9 @@ from tidefs.metaserver.state.versions import NEWEST, SILENT_SESSIONS
 from ..group_live import LiveGroup
 from ..live import TIMEOUT_S, Client, FakeChunkserver, Metaserver, eventually
 from ..lockers import QueryLock
-from .test_clients import listed, lock, wait_ended
-from .test_path_authorization import ANNA, USER, create, error, made, read, tree  # noqa: F401
-from .test_rights import server  # noqa: F401 - a fixture
+from .client_steps import listed, lock, wait_ended
+from .guarded import server  # noqa: F401 - a fixture
+from .limited_tree import ANNA, USER, create, error, made, read, tree  # noqa: F401
 
 NEVER = Duration(3_600_000)
 

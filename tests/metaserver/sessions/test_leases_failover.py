@@ -13,18 +13,14 @@ from tidefs.fs.rpc.peer import Mutation
 from ..group_live import GroupClient, LiveGroup
 from ..lease_holder import LeaseHolder
 from ..live import Metaserver, until
-from ..service.test_requests import refused
-from .test_recalls import Task, kept_alive, kept_waiting, mode
+from ..service.request_steps import refused
+from .failover import restart
+from .waiting_requests import Task, kept_alive, kept_waiting, mode
 
 
 @pytest.fixture
 async def server(tmp_path, nursery):
     return await Metaserver(tmp_path, nursery).start()
-
-
-async def restart(server):
-    await server.stop(crash=True)
-    await server.start()
 
 
 async def test_changes_wait_until_lease_holders_resume(server, nursery):

@@ -9,8 +9,8 @@ from tidefs.fs.messages.volumes import Settings, SetVolume
 
 from ..lease_holder import LeaseHolder
 from ..live import Metaserver, until
-from .test_leases_failover import restart
-from .test_recalls import Task, kept_waiting, mode
+from .failover import restart
+from .waiting_requests import Task, kept_waiting, mode
 
 
 @pytest.fixture

@@ -4,8 +4,7 @@ import pytest
 import trio
 import trio.testing
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import CHUNK_BYTES
-from tidefs.fs.messages.meta import Commit, NewChunk, SetAttributes, Unlink
+from tidefs.fs.messages.meta import SetAttributes, Unlink
 from tidefs.fs.messages.quotas import OwnerKind, SetQuota
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.messages.volumes import Settings, SetVolume
@@ -14,23 +13,12 @@ from tidefs.metaserver.sessions.leases import Leases
 from tidefs.metaserver.sessions.open_files import OpenFiles
 from tidefs.metaserver.sessions.orphan_reaper import GATHER_MS, GATHERED_MAX, RETRY_MS, OrphanReaper
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.effects import DROPPED_AT_ONCE, ChunksDropped, Orphaned
-from tidefs.metaserver.state.entries import PurgeHour, Reap, ReserveHandles
+from tidefs.metaserver.state.effects import DROPPED_AT_ONCE, ChunksDropped
+from tidefs.metaserver.state.entries import PurgeHour, Reap
+
+from .reaping import FakeDriver, dropped, fill
 
 CHUNKS = 2 * CHUNKS_DROPPED_MAX + 100
-
-
-def fill(cluster, inode, count):
-    """Add ``count`` chunks to a file and return their handles."""
-    first = cluster.do(ReserveHandles(count)).first
-    written = [NewChunk(index, first + index, 1) for index in range(count)]
-    base = cluster.state.attributes(inode).data_version
-    cluster.do(Commit(inode, count * CHUNK_BYTES, None, [], written, base, False))
-    return [chunk.handle for chunk in written]
-
-
-def dropped(cluster):
-    return [handle for effect in cluster.effects for handle in effect.handles]
 
 
 def test_large_files_are_reaped_in_batches(cluster):
@@ -55,31 +43,6 @@ def test_many_dropped_chunks_are_reported_in_several_effects():
     told = list(ChunksDropped.each(handles))
     assert [len(effect.handles) for effect in told] == [DROPPED_AT_ONCE, DROPPED_AT_ONCE, 1]
     assert [handle for effect in told for handle in effect.handles] == handles
-
-
-class FakeDriver:
-    """A driver that, like a leader, processes an entry's effects before it answers the proposer.
-
-    ``meanwhile`` holds callbacks, one of which runs while each of the next entries is in flight.
-    """
-
-    def __init__(self, cluster):
-        self.cluster = cluster
-        self.orphaned = None
-        self.meanwhile = []
-
-    async def perform(self, request):
-        await trio.lowlevel.checkpoint()
-        if self.meanwhile:
-            self.meanwhile.pop(0)()
-        return self.do(request)
-
-    def do(self, request):
-        reply = self.cluster.do(request)
-        for effect in self.cluster.effects:
-            if isinstance(effect, Orphaned):
-                self.orphaned(effect.inode)
-        return reply
 
 
 @pytest.fixture

@@ -1,13 +1,12 @@
 """Leases over real connections: grants, recalls before a change, and waiting for holders."""
 
-import contextlib
 import functools
 
 import pytest
 import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
-from tidefs.fs.errors import Code, TideError
+from tidefs.fs.errors import Code
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import locks, meta, raft
 from tidefs.fs.messages.leases import Claim, ClaimFree, Confirm, GetContents, Returned
@@ -21,7 +20,8 @@ from tidefs.metaserver.sessions.leases import Leases
 
 from ..lease_holder import LeaseHolder
 from ..live import TIMEOUT_S, Metaserver, until
-from ..service.test_requests import refused, step
+from ..service.request_steps import refused, step
+from .waiting_requests import Task, kept_alive, kept_waiting, mode
 
 
 @pytest.fixture
@@ -29,41 +29,11 @@ async def server(tmp_path, nursery):
     return await Metaserver(tmp_path, nursery).start()
 
 
-class Task:
-    """A background task and its outcome."""
-
-    def __init__(self, nursery, function, *arguments):
-        self.is_over = False
-        self.outcome = None
-        nursery.start_soon(self._run, function, arguments)
-
-    async def _run(self, function, arguments):
-        self.outcome = await function(*arguments)
-        self.is_over = True
-
-    async def over(self):
-        await until(lambda: self.is_over)
-        return self.outcome
-
-
-def mode(inode, bits):
-    return meta.SetAttributes(inode, mode=bits)
-
-
 async def metrics(server):
     peer = await server.connect()
     values = dict((await peer.call(raft.GetMetrics())).values)
     peer.close("asked")
     return values
-
-
-async def kept_waiting(task, server):
-    """Assert that the task is still blocked after the server has handled other requests."""
-    for _ in range(20):
-        peer = await server.connect()
-        await peer.call(meta.GetSpace())
-        peer.close("asked")
-    assert not task.is_over
 
 
 # --- granting leases ------------------------------------------------------------------------------
@@ -381,24 +351,6 @@ async def test_holder_that_disconnects_during_a_recall_is_waited_for(server, nur
     await ann.resume()
     await change.over()
     assert (await metrics(server))["recalls_waiting"] == 0
-
-
-@contextlib.asynccontextmanager
-async def kept_alive(*clients):
-    """Renew the clients' sessions during the block, independently of their own connections."""
-
-    async def keep(client):
-        peer = await client.server.connect()
-        with contextlib.suppress(TideError):
-            while True:
-                await peer.call(meta.KeepAlive(client.session))
-                await trio.sleep(0.02)
-
-    async with trio.open_nursery() as nursery:
-        for client in clients:
-            nursery.start_soon(keep, client)
-        yield
-        nursery.cancel_scope.cancel()
 
 
 LEASE_S = 0.4

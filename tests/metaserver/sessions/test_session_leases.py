@@ -12,7 +12,7 @@ from tidefs.metaserver.state.entries import SetSessionLease
 
 from ..lease_holder import LeaseHolder
 from ..live import TIMEOUT_S, Metaserver
-from .test_recalls import kept_alive
+from .waiting_requests import kept_alive
 
 MS = 10**6
 

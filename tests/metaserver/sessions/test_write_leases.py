@@ -10,8 +10,8 @@ from tidefs.metaserver.sessions import coherence
 
 from ..lease_holder import LeaseHolder
 from ..live import Metaserver, until
-from ..service.test_requests import refused, step
-from .test_recalls import Task, kept_waiting, mode
+from ..service.request_steps import refused, step
+from .waiting_requests import Task, kept_waiting, mode
 
 
 @pytest.fixture

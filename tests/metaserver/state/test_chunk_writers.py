@@ -8,20 +8,9 @@ from tidefs.metaserver.state.entries import (
     DropWriter,
     EndSession,
     GrantChunk,
-    ReserveHandles,
 )
 from tidefs.tests.metaserver.conftest import Cluster
-from tidefs.tests.metaserver.state.test_commit import chunks, truncate, version_of
-
-
-def written(cluster):
-    """A session, and a file to which it has committed the chunks 1 and 2."""
-    cluster.do(ReserveHandles(100))
-    session, file = cluster.session(), cluster.file()
-    base = version_of(cluster, file)
-    request = chunks(file, (0, 1, 5), (1, 2, 5), size=2 * CHUNK_BYTES, base=base)
-    assert cluster.apply(request, session=session, sequence=1).attributes.size
-    return session, file
+from tidefs.tests.metaserver.state.commits import truncate, version_of, written
 
 
 def test_version_3_records_nothing():

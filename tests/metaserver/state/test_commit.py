@@ -9,13 +9,13 @@ from tidefs.fs.messages.meta import (
     NewChunk,
     Patch,
     RemoveDirectory,
-    SetAttributes,
     Unlink,
 )
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.effects import ChunksDropped, Orphaned
 from tidefs.metaserver.state.entries import DoubtChunks, GrantChunk, Reap, ReserveHandles
 from tidefs.metaserver.state.records import ChunkRecord, FileChunk
+from tidefs.tests.metaserver.state.commits import chunks, truncate, version_of
 
 MIB = 1 << 20
 
@@ -33,26 +33,11 @@ def patches(inode, *pieces, size=0, mtime_ns=None):
     return Commit(inode, size, mtime_ns, listed, [], 0, False), payload
 
 
-def chunks(inode, *written, size=0, base=0, data_changed=False, mtime_ns=None):
-    """A Commit of (index, handle, version) chunks."""
-    return Commit(
-        inode, size, mtime_ns, [], [NewChunk(*chunk) for chunk in written], base, data_changed
-    )
-
-
-def version_of(cluster, inode):
-    return cluster.state.attributes(inode).data_version
-
-
 def chunked(cluster, inode, count=3, version=5):
     """Give a new file ``count`` chunks, with handles from 1 on."""
     written = [(index, index + 1, version) for index in range(count)]
     base = version_of(cluster, inode)
     return cluster.do(chunks(inode, *written, size=count * CHUNK_BYTES, base=base)).attributes
-
-
-def truncate(cluster, inode, size):
-    return cluster.do(SetAttributes(inode, size=size)).attributes
 
 
 # --- inline

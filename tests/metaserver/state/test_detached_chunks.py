@@ -31,7 +31,7 @@ from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.tables import chunks
 from tidefs.tests.depth import deep
 
-from ..sessions.test_orphan_reaper import FakeDriver, dropped, fill
+from ..sessions.reaping import FakeDriver, dropped, fill
 
 AT_ONCE = 5
 LONG = 20 * AT_ONCE

@@ -15,7 +15,6 @@ from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.replace import Replace
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.messages.trash import Restore, RestoreEntries
-from tidefs.fs.permissions import User
 from tidefs.fs.replicated_limits import FEED_TRIMMED_AT_ONCE
 from tidefs.fs.snapshot_inodes import TRASH_NAME
 from tidefs.metaserver.state import entries, keys
@@ -31,49 +30,10 @@ from tidefs.metaserver.state.operations.registry import OPERATIONS
 from tidefs.metaserver.state.read_requests import READS
 from tidefs.tests import tiers
 from tidefs.tests.metaserver.feed_replay import Replay
+from tidefs.tests.metaserver.state.watching import ANNA, ROOT_USER, Watch, line, volume
 
-ROOT_USER, ANNA = User(0, ()), User(1000, (1000,))
 EXCHANGE, WHITEOUT = meta.RenameFlags.EXCHANGE, meta.RenameFlags.WHITEOUT
 FEED_PREFIXES = (keys.FEED, keys.FEED_EVENT, keys.FEED_DIRECTORY, keys.FEED_ENTRY)
-
-
-class Watch:
-    """A watcher that reads the state directly."""
-
-    def __init__(
-        self, cluster, directory=1, *, recursive=True, user=ROOT_USER, access=None, most=10**6
-    ):
-        self.cluster = cluster
-        self.watcher = Watcher(directory, recursive, user, access)
-        volume = pages.watched_volume(cluster.state, self.watcher)
-        cluster.do(entries.KeepFeed(volume, most))
-        self.feed = cluster.state.tables.feeds.running(volume)
-        self.cursor = pages.cursor_since(cluster.state, self.feed, None)
-
-    def page(self, cursor=None):
-        return pages.read_page(self.cluster.state, self.watcher, cursor or self.cursor)[1]
-
-    def events(self):
-        found = []
-        while True:
-            page = self.page()
-            found += page.events
-            self.cursor = page.cursor
-            if page.end:
-                return found
-
-    def lines(self):
-        return [line(event) for event in self.events()]
-
-    def error(self, cursor=None):
-        with pytest.raises(TideError) as raised:
-            self.page(cursor)
-        return raised.value
-
-
-def line(event):
-    paths = filter(None, (event.old_path, event.path or b"."))
-    return " ".join([event.kind.label, *(path.decode() for path in paths)])
 
 
 def write(cluster, inode):
@@ -86,11 +46,6 @@ def look_up(cluster, directory, name):
 
 def stored(cluster):
     return [key for key, _ in cluster.everything() if key[:1] in FEED_PREFIXES]
-
-
-def volume(cluster, name="other", parent=1):
-    request = volumes.CreateVolume(name, parent, name.encode(), 0o755, 0, 0, volumes.Settings())
-    return cluster.do(request).root
 
 
 # --- which entries give events

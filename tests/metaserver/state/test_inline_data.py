@@ -20,7 +20,7 @@ from tidefs.fs.rpc.peer import connect, no_requests
 from tidefs.tests.patient_clock import PatientClock
 
 from ..live import CLUSTER, TIMEOUT_S, Metaserver, eventually
-from ..sessions.test_recalls import kept_alive
+from ..sessions.waiting_requests import kept_alive
 
 OLD = b"old" * KIB
 NEW = b"new" * KIB

@@ -4,24 +4,14 @@ import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import version_of
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.modlog import BeginLog
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import EndHold, NoteBackup, Reap
-from tidefs.metaserver.state.kv_memory import MemoryKeyValue
-from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.state.new_history import ORIGIN_S, Founding, _apply, begin_new_history
+from tidefs.metaserver.state.new_history import ORIGIN_S, _apply
 from tidefs.metaserver.state.versions import NEWEST
 
-OWN, OTHER = ServerAddress(1, "a", ["tcp:a:1"]), ServerAddress(2, "b", ["tcp:b:1"])
-NOW_S = ORIGIN_S + 10**7
-
-
-def founded(state, now_s=NOW_S, known_term=0):
-    kv = MemoryKeyValue(dict(state.tables.kv.scan(b"")))
-    begin_new_history(State(kv), Founding(OWN, [OWN, OTHER], known_term, now_s * 10**9), lambda: 0)
-    return State(kv)
+from .new_history import NOW_S, founded
 
 
 def numbers(state):

@@ -19,8 +19,7 @@ from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations import quotas as operations
 from tidefs.metaserver.state.tables.quotas import ReservedError
 
-USER, GROUP = Owner(ROOT, OwnerKind.USER, 1), Owner(ROOT, OwnerKind.GROUP, 2)
-"""The owners of what the fixture creates."""
+from .quota_steps import GROUP, USER, chunked, in_session, reserve
 
 
 def create(name, uid=1, gid=2, parent=ROOT):
@@ -29,20 +28,6 @@ def create(name, uid=1, gid=2, parent=ROOT):
 
 def patch(inode, size):
     return meta.Commit(inode, 0, None, [meta.Patch(0, size)], [], 0, False), b"x" * size
-
-
-def chunked(cluster, inode, size, handle):
-    base = cluster.state.attributes(inode).data_version
-    return meta.Commit(inode, size, None, [], [meta.NewChunk(0, handle, 1)], base, False)
-
-
-def in_session(cluster, session, request):
-    cluster.sequence += 1
-    return cluster.apply(request, session=session, sequence=cluster.sequence)
-
-
-def reserve(cluster, session):
-    return dict(in_session(cluster, session, ReserveBudgets([USER], False)).granted)[USER]
 
 
 def send(cluster, session, begun, batch, requests, first=0):

@@ -1,13 +1,11 @@
 """Changes from write-back logs are applied once, in order, with their timestamps."""
 
 import pytest
-from tidefs.fs.attributes import Kind
-from tidefs.fs.codec import pack, unpack
+from tidefs.fs.codec import pack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
 from tidefs.fs.messages.meta import (
     Commit,
-    Create,
     MakeDirectory,
     Patch,
     Punch,
@@ -19,15 +17,7 @@ from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Refused, Reintegr
 from tidefs.metaserver.state.entries import EndSession
 from tidefs.metaserver.state.machine import State
 
-THEN = 77
-
-
-def made(request, **more):
-    return BatchedChange(request.METHOD, unpack(pack(request)), THEN, **more)
-
-
-def create(name, parent=1):
-    return Create(parent, name, Kind.FILE, 0o644, 1, 2, 0, True, False)
+from .logged_changes import THEN, create, made
 
 
 @pytest.fixture

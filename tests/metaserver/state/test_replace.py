@@ -11,7 +11,7 @@ from tidefs.fs.snapshot_inodes import inode_in
 from tidefs.metaserver.sessions.read_write_sets import write_set
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.rights import Rights
-from tidefs.tests.metaserver.state.test_trash import at, content_of, hours, settle, write
+from tidefs.tests.metaserver.state.trash_steps import at, content_of, hours, settle, write
 
 
 def unnamed(cluster, parent=1, uid=0, *, linkable=True):

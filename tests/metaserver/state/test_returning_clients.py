@@ -21,7 +21,7 @@ from tidefs.metaserver.state.entries import (
 )
 from tidefs.metaserver.state.tables import sessions
 from tidefs.tests.metaserver.conftest import Cluster
-from tidefs.tests.metaserver.state.test_chunk_writers import written
+from tidefs.tests.metaserver.state.commits import written
 
 UNKNOWN, NEVER = StoredReply(is_known=False), StoredReply(is_known=True)
 

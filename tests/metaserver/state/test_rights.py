@@ -16,7 +16,7 @@ from tidefs.metaserver.state.entries import Reap, SecureCluster
 from tidefs.metaserver.state.path_rights import PathRights
 from tidefs.metaserver.state.rights import Rights
 from tidefs.metaserver.state.tables.sessions import nonce_of
-from tidefs.tests.metaserver.state.test_trash import at, hours
+from tidefs.tests.metaserver.state.trash_steps import at, hours
 
 ANNA = 1000
 LAPTOP = Access(7, "laptop", uid=ANNA, groups=[ANNA])

@@ -10,7 +10,7 @@ from tidefs.metaserver.state.operations import lock
 from tidefs.metaserver.state.versions import SILENT_SESSIONS
 
 from ..lockers import EXCLUSIVE, Process
-from .test_new_history import founded
+from .new_history import founded
 
 
 def scene(cluster):

@@ -26,7 +26,7 @@ from tidefs.metaserver.state.operations import snapshots
 from tidefs.metaserver.state.snapshots.held_space import TOTAL
 from tidefs.metaserver.state.tables import chunks
 
-from .test_snapshots import ask, in_snapshot, listed, refused
+from .snapshot_steps import ask, in_snapshot, listed, refused
 
 
 def chunked(cluster, parent, name=b"file", count=1):

@@ -1,11 +1,10 @@
 """A snapshot never changes, whatever happens to the files, and costs only what changes."""
 
-import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import rule
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import unpack
-from tidefs.fs.errors import Code, TideError
+from tidefs.fs.errors import Code
 from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.snapshots import (
@@ -21,14 +20,10 @@ from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import ChunksDropped
 from tidefs.metaserver.state.entries import CopyOnWrite, Reap, ReserveHandles
-from tidefs.metaserver.state.read_requests import READS
 from tidefs.metaserver.state.tables import chunks
 
-from .test_state_model import BytesMachine, NamesMachine, run
-
-
-def ask(state, request):
-    return READS[type(request)](state, request)
+from .model_machines import BytesMachine, NamesMachine, run
+from .snapshot_steps import ask, in_snapshot, listed, refused
 
 
 def look(state, inode=1):
@@ -55,12 +50,6 @@ def look(state, inode=1):
 def plain(attributes):
     number = attributes.inode % INODE_END
     return (number, *(getattr(attributes, name) for name in attributes.__struct_fields__[1:]))
-
-
-def in_snapshot(state, name, directory=1):
-    """The inode of a snapshot, by its path."""
-    found = ask(state, meta.Lookup(directory, b".snapshots")).message.attributes.inode
-    return ask(state, meta.Lookup(found, name)).message.attributes.inode
 
 
 class WithSnapshots:
@@ -159,16 +148,6 @@ class BytesWithSnapshots(WithSnapshots, BytesMachine):
 
 def test_bytes(new_cluster):
     run(BytesWithSnapshots, new_cluster)
-
-
-def listed(state, directory):
-    return [one.name for one in ask(state, meta.ReadDirectory(directory, 0, 100)).message.entries]
-
-
-def refused(call, *arguments):
-    with pytest.raises(TideError) as caught:
-        call(*arguments)
-    return caught.value.code
 
 
 def test_the_snapshots_of_a_directory_are_in_a_hidden_one(cluster):

@@ -28,10 +28,10 @@ from tidefs.metaserver.state.tables import tails as table
 from tidefs.metaserver.state.tables.chunks import NO_CUT
 from tidefs.metaserver.state.versions import OPEN_TAILS
 from tidefs.tests.metaserver.conftest import Cluster
-from tidefs.tests.metaserver.state.test_commit import chunks, truncate, version_of
-from tidefs.tests.metaserver.state.test_feed import Watch, volume
-from tidefs.tests.metaserver.state.test_new_history import founded
-from tidefs.tests.metaserver.state.test_quotas import GROUP, USER, in_session
+from tidefs.tests.metaserver.state.commits import chunks, truncate, version_of
+from tidefs.tests.metaserver.state.new_history import founded
+from tidefs.tests.metaserver.state.quota_steps import GROUP, USER, in_session
+from tidefs.tests.metaserver.state.watching import Watch, volume
 
 SIZE, VERSION, MTIME_NS = 100_000, 5, 77
 HOSTILE = [-1, 0, 1 << 63, (1 << 64) - 1]

@@ -15,8 +15,8 @@ from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.tables.quotas import ReservedError
 from tidefs.metaserver.state.versions import BUFFERED_XATTRS
 
-from .test_quotas import USER, chunked, in_session, reserve
-from .test_reintegrate import create, made
+from .logged_changes import create, made
+from .quota_steps import USER, chunked, in_session, reserve
 
 FEATURES = {
     "plain": [SetTrash(ROOT, 0)],

@@ -27,7 +27,7 @@ from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.metaserver.live import TIMEOUT_S, Metaserver
-from tidefs.tests.metaserver.state.test_determinism import busy_log
+from tidefs.tests.metaserver.state.busy_log import busy_log
 from tidefs.tests.released import source
 from tidefs.tests.tidy.packages import ROOT
 

@@ -2,33 +2,13 @@
 
 import pytest
 from tidefs.fs.messages.locations import ServerAddress
-from tidefs.metaserver.state.kv_memory import MemoryKeyValue
-from tidefs.metaserver.state.new_history import FIRST_TERM, Founding
-from tidefs.metaserver.storage import founding
-from tidefs.metaserver.storage.recovery import recover
-from tidefs.metaserver.storage.store_memory import MemoryStore, MemoryStores
+from tidefs.metaserver.state.new_history import FIRST_TERM
 from tidefs.tests.tiers import full
 
-from ..drivers import SEGMENT_BYTES, FakeClock, start_one
+from ..drivers import FakeClock, start_one
 from ..stepped_disk import SteppedDisk, died
-from .test_install_crashes import FOUNDERS, OLD_LAST, make_member
-
-
-class Scratch(MemoryStore):
-    """A store in the scratch directory."""
-
-    async def copy_to(self, path):
-        await super().copy_to(f"{founding.SCRATCH}/{path}")
-
-
-async def found(disk, own, former=()):
-    """What `tidefs cluster recover` does to a data directory."""
-    survivor = await recover(disk, MemoryStores(disk), "cluster", segment_bytes=SEGMENT_BYTES)
-    await founding.clear_scratch(disk)
-    scratch = Scratch(disk, MemoryKeyValue())
-    state = await founding.load_survivor(scratch, survivor)
-    await founding.found_group(disk, scratch, state, Founding(own, former, 0, 0), lambda: None)
-    survivor.oplog.close()
+from .founding import found
+from .old_member import FOUNDERS, OLD_LAST, make_member
 
 
 @pytest.mark.parametrize("stride", [7, full(1)])

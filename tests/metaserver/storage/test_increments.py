@@ -12,7 +12,7 @@ from tidefs.metaserver.storage.store_lmdb import LmdbStores
 from tidefs.metaserver.storage.store_memory import MemoryStores
 
 from ..fake_disk import FakeDisk
-from .test_recovery import CLUSTER, BootDisk, Server, in_memory, stop_all  # noqa: F401
+from .restartable import CLUSTER, BootDisk, Server, in_memory, stop_all  # noqa: F401
 
 
 async def advanced(server: Server) -> None:

@@ -1,8 +1,7 @@
 """The log on a full disk: a batch fails as a whole, and appends resume once there is space."""
 
 import os
-import subprocess
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -10,9 +9,9 @@ from tidefs.fs.limits import MIB
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.metaserver.raft.contract import Record
 from tidefs.metaserver.storage.log import Log
-from tidefs.tests.capabilities import require
 
 from ..fake_disk import SMALL_SEGMENT_BYTES, FakeDisk
+from .small_disk import small_disk
 
 
 def batch(first: int, count: int, size: int = 100) -> list[Record]:
@@ -78,18 +77,6 @@ async def fill(log: Log) -> int:
                 raise
             return index
         index += 10
-
-
-@contextmanager
-def small_disk(directory, size: str):
-    """Mount a small tmpfs for the duration of the block."""
-    require("mounts")
-    directory.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", directory], check=True)
-    try:
-        yield directory
-    finally:
-        subprocess.run(["umount", str(directory)], check=True)
 
 
 @pytest.mark.parametrize("free_bytes", [MIB // 2, MIB + MIB // 8])

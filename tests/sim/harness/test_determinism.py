@@ -7,38 +7,14 @@ import sys
 import pytest
 import trio
 from tidefs.tests.sim.harness import determinism
-from tidefs.tests.sim.harness.trace import Trace
+from tidefs.tests.sim.harness.racing_tasks import busy
 
 CHILD = """
 import trio
-from tidefs.tests.sim.test_determinism import busy
-from tidefs.tests.sim import determinism
+from tidefs.tests.sim.harness.racing_tasks import busy
+from tidefs.tests.sim.harness import determinism
 print(determinism.run(busy, 7))
 """
-
-
-async def busy() -> str:
-    """Run tasks that race for a lock, an event and deadlines; return the digest of the trace."""
-    trace = Trace()
-    lock = trio.Lock()
-    event = trio.Event()
-
-    async def racer(name: str) -> None:
-        await event.wait()
-        for lap in range(5):
-            async with lock:
-                trace.note("op", f"{name} {lap}")
-            await trio.sleep(0.001 * (lap % 2))
-        with trio.move_on_after(1):
-            await trio.sleep(2)
-        trace.note("op", f"{name} done")
-
-    async with trio.open_nursery() as nursery:
-        for name in ("ann", "bob", "cyd", "dan"):
-            nursery.start_soon(racer, name)
-        await trio.sleep(10)
-        event.set()
-    return trace.digest()
 
 
 def test_trio_still_has_the_private_names():

@@ -12,9 +12,9 @@ from ..simulation import How, _options
 from .checkers.conditions import ViolationError
 from .checkers.progress import Progress
 from .links import Links, draw_quality
+from .network_world import frame, simulate
 from .slow_link import SlowLink
 from .stage import PLAIN, play
-from .test_network import frame, simulate
 
 
 def test_links_range_from_a_fast_one_to_the_worst_supported():

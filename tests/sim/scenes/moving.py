@@ -13,8 +13,8 @@ from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, Vol
 from ..harness.limited_access import limit
 from ..harness.stage import Stage, play
 from ..harness.user import CALLER, User
-from .test_hoard_states import LARGE, Trip, shell, write
-from .test_quotas import administer, tables, until
+from .scene_steps import administer, tables, until
+from .trips import LARGE, Trip, shell, write
 
 AWAY = Location(Contact("other", ["tcp:other:1"], False), "v", 2)
 

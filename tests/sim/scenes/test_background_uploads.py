@@ -18,9 +18,9 @@ from tidefs.tests.tiers import full
 from ..harness.checkers.disconnection import met_servers
 from ..harness.inside import orphans
 from ..harness.user import User
-from .test_logged_appends import append
-from .test_quotas import administer
-from .test_slow_links import BIG, CONTENT, Laptop, Run, put, run, until
+from .appends import append
+from .scene_steps import administer
+from .slow_laptop import BIG, CONTENT, Laptop, Run, put, run, until
 
 __all__ = ["run"]
 

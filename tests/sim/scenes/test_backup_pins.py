@@ -10,8 +10,8 @@ from tidefs.fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetTras
 from tidefs.metaserver.service.trash_purger import TrashPurger
 from tidefs.tests.sim.harness.inside import check_state
 from tidefs.tests.sim.harness.stage import play
-from tidefs.tests.sim.scenes.test_failed_writers import NEW, OLD, PATH, SIZE, store, synced_file
-from tidefs.tests.sim.scenes.test_full_replicas import fill
+from tidefs.tests.sim.scenes.full_disks import fill
+from tidefs.tests.sim.scenes.synced_files import NEW, OLD, PATH, SIZE, store, synced_file
 
 SWEPT_S = 30
 LAST = b"c" * SIZE

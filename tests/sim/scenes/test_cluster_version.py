@@ -6,7 +6,7 @@ from tidefs.fs.limits import SESSION_KEEPALIVE_MS
 from tidefs.metaserver.replication.peers import transport
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.sim.harness.stage import play
-from tidefs.tests.sim.scenes.test_three_users import until
+from tidefs.tests.sim.scenes.polling import until
 
 
 @pytest.mark.parametrize("resumes", [False, True])

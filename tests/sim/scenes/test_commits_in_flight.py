@@ -6,7 +6,7 @@ import pytest
 import trio
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.tests.sim.harness.stage import play
-from tidefs.tests.sim.scenes.test_failed_writers import PATH, synced_file
+from tidefs.tests.sim.scenes.synced_files import PATH, synced_file
 
 CHANGES = {
     "chmod": lambda user: user.change(PATH, NewAttributes(mode=0o600)),

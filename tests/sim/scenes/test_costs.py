@@ -10,7 +10,7 @@ from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import KIB
 from tidefs.fs.messages.snapshots import CreateSnapshot
 from tidefs.tests.sim.harness.stage import Script, play
-from tidefs.tests.sim.scenes.test_failed_writers import OLD, PATH, store, synced_file
+from tidefs.tests.sim.scenes.synced_files import OLD, PATH, store, synced_file
 
 
 @pytest.fixture

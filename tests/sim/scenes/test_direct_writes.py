@@ -12,7 +12,7 @@ from tidefs.tests import tiers
 
 from ..harness.stage import Stage, play
 from ..harness.user import OpenFile
-from .test_databases import PAGE_BYTES, PAGES, PATH, page, pages
+from .databases import PAGE_BYTES, PAGES, PATH, page, pages
 
 COPIES = 3
 SETTLED_S = 60

@@ -5,9 +5,9 @@ from math import inf
 
 import pytest
 from tidefs.client.coda.disconnected.phases import State
+from tidefs.tests.sim.command import run
 from tidefs.tests.sim.harness.checkers.updates import Updates
 from tidefs.tests.sim.harness.options import OFFLINE_FEATURES, Options
-from tidefs.tests.sim.test_simulator import run
 
 
 def updates(*changes):

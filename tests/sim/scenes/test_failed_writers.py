@@ -12,29 +12,22 @@ from tidefs.client.file_io.backend import Backend
 from tidefs.client.servers.retry import Retry
 from tidefs.fs.errors import TideError
 from tidefs.fs.ids import ROOT
-from tidefs.fs.limits import GIB, GRANTS_RETURNED_AFTER_MS, JOURNAL_SYNC_MAX_BYTES, KIB
+from tidefs.fs.limits import GIB, GRANTS_RETURNED_AFTER_MS, JOURNAL_SYNC_MAX_BYTES
 from tidefs.fs.messages.snapshots import CreateSnapshot
 from tidefs.tests.sim.harness.stage import play
-from tidefs.tests.sim.scenes.test_databases import lose_power
-from tidefs.tests.sim.scenes.test_full_replicas import fill
+from tidefs.tests.sim.scenes.databases import lose_power
+from tidefs.tests.sim.scenes.full_disks import fill
+from tidefs.tests.sim.scenes.synced_files import (
+    NEW,
+    OLD,
+    PATH,
+    SIZE,
+    read_on_new_mount,
+    store,
+    synced_file,
+)
 
-PATH = (b"file",)
-SIZE = 64 * KIB
-OLD, NEW = b"a" * SIZE, b"b" * SIZE
 SETTLED_S = 60
-
-
-async def synced_file(stage, mode, data=OLD):
-    user = await stage.mount("c0", mode)
-    await trio.sleep(10)  # all chunkservers register
-    file = await user.create(PATH, 0o644)
-    await file.write(0, data)
-    await file.fsync()
-    return user, file
-
-
-async def read_on_new_mount(stage):
-    return (await (await stage.mount("c9")).read_all(PATH))[1]
 
 
 def chunk_file(server):
@@ -45,11 +38,6 @@ def chunk_file(server):
 def replicas(stage):
     servers = stage.cluster.chunkservers
     return {one.disk.content(chunk_file(one))[one.data_start :] for one in servers}
-
-
-async def store(file, offset, data):
-    await file.write(offset, data)
-    await file.fsync()
 
 
 async def killed_while(stage, *call):

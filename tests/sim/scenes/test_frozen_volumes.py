@@ -18,9 +18,9 @@ from tidefs.tests.metaserver.placing import refused
 from ..harness import compose
 from ..harness.user import settled
 from .moving import Moving, with_volume
-from .test_hoard_states import LARGE, at, files, shell, write
-from .test_moved_offline_work import exported
-from .test_quotas import tables, until
+from .salvaged_work import exported
+from .scene_steps import tables, until
+from .trips import LARGE, at, files, shell, write
 
 MODES = ["strict", "nfs", "afs", "coda"]
 WAIT_S = 5

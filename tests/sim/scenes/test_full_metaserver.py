@@ -6,7 +6,7 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.limits import GIB, KIB
 from tidefs.fs.ports.disk import DiskSpace
 from tidefs.tests.sim.harness.stage import play
-from tidefs.tests.sim.scenes.test_failed_writers import OLD, PATH, read_on_new_mount, synced_file
+from tidefs.tests.sim.scenes.synced_files import OLD, PATH, read_on_new_mount, synced_file
 
 
 async def create_files(user, names, pause_s=0):

@@ -7,6 +7,8 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.tests.sim.harness.stage import Stage, play
 
+from .full_disks import fill
+
 PATH = (b"file",)
 OLD, NEW = b"a" * 300 * KIB, b"b" * 300 * KIB
 PROMPT_S = 10.0
@@ -27,10 +29,6 @@ def holders(stage: Stage):
         return any(disk.names(f"chunks/{name}") for name in disk.names("chunks"))
 
     return [one for one in stage.cluster.chunkservers if has_chunk(one.disk)]
-
-
-def fill(server):
-    server.disk.capacity_bytes -= server.disk.space().free_bytes
 
 
 async def append(file):

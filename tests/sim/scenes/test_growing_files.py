@@ -15,7 +15,7 @@ from tidefs.fs.limits import KIB, MIB
 from ..harness.network import SimulatedStream
 from ..harness.stage import Stage, play
 from ..harness.user import OpenFile
-from .test_slow_links import BIG, CONTENT, Laptop, Run, Scene, patch, put
+from .slow_laptop import BIG, CONTENT, Laptop, Run, Scene, patch, put
 
 OLD = CONTENT[: 3 * MIB // 2]
 OVERHEAD_BYTES = 40 * KIB

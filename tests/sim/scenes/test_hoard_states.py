@@ -7,15 +7,11 @@ from itertools import count
 
 import pytest
 import trio
-from tidefs.client.client import Disconnection
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.coda.disconnected.phases import State
 from tidefs.client.coda.disconnected.revalidation import INTERVAL_S
-from tidefs.client.vfs.interface import LockRange, NewAttributes
+from tidefs.client.vfs.interface import LockRange
 from tidefs.client.wholefile.store import HOARD_MARK
-from tidefs.fs.attributes import Kind
-from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import HOARD_BUSY_NAMES_MS, KIB, LOCK_END, MIB
+from tidefs.fs.limits import HOARD_BUSY_NAMES_MS, LOCK_END, MIB
 from tidefs.tests.tiers import full, seeds
 
 from ..harness import stage as stages
@@ -23,10 +19,8 @@ from ..harness.checkers.disconnection import met_servers
 from ..harness.slow_link import SlowLink
 from ..harness.stage import MOMENT_S, Stage, play
 from ..harness.user import User
+from .trips import LARGE, SETTLED_S, Files, Trip, at, files, read, shell, write
 
-Files = dict[str, bytes | None]
-"""The contents by path; None: a directory."""
-LARGE = b"large" * 8 * KIB
 FIRST: Files = {
     **dict.fromkeys(["p", "p/d", "p/d/e", "p/objects", "q", "out"]),
     "p/a": b"a",
@@ -38,115 +32,9 @@ FIRST: Files = {
     "out/single": b"single",
     "out/x": b"x",
 }
-SETTLED_S = 15
-
-
-def at(path: str) -> tuple[bytes, ...]:
-    return tuple(path.encode().split(b"/"))
-
-
-async def write(user: User, path: str, content: bytes) -> None:
-    try:
-        file = await user.open(at(path), os.O_RDWR | os.O_TRUNC)
-    except TideError as error:
-        if error.code is not Code.NO_ENTRY:
-            raise
-        file = await user.create(at(path), 0o644, exclusive=False)
-    if content:
-        await file.write(0, content)
-    await file.close()
-
-
-async def shell(user: User, script: str) -> None:
-    """Run commands that are separated by semicolons."""
-    for command in filter(None, script.split("; ")):
-        match command.split():
-            case ["write", path, text]:
-                await write(user, path, text.encode())
-            case ["save", path, text]:
-                await shell(user, f"write {path}.tmp {text}; mv {path}.tmp {path}")
-            case ["mv", path, new]:
-                await user.rename(at(path), at(new), 0)
-            case ["ln", path, new]:
-                await user.link(at(path), at(new))
-            case ["rm", path]:
-                await user.unlink(at(path))
-            case ["rmdir", path]:
-                await user.rmdir(at(path))
-            case ["mkdir", path]:
-                await user.mkdir(at(path), 0o755)
-            case ["chmod", path]:
-                await user.change(at(path), NewAttributes(mode=0o600))
-            case _:
-                raise AssertionError(command)
-
-
-async def files(user: User, top: str = "p", *, reads: bool = True, skips: str = "/") -> Files:
-    found: Files = {}
-    for entry in await user.entries(at(top)):
-        path = f"{top}/{entry.name.decode()}"
-        if entry.attributes.kind is Kind.DIRECTORY:
-            found |= {path: None} | await files(user, path, reads=reads)
-        elif reads and not path.startswith(skips):
-            attributes, found[path] = await user.read_all(at(path))
-            assert attributes.links, path
-    return found
-
-
-async def read(user: User, path: str) -> bytes:
-    return (await user.read_all(at(path)))[1]
 
 
 OLD = {path: content for path, content in FIRST.items() if path.startswith("p/")}
-
-
-class Trip:
-    """An office, and a laptop that hoards the trees p and q, and one single file."""
-
-    def __init__(self, stage: Stage, office: User, laptop: User) -> None:
-        self.stage, self.office, self.laptop = stage, office, laptop
-
-    @property
-    def parts(self) -> Disconnection:
-        found = self.stage.cluster.mounts["laptop"].disconnection
-        assert found is not None
-        return found
-
-    async def cut(self, *, kills: bool = False) -> None:
-        for server in self.stage.cluster.servers():
-            self.stage.cluster.network.block("laptop", server.host, hold=False)
-            self.stage.cluster.network.block(server.host, "laptop", hold=False)
-        if kills:
-            self.stage.kill("laptop")
-            self.laptop = await self.stage.mount("laptop", "coda", keeps_disk=True)
-        while self.parts.servers.state is not State.DISCONNECTED:
-            await self.parts.servers.changed.wait()
-
-    async def fetch(self, top: str = "p") -> None:
-        """Cache a tree as a walk does, so that no program has read it."""
-        for entry in await self.laptop.entries(at(top)):
-            if entry.attributes.kind is Kind.DIRECTORY:
-                await self.fetch(f"{top}/{entry.name.decode()}")
-            else:
-                await self.parts.hoard.refresher.file(entry.attributes.inode)
-
-    def mend(self) -> None:
-        for link in self.stage.cluster.network.blocked():
-            self.stage.cluster.network.open(*link)
-
-    async def come_back(self) -> None:
-        """Reconnect, and check that the hoard catches up by itself and releases old versions."""
-        self.mend()
-        self.parts.order(Order.NONE)
-        await met_servers(self.stage.cluster, "laptop")
-        await trio.sleep(SETTLED_S)
-        assert not self.parts.containers.with_earlier_versions()
-        self.parts.order(Order.DISCONNECT)
-        assert await files(self.laptop) == await files(self.office)
-
-    @property
-    def conflicts(self) -> list[str]:
-        return [one.path for _, one in self.parts.local.conflicts.all()]
 
 
 Scene = Callable[[Trip], Awaitable[None]]

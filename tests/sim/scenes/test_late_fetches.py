@@ -8,7 +8,7 @@ from tidefs.fs.messages.meta import GetContent
 
 from ..harness.checkers.disconnection import met_servers
 from ..harness.stage import play
-from .test_slow_links import put
+from .slow_laptop import put
 
 PATH = (b"document",)
 OLD, NEW = b"old", b"new contents"

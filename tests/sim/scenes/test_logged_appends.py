@@ -1,6 +1,5 @@
 """Appends from the offline log send their own bytes, and the chunkservers copy the rest."""
 
-import os
 from collections import Counter
 
 import pytest
@@ -14,8 +13,8 @@ from tidefs.tests.tiers import full
 
 from ..harness.checkers.disconnection import met_servers
 from ..harness.inside import what_is_left
-from ..harness.user import User
-from .test_slow_links import BIG, CONTENT, Laptop, Run, put, run, until
+from .appends import append
+from .slow_laptop import BIG, CONTENT, Laptop, Run, put, run, until
 
 __all__ = ["run"]
 
@@ -23,12 +22,6 @@ LINE = b"a line from the laptop\n"
 OVERHEAD_BYTES = 8 * KIB
 """For a reconnection with one transaction, in both directions."""
 OLD = CONTENT[: 200 * KIB]
-
-
-async def append(user: User, data: bytes) -> None:
-    file = await user.open(BIG, os.O_WRONLY | os.O_APPEND)
-    await file.write(0, data)
-    await file.close()
 
 
 async def leave_with(laptop: Laptop, content: bytes) -> None:

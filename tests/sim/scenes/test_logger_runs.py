@@ -16,8 +16,9 @@ from tidefs.metaserver.storage.recovery import recover
 from tidefs.metaserver.storage.store_memory import MemoryStores
 from tidefs.tests import tiers
 from tidefs.tests.depth import deep
-from tidefs.tests.metaserver.storage.test_founding import Scratch
+from tidefs.tests.metaserver.storage.founding import Scratch
 
+from ..command import run
 from ..harness import stage as stages
 from ..harness.checkers.synced_log import Style, SyncedLog
 from ..harness.client_host import Application, ClientHost
@@ -25,13 +26,12 @@ from ..harness.cluster import Lies
 from ..harness.compose import CLUSTER_ID, mount
 from ..harness.inside import check_state, tail_writers, what_is_left
 from ..harness.user import User
-from ..test_simulator import run
 from ..workloads import synced_loggers
 from ..workloads.synced_loggers import SyncedLogger
+from .backups import back_up, restore
 from .moving import Moving
 from .outage_scenes import LAPSE_S
 from .scene_steps import administer, tables, until
-from .test_restored_clones import back_up, restore
 
 STEPS = 5
 """Of each logger, after the fault."""

@@ -11,7 +11,7 @@ from tidefs.tests.metaserver.placing import refused
 
 from ..harness.user import CALLER
 from .moving import AWAY, Moving, with_volume
-from .test_hoard_states import at, files, shell
+from .trips import at, files, shell
 
 
 def test_an_offline_referral_is_neither_empty_nor_writable():

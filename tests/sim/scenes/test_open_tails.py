@@ -1,6 +1,5 @@
 """Synced appends whose size is only with the replicas (`docs/design/synced-appends.md`)."""
 
-import logging
 import os
 from functools import partial
 
@@ -16,19 +15,15 @@ from tidefs.fs.limits import GIB, KIB, MIB, PARKED_LEASE_MS
 from tidefs.fs.messages.chunk import Register
 from tidefs.fs.messages.snapshots import CreateSnapshot
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
-from tidefs.metaserver.state.check.invariants import findings
-from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.tiers import full
 
 from ..harness.stage import play
+from .open_tails import FLAGS, HEAD, LOG, OTHER, ahead, assert_consistent, losses, mounted, open_log
 from .outage_scenes import APPEND, LAPSE_S, WHOLE, contents, cut_off, outage, save, write
 from .scene_steps import administer, tables, until
 
-LOG, OTHER = (b"log",), (b"other",)
-HEAD = b"h" * 20 * KIB
 THEIRS = b"from the other mount\n"
 SNAPSHOT = CreateSnapshot(ROOT, b"s", nonce=b"n")
-FLAGS = pytest.mark.parametrize("flags", [APPEND, os.O_WRONLY], ids=["O_APPEND", "pwrite"])
 replicated = partial(play, chunkservers=3, replicas=3)
 
 
@@ -46,66 +41,8 @@ def no_write_back(monkeypatch):
     monkeypatch.setattr(writer, "WRITE_BEHIND_AGE_MS", 600_000)
 
 
-def losses(caplog):
-    said = (one.getMessage() for one in caplog.records if one.levelno > logging.INFO)
-    return [one for one in said if "applied locally" in one or "last writes" in one]
-
-
-class Logger:
-    """A program on c0. ``data`` is what it has written."""
-
-    def __init__(self, stage, user, file):
-        self.stage, self.user, self.file, self.data = stage, user, file, HEAD
-
-    async def write(self, length=0):
-        record = (b"record at %d\n" % len(self.data)).ljust(length, b".")
-        await self.file.write(len(self.data), record)
-        self.data += record
-
-    async def sync(self, count=1):
-        for _ in range(count):
-            await self.write()
-            await self.file.fsync()
-
-    async def get_ahead(self):
-        """Sync a size that the metaservers do not have."""
-        await self.sync(4)
-        assert self.logged_size < len(self.data)
-
-    @property
-    def logged_size(self):
-        return tables(self.stage).inodes.require(self.file.inode).size
-
-
-async def mounted(stage):
-    user = await stage.mount("c0")
-    await until(lambda: tables(stage).totals.version == NEWEST)
-    await trio.sleep(5)  # all chunkservers register
-    for name in (b"1", b"2", b"3"):  # the mount begins a write-back log
-        await user.mkdir((name,), 0o755)
-    return user
-
-
-async def open_log(stage, user, flags=APPEND, path=LOG):
-    file = await user.create(path, 0o644)
-    await file.write(0, HEAD)
-    await file.fsync()
-    await file.close()
-    return Logger(stage, user, await user.open(path, flags))
-
-
-async def ahead(stage, flags=APPEND):
-    logger = await open_log(stage, await mounted(stage), flags)
-    await logger.get_ahead()
-    return logger
-
-
 async def in_snapshot(user):
     return await (await user.open((b".snapshots", b"s", *LOG), os.O_RDONLY)).read(0, MIB)
-
-
-def assert_consistent(stage):
-    assert not list(findings(tables(stage)))
 
 
 def test_synced_appends_need_no_log_entry_and_the_tail_is_closed_after_the_file():

@@ -13,6 +13,8 @@ from tidefs.tests.tiers import exhaustive
 
 from ..harness.fuse_threads import processes
 from ..harness.stage import play
+from .full_disks import PARKED_S, add_space, fill
+from .name_calls import MODES, create, exists, fails_with
 from .outage_scenes import (
     APPEND,
     LOCK,
@@ -27,9 +29,6 @@ from .outage_scenes import (
     outage,
     tree_of,
 )
-from .test_full_replicas import fill
-from .test_parked_data import PARKED_S, add_space
-from .test_shared_names import MODES, create, exists, fails_with
 
 
 async def store(file):

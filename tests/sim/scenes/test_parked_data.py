@@ -6,58 +6,18 @@ import pytest
 import trio
 from tidefs.client.vfs.interface import LockRange, NewAttributes
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import GIB, KIB, LOCK_END, MIB, PARKED_LEASE_MS
+from tidefs.fs.limits import LOCK_END, PARKED_LEASE_MS
 from tidefs.tests.tiers import full
 
 from ..harness.stage import Stage, play
-from .test_full_replicas import fill
-from .test_written_back_deletions import expiry, new_leader, reconnection
+from .full_disks import BALLAST, NEW, OLD, PARKED_S, PATH, accept_on_full_disks, add_space
+from .session_events import expiry, new_leader, reconnection
 
-PATH, BALLAST = (b"file",), (b"ballast",)
-OLD, NEW = b"a" * 64 * KIB, b"b" * 64 * KIB
-PARKED_S = 8
 SETTLED_S = PARKED_LEASE_MS / 1000 + 10
 KINDS = [
     *(("strict", kind) for kind in ("extend", "append", "create", "touch")),
     *((mode, kind) for mode in ("afs", "coda") for kind in ("create", "touch")),
 ]
-
-
-async def accept_on_full_disks(stage: Stage, mode="strict", kind="extend"):
-    """Return a mount that has written and closed a file with OLD + NEW."""
-    user = await stage.mount("c0", mode)
-    await trio.sleep(5)  # all chunkservers register
-    is_new = kind in ("create", "touch", "save")
-    for path, data in ((BALLAST, b"x" * MIB), ((b"1",), b""), ((b"2",) if is_new else PATH, OLD)):
-        file = await user.create(path, 0o644)
-        await file.write(0, data)
-        await file.fsync()
-        await file.close()
-        await trio.sleep(1.5)
-    await user.entries(())
-    for server in stage.cluster.chunkservers:
-        fill(server)
-    await trio.sleep(1)  # a chunkserver caches its free space
-    if is_new:
-        file = await user.create((b"new",) if kind == "save" else PATH, 0o644)
-        await file.write(0, OLD[:100])
-        await file.write(100, OLD[100:])
-    else:
-        file = await user.open(PATH, os.O_WRONLY | os.O_APPEND * (kind == "append"))
-    await file.write(len(OLD), NEW)
-    await file.close()
-    if kind == "touch":
-        await user.change(PATH, NewAttributes(mtime_ns=7))
-    if kind == "save":
-        await user.rename((b"new",), PATH, 0)
-    await trio.sleep(PARKED_S)
-    assert user.vfs.unwritten_bytes >= len(NEW)
-    return user
-
-
-def add_space(stage: Stage) -> None:
-    for server in stage.cluster.chunkservers:
-        server.disk.capacity_bytes += 2 * GIB
 
 
 async def fails(code: Code, call) -> None:

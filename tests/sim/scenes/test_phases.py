@@ -16,8 +16,8 @@ from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
 from ..harness.inside import orphans
 from ..harness.slow_link import SlowLink
 from ..harness.stage import play
-from .test_quotas import administer
-from .test_slow_links import until
+from .scene_steps import administer
+from .slow_laptop import until
 
 WHOLE = LockRange(True, 0, LOCK_END, 1)
 LARGE = b"x" * 200 * KIB

@@ -18,11 +18,11 @@ from tidefs.tests.metaserver.placing import refused
 
 from ..harness import compose
 from ..harness.stage import play
+from .full_disks import PARKED_S, accept_on_full_disks
 from .moving import Moving, with_volume
-from .test_hoard_states import LARGE, at, files, read, shell, write
-from .test_moved_offline_work import RESCUED, exported, salvaged, work_offline
-from .test_parked_data import PARKED_S, accept_on_full_disks
-from .test_quotas import administer, tables, until
+from .salvaged_work import RESCUED, exported, salvaged, work_offline
+from .scene_steps import administer, tables, until
+from .trips import LARGE, at, files, read, shell, write
 
 pytestmark = pytest.mark.full
 

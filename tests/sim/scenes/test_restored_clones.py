@@ -10,21 +10,16 @@ import trio
 from tidefs.deploy.fstest.stress.workloads.versions import overwritten, resized
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import KIB
-from tidefs.fs.messages.hello import METASERVER
-from tidefs.fs.messages.recovery import AcceptRecovery, ReadBackup, RecordBackup
+from tidefs.fs.messages.recovery import AcceptRecovery
 from tidefs.fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
-from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.snapshot_inodes import NAME
-from tidefs.metaserver.state.kv_memory import MemoryKeyValue
-from tidefs.metaserver.state.new_history import Founding
-from tidefs.metaserver.storage import founding
-from tidefs.tests.metaserver.storage.test_founding import Scratch
 from tidefs.tests.sim.harness.checkers.deletion import check_no_chunk_files, delete_everything
-from tidefs.tests.sim.harness.compose import CLUSTER_ID
 from tidefs.tests.sim.harness.inside import check_state
 from tidefs.tests.sim.harness.stage import play
 from tidefs.tests.sim.harness.user import User
-from tidefs.tests.sim.scenes.test_shared_chunks import SWEPT_S, store
+from tidefs.tests.sim.scenes.clones import SWEPT_S, store
+
+from .backups import back_up, restore
 
 STEPS = 10
 
@@ -89,36 +84,6 @@ class Files:
     async def verify(self, user):
         for path, data in self.model.items():
             assert (await User(user.vfs, (), only_reads=True).read_all(path))[1] == data, path
-
-
-async def back_up(user):
-    call, pieces = user.vfs.core.meta.call, []
-    while pairs := (await call(ReadBackup(1, len(pieces)))).pairs:
-        pieces.append(pairs)
-    await call(RecordBackup(1))
-    return pieces
-
-
-async def restore(cluster, pieces):
-    """What `tidefs backup restore` does to the empty disk of the only metaserver."""
-
-    async def read():
-        for pairs in pieces:
-            yield pairs
-
-    [server] = cluster.metaservers
-    server.lose_disk()
-    disk, scratch = server.disk, Scratch(server.disk, MemoryKeyValue())
-    await founding.clear_restoration(disk)
-    state = await founding.load(scratch, read())
-    cluster.watch.lose_entries_after(state.totals.applied_index)
-    plan = Founding(server.place, (), cluster.watch.term, server.clock.wall_ns())
-    await founding.found_group(disk, scratch, state, plan, lambda: None)
-    identity = Identity(CLUSTER_ID, METASERVER, server.place.server)
-    await founding.finish_restoration(disk, identity, server.place)
-    server.lost = False
-    server.start()
-    return state
 
 
 @pytest.mark.parametrize("seed", range(3))

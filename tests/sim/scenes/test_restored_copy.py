@@ -8,7 +8,7 @@ from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.tests.sim.harness.checkers.disconnection import conflicts_of
 from tidefs.tests.sim.harness.checkers.group_watch import GroupWatch
 from tidefs.tests.sim.harness.stage import play
-from tidefs.tests.sim.scenes.test_lost_replies import all_contents, create
+from tidefs.tests.sim.scenes.lost_replies import all_contents, create
 
 SETTLED_S = 30
 

@@ -13,7 +13,7 @@ from tidefs.fs.messages.check import CompareCopies
 from tidefs.fs.messages.meta import GetLayout, GetStatus
 
 from ..harness.stage import play
-from .test_quotas import administer
+from .scene_steps import administer
 
 FILE = (b"db",)
 OLD, NEW = b"o" * 70_000, b"n" * 70_000

@@ -8,21 +8,11 @@ import pytest
 import trio
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import TideError
-from tidefs.fs.limits import BUFFERED_FILE_MAX_BYTES, KIB
+from tidefs.fs.limits import BUFFERED_FILE_MAX_BYTES
 from tidefs.tests.tiers import full
 
 from ..harness.stage import Stage, play
-
-PATH = (b"file",)
-OLD, TAIL = b"o" * 80 * KIB, b"t" * 20 * KIB
-APPEND = os.O_WRONLY | os.O_APPEND
-MODES = [full("afs"), "coda"]
-
-
-async def put(user, flags, offset, data):
-    file = await user.open(PATH, flags)
-    await file.write(offset, data)
-    await file.close()
+from .unsynced_appends import APPEND, MODES, OLD, PATH, TAIL, appended, assert_one_copy, put
 
 
 async def overwrite(user):
@@ -45,17 +35,6 @@ async def truncate(user):
     return OLD + TAIL[:1]
 
 
-async def appended(user):
-    """An open file whose end is committed, but not synced."""
-    file = await user.create(PATH, 0o644)
-    await file.write(0, OLD)
-    await file.close()
-    file = await user.open(PATH)
-    await file.fsync()
-    await put(user, APPEND, len(OLD), TAIL)
-    return file
-
-
 def kill_a_replica(stage):
     stage.cluster.chunkservers[0].stop(machine=False)
 
@@ -64,11 +43,6 @@ def cut_the_power(stage):
     for server in stage.cluster.chunkservers:
         server.stop(machine=True)
         server.start()
-
-
-async def assert_one_copy(stage, file, expected):
-    assert await file.read(0, len(expected) + 1) == expected
-    assert (await (await stage.mount("c9")).read_all(PATH))[1] == expected
 
 
 @pytest.mark.parametrize("fault", [kill_a_replica, cut_the_power])

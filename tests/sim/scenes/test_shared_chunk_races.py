@@ -9,7 +9,7 @@ from tidefs.fs.limits import KIB
 from tidefs.fs.messages.chunkservers import DrainChunkservers
 from tidefs.fs.messages.snapshots import CreateSnapshot
 from tidefs.tests.sim.harness.stage import play
-from tidefs.tests.sim.scenes.test_shared_chunks import (
+from tidefs.tests.sim.scenes.clones import (
     CLONE,
     DATA,
     SOURCE,

@@ -17,7 +17,7 @@ from tidefs.tests import tiers
 
 from ..harness.stage import Stage, play
 from ..harness.user import OpenFile, User
-from .test_databases import (
+from .databases import (
     PAGE_BYTES,
     PAGES,
     PATH,

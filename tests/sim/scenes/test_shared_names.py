@@ -17,35 +17,15 @@ from tidefs.tests.sim.harness.fuse_threads import FIRST_PID, Notifications, proc
 from tidefs.tests.sim.harness.stage import play
 from tidefs.tests.tiers import full
 
-MODES = ["strict", "afs", "nfs", "uncached"]
+from .name_calls import MODES, create, exists, fails_with
+
 DATABASE, JOURNAL = (b"db",), (b"db-journal",)
-
-
-async def create(user, path, data=b"data"):
-    file = await user.create(path, 0o644)
-    await file.write(0, data)
-    await file.fsync()
-    await file.close()
 
 
 async def locked_database(user):
     file = await user.open(DATABASE)
     await file.lock(1, LockRange(exclusive=True, start=0, end=100, pid=1), wait=True, flock=False)
     return file
-
-
-async def exists(user, path):
-    try:
-        await user.look(path)
-    except TideError as error:
-        if error.code is not Code.NO_ENTRY:
-            raise
-        return False
-    return True
-
-
-def fails_with(number):
-    return pytest.raises(OSError, match=os.strerror(number))
 
 
 # --- replaced names

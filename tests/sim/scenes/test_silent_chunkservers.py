@@ -11,7 +11,7 @@ from tidefs.tests.tiers import full
 
 from ..harness import compose
 from ..harness.stage import Stage, play
-from .test_session_fsync import MODES, OLD, TAIL, appended, assert_one_copy
+from .unsynced_appends import MODES, OLD, TAIL, appended, assert_one_copy
 
 
 async def silence(stage, servers, seconds):

@@ -3,7 +3,7 @@
 import pytest
 import trio
 from tidefs.tests.sim.harness.stage import play
-from tidefs.tests.sim.scenes.test_failed_writers import PATH, synced_file
+from tidefs.tests.sim.scenes.synced_files import PATH, synced_file
 
 CALLS = 20
 

@@ -8,9 +8,9 @@ from tidefs.fs.messages.chunk import Register
 from tidefs.fs.messages.chunkservers import DrainChunkservers
 
 from ..harness.stage import play
+from .open_tails import FLAGS, LOG, ahead, assert_consistent, losses
 from .outage_scenes import contents
 from .scene_steps import administer, tables, until
-from .test_open_tails import FLAGS, LOG, ahead, assert_consistent, losses
 
 PATIENCE_S = 60
 

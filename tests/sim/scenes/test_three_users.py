@@ -27,10 +27,10 @@ from tidefs.tests.three_users.workload import Workload
 from ..harness.checkers.final_checks import check_servers
 from ..harness.stage import Stage, play
 from ..harness.user import User, settled
+from .polling import POLL_S, until
 
 ROUNDS, STEPS = 3, 40
 SEARCHED_SEEDS = 12
-POLL_S = 0.01
 HOSTS = ("c0", "c1")
 HOUR_S = 3_600
 FAULT_MAX_S = 2.0
@@ -295,11 +295,6 @@ def run(seed, monkeypatch, *, migrates=False):
 
     servers = {"members": 3, "chunkservers": 2, "replicas": 2}
     play(scene, **servers, checkpoint_entries=100, kept_state=seed % 2 == 1)
-
-
-async def until(condition):
-    while not condition():  # noqa: ASYNC110 - no event announces it
-        await trio.sleep(POLL_S)
 
 
 @pytest.mark.parametrize("seed", tiers.seeds(12, quick=1))

@@ -8,7 +8,7 @@ from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.tests.sim.harness.stage import play
-from tidefs.tests.sim.scenes.test_lost_replies import DOCUMENT, laptop_and_office
+from tidefs.tests.sim.scenes.lost_replies import DOCUMENT, laptop_and_office
 
 
 @pytest.mark.parametrize("has_changes", [False, True])

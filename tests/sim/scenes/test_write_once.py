@@ -7,7 +7,7 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES, SESSION_LEASE_MS
 from tidefs.tests.sim.harness.stage import play
 from tidefs.tests.sim.mutations.mutation import nothing, patching
-from tidefs.tests.sim.scenes.test_failed_writers import (
+from tidefs.tests.sim.scenes.synced_files import (
     NEW,
     OLD,
     PATH,

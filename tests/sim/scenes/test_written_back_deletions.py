@@ -4,7 +4,6 @@ This holds even if another mount changes an ancestor directory before the log is
 """
 
 import struct
-from contextlib import asynccontextmanager
 
 import pytest
 import trio
@@ -18,6 +17,7 @@ from tidefs.fs.messages.snapshots import SetTrash
 
 from ..harness.stage import Stage, play
 from ..harness.user import settled
+from .session_events import expiry, new_leader, reconnection
 
 PRIVATE = (b"private",)
 PROJECT = (*PRIVATE, b"project")
@@ -112,25 +112,6 @@ def test_a_buffered_change_of_an_ancestor_precedes_a_deletion(deletion, mode):
         assert (await in_trash(there, PRIVATE)).mode == 0o500
 
     play(scene)
-
-
-@asynccontextmanager
-async def reconnection(stage: Stage):
-    stage.break_connections("c0", stage.leader().host)
-    yield
-
-
-@asynccontextmanager
-async def new_leader(stage: Stage):
-    stage.restart(stage.leader())
-    yield
-
-
-@asynccontextmanager
-async def expiry(stage: Stage):
-    with stage.kept_back("c0", stage.leader().host):
-        await trio.sleep(20)
-        yield
 
 
 @pytest.mark.parametrize("fault", [reconnection, new_leader, expiry])

@@ -19,7 +19,7 @@ from tidefs.fs import acl
 from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.tests.api.urls import address_of
 from tidefs.tests.conftest import LiveCluster, Stage, call
-from tidefs.tests.deploy.admin.api.test_restores import (  # noqa: F401
+from tidefs.tests.deploy.admin.api.sample_volumes import (  # noqa: F401
     ANN,
     BOB,
     MIB,

@@ -13,9 +13,9 @@ from tidefs.metaserver.state.effects import (
     SessionSilenced,
     SilenceEnded,
 )
-from tidefs.tests.docs.test_pages import anchors_of
+from tidefs.tests.docs.pages import anchors_of
 
-from ...scenes.test_databases import lose_power
+from ...scenes.databases import lose_power
 from ..calls import Reports, calling
 from ..determinism import HOST
 from ..stage import play
