@@ -1,20 +1,15 @@
-"""The source of earlier releases, for tests of upgrades.
-
-That of releases up to 0.4 is in ``source/COMMIT.tar.xz``, without docstrings. That of later ones
-comes from the history of this repository.
-"""
+"""The source of earlier releases, from the history of this repository, for tests of upgrades."""
 
 import io
-import shutil
 import subprocess
 import tarfile
 import tempfile
 from pathlib import Path
 
-import pytest
+from tidefs.deploy.probes import Obstacle
+from tidefs.tests.capabilities import lack, require
 
-DIRECTORY = Path(__file__).with_suffix("")
-REPOSITORY = DIRECTORY.parents[2]
+REPOSITORY = Path(__file__).parents[2]
 UNPACKED = REPOSITORY / ".pytest_cache" / "released"
 RELEASES = {
     "0.1": "a6bf3d9",
@@ -35,7 +30,8 @@ AS_DATA = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
 
 def unpack(release):
     """Return the PYTHONPATH of a release. All tests and runs share the directory and its bytecode,
-    so a test must not change it. Skips the test if Git's history lacks the release."""
+    so a test must not change it. Skips the test if Git's history lacks the release: see
+    ``capabilities.py``."""
     path = UNPACKED / RELEASES[release]
     if not path.exists():
         UNPACKED.mkdir(parents=True, exist_ok=True)
@@ -54,17 +50,17 @@ def unpack(release):
 
 def _archive(release):
     commit = RELEASES[release]
-    if (stored := DIRECTORY / f"{commit}.tar.xz").exists():
-        return tarfile.open(stored)
     git = "git", "-C", REPOSITORY
-    if not shutil.which("git"):
-        pytest.skip(f"release {release} comes from Git's history: install git")
-    if subprocess.run(
-        [*git, "cat-file", "-e", commit], capture_output=True, check=False
-    ).returncode:
-        pytest.skip(
-            f"release {release} is commit {commit}, which this copy lacks: use a full clone, or run"
-            " `git fetch --unshallow`"
+    require(programs=["git"])
+    # The first releases have no admin.py, and `git archive` refuses a path that is missing.
+    listing = [*git, "ls-tree", "--name-only", commit, *PRODUCT]
+    paths = subprocess.run(listing, capture_output=True, text=True, check=False).stdout.split()
+    if not paths:
+        lack(
+            Obstacle(
+                f"release {release} is commit {commit}, which this copy lacks",
+                "use a full clone, or run `git fetch --unshallow`",
+            )
         )
-    tree = subprocess.check_output([*git, "archive", "--prefix=tidefs/", commit, *PRODUCT])
+    tree = subprocess.check_output([*git, "archive", "--prefix=tidefs/", commit, *paths])
     return tarfile.open(fileobj=io.BytesIO(tree))
