@@ -5,6 +5,7 @@ import configparser
 import re
 import sys
 from fnmatch import fnmatch
+from functools import cache
 from pathlib import Path
 
 from tidefs.tests.tidy.packages import ROOT, packages
@@ -248,3 +249,27 @@ def test_only_entry_points_create_real_ports():
         if what.split(".")[-1] in REAL_PORTS
     ]
     assert not wrong
+
+
+def test_no_module_imports_from_a_test():
+    wrong = [
+        f"{name}:{node.lineno}"
+        for name in modules("tests")
+        for node in nodes(name)
+        if isinstance(node, ast.Import | ast.ImportFrom) and names_a_test_module(node)
+    ]
+    assert not wrong, "move what is shared into a module whose name does not start with test_"
+
+
+def names_a_test_module(node: ast.Import | ast.ImportFrom) -> bool:
+    """Whether an import names a test file, as in ``from .test_a import b`` or ``from . import
+    test_a``. A test function may come from a shared suite."""
+    named = [alias.name for alias in node.names]
+    if isinstance(node, ast.ImportFrom):
+        named.append(node.module or "")
+    return any(name.rpartition(".")[2] in stems_of_tests() for name in named)
+
+
+@cache
+def stems_of_tests() -> set[str]:
+    return {path.stem for path in (ROOT / "tests").rglob("test_*.py")}
