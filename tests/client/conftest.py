@@ -62,8 +62,8 @@ from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.read_requests import get_names
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.client.fake_chunks import FakeChunks, Weather
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 NEWER_THAN_0_2 = (meta.KeepUpload, meta.DiscardUpload)
 START_NS = 1_700_000_000_000_000_000
@@ -308,8 +308,8 @@ class FakeMeta:
         return self.exchange(request)
 
     async def exchange(self, request, payload=(), *, session=None):
-        if self.beforehand is not None and self.beforehand.precedes(request):
-            await self.beforehand.flush_before(request)
+        if self.beforehand is not None and self.beforehand.order.precedes(request):
+            await self.beforehand.order.flush_before(request)
         weather = self.cluster.weather
         self.cluster.calls.append(request)
         await weather.delay()
@@ -626,7 +626,7 @@ class Mount:
         self.vfs.kernel = self.kernel = Kernel()
         show_parts(self.vfs)
         if write_back:
-            nursery.start_soon(self.vfs.beforehand.run)
+            nursery.start_soon(self.vfs.beforehand.schedule.run)
 
     def __getattr__(self, name):
         method = getattr(self.vfs, name)

@@ -31,8 +31,8 @@ from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.tests.client.conftest import FakeCluster, FakeMeta, TrioClock, settled, vfs_on
 from tidefs.tests.client.fake_chunks import FakeChunks
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 from . import local_disk
 from .cases import FULL_CLUSTER, FULL_SALVAGE, LATE_REMOTE, LOST_REPLY
@@ -107,8 +107,8 @@ class Servers(FakeMeta):
     async def exchange(self, request, payload=(), *, session=None):
         world = self._world
         await world.is_linked.wait()
-        if self.beforehand.precedes(request):
-            await self.beforehand.flush_before(request)
+        if self.beforehand.order.precedes(request):
+            await self.beforehand.order.flush_before(request)
         loses_reply = await world.before_request(request)
         reply = await super().exchange(request, payload, session=session)
         if loses_reply:

@@ -10,12 +10,12 @@ from pathlib import Path
 
 from tidefs.tests.tidy.packages import ROOT, packages
 
+from .source import FUNCTIONS, modules, nodes, product, tree
+
 GONE_FROM_PYTHON = {"chunk"}
 """Modules that PEP 594 removed from the standard library; their names cause no conflict."""
 
-NOT_OURS = {"build", "dist", "docs", "mnt", "tide"}
 
-FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 FUTURE = "from __future__ import annotations"
 
 REAL_PORTS = {
@@ -47,34 +47,6 @@ BANNED_CALLS = {
     "datetime.now": "the time comes from the clock port",
     "datetime.datetime.now": "the time comes from the clock port",
 }
-
-
-@cache
-def modules(below: str = "") -> list[str]:
-    """Every Python file of the project below a directory, relative to the root of the tree."""
-    found = []
-    for path in sorted((ROOT / below).rglob("*.py")):
-        parts = path.relative_to(ROOT).parts
-        if parts[0] not in NOT_OURS and not any(part.startswith(".") for part in parts):
-            found.append("/".join(parts))
-    return found
-
-
-def product() -> list[str]:
-    """The files that are installed."""
-    return [name for name in modules() if not name.startswith("tests/")]
-
-
-@cache
-def tree(name: str) -> ast.Module:
-    """The file, parsed."""
-    return ast.parse((ROOT / name).read_text(), name)
-
-
-@cache
-def nodes(name: str) -> list[ast.AST]:
-    """All Python files of the project."""
-    return list(ast.walk(tree(name)))
 
 
 def dotted(node: ast.expr) -> str:
@@ -277,3 +249,27 @@ def test_only_entry_points_create_real_ports():
         if what.split(".")[-1] in REAL_PORTS
     ]
     assert not wrong
+
+
+def test_no_module_imports_from_a_test():
+    wrong = [
+        f"{name}:{node.lineno}"
+        for name in modules("tests")
+        for node in nodes(name)
+        if isinstance(node, ast.Import | ast.ImportFrom) and names_a_test_module(node)
+    ]
+    assert not wrong, "move what is shared into a module whose name does not start with test_"
+
+
+def names_a_test_module(node: ast.Import | ast.ImportFrom) -> bool:
+    """Whether an import names a test file, as in ``from .test_a import b`` or ``from . import
+    test_a``. A test function may come from a shared suite."""
+    named = [alias.name for alias in node.names]
+    if isinstance(node, ast.ImportFrom):
+        named.append(node.module or "")
+    return any(name.rpartition(".")[2] in stems_of_tests() for name in named)
+
+
+@cache
+def stems_of_tests() -> set[str]:
+    return {path.stem for path in (ROOT / "tests").rglob("test_*.py")}

@@ -4,7 +4,6 @@ import random
 
 import pytest
 import trio
-from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.restart import open_cache
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
@@ -13,14 +12,9 @@ from tidefs.fs.ports import Ports
 from tidefs.tests.client.conftest import TrioClock
 from tidefs.tests.client.reintegration.conftest import laptops
 from tidefs.tests.depth import deep
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
-
-async def start_alone(laptop):
-    """Start the mount offline."""
-    await laptop.start()
-    laptop.servers.connectivity.order = Order.DISCONNECT
-    laptop.servers.connection.decide()
+from .offline_start import start_alone
 
 
 async def written_back(disk):

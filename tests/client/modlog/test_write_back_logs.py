@@ -10,7 +10,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import WRITE_LEASE_BACKOFF_MS
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import Reintegrate
-from tidefs.tests.client.file_io.test_written_back import (
+from tidefs.tests.client.file_io.write_back_scenes import (
     LARGE,
     ME,
     ROOT,
@@ -22,8 +22,8 @@ from tidefs.tests.client.file_io.test_written_back import (
     make_large,
     on_alone,
 )
-from tidefs.tests.sim.crash_disk import CrashDisk
-from tidefs.tests.sim.ports import SimulatedRandomness
+from tidefs.tests.sim.harness.crash_disk import CrashDisk
+from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 __all__ = ["on_alone"]
 
@@ -53,7 +53,7 @@ async def test_a_log_that_was_not_used_for_a_day_is_renewed(
         calls(cluster)
         await make(mount, b"last")
         assert calls(cluster) == [], "it is in use again"
-        await mount.vfs.beforehand.flush()
+        await mount.vfs.beforehand.flusher.flush()
         assert cluster.content(inode) == LARGE[:5] + b"kept" + LARGE[9:]
         assert len(cluster.state.listing(ROOT, 0, 100).entries) == 12
     assert not caplog.records
@@ -91,7 +91,7 @@ async def test_changes_in_a_discarded_log_are_sent_in_a_new_log(
         await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
         await has_alone(mount)
         await make(mount, b"another")
-        await mount.vfs.beforehand.flush()
+        await mount.vfs.beforehand.flusher.flush()
         compare(cluster, mount)
     assert "refused" not in caplog.text
     caplog.clear()
@@ -111,7 +111,7 @@ async def test_whole_files_in_a_discarded_log_are_sent_too(
             handles.append(opened.handle)
         assert mount.vfs.beforehand.is_any
         forget_logs(cluster)
-        await mount.vfs.beforehand.flush()
+        await mount.vfs.beforehand.flusher.flush()
         small, large = (
             cluster.state.lookup(ROOT, name).attributes.inode for name in (b"small", b"large")
         )
@@ -122,7 +122,7 @@ async def test_whole_files_in_a_discarded_log_are_sent_too(
             await mount.write(handle, 0, b"later")
             await mount.flush(handle)
             await mount.release(handle)
-            await mount.vfs.beforehand.flush()
+            await mount.vfs.beforehand.flusher.flush()
             assert cluster.content(inode)[:5] == b"later"
             opened = await mount.open(inode, RW)
             assert bytes(await mount.read(opened.handle, 0, 5)) == b"later"
@@ -209,7 +209,7 @@ async def test_a_file_in_the_log_is_retained_though_its_changes_are_lost(
         await trio.testing.wait_all_tasks_blocked()
         await mount.release(handle)
         mount.vfs.files.forget(inode)
-        await mount.vfs.beforehand.flush()
+        await mount.vfs.beforehand.flusher.flush()
         assert cluster.content(inode) == LARGE
         mount.vfs.files.forget(inode)
         assert mount.vfs.files.peek(inode) is None
@@ -230,9 +230,9 @@ async def test_a_file_is_retained_until_the_whole_log_is_sent(autojump_clock, cl
             return await stage(*arguments, **named)
 
         mount.vfs.core.stage = stage_late
-        await mount.vfs.beforehand.flush()
+        await mount.vfs.beforehand.flusher.flush()
         assert cluster.content(inode) == LARGE[:5] + b"later" + LARGE[10:]
         mount.known_to_answer("release", handle)
         mount.known_to_answer("unlink", ROOT, b"file")
-        await mount.vfs.beforehand.flush()
+        await mount.vfs.beforehand.flusher.flush()
         assert not mount.vfs.beforehand.is_any
