@@ -48,9 +48,9 @@ from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import ChunksDropped, LocksGranted
 from tidefs.metaserver.state.entries import (
     EndSession,
-    Entry,
     FormatCluster,
     GrantChunk,
+    LogEntry,
     RaiseVersion,
     Reap,
     ReserveHandles,
@@ -112,7 +112,7 @@ class FakeCluster:
         with suppress(RuntimeError):  # before trio runs
             self.clock_ns = TrioClock().wall_ns()
         reply, effects = self.state.apply(
-            Entry(
+            LogEntry(
                 self.state.totals.applied_index + 1,
                 1,
                 self.clock_ns,
@@ -308,8 +308,8 @@ class FakeMeta:
         return self.exchange(request)
 
     async def exchange(self, request, payload=(), *, session=None):
-        if self.beforehand is not None and self.beforehand.order.precedes(request):
-            await self.beforehand.order.flush_before(request)
+        if self.beforehand is not None and self.beforehand.precedes(request):
+            await self.beforehand.flush_before(request)
         weather = self.cluster.weather
         self.cluster.calls.append(request)
         await weather.delay()

@@ -107,8 +107,8 @@ class Servers(FakeMeta):
     async def exchange(self, request, payload=(), *, session=None):
         world = self._world
         await world.is_linked.wait()
-        if self.beforehand.order.precedes(request):
-            await self.beforehand.order.flush_before(request)
+        if self.beforehand.precedes(request):
+            await self.beforehand.flush_before(request)
         loses_reply = await world.before_request(request)
         reply = await super().exchange(request, payload, session=session)
         if loses_reply:
