@@ -24,7 +24,7 @@ from ...fs.ports.replace_file import replace_file
 from ...fs.process.identity import read_identity
 from ...fs.rpc.handshake import Identity
 from ..storage.chunk import DamagedError
-from ..storage.chunk_table import Entry
+from ..storage.chunk_table import IndexedChunk
 from ..storage.format import is_blank, missing_disk_message, open_directory
 from ..storage.recovery import BOOT
 from ..storage.store import RunBlocking, Settings, Store
@@ -409,5 +409,5 @@ async def _resolve(stores: Stores, new: OpenDisk, handles: Sequence[int]) -> Non
         await stores.discard(new, worse)
 
 
-def _rank(entry: Entry) -> tuple[int, bool]:
+def _rank(entry: IndexedChunk) -> tuple[int, bool]:
     return entry.version, not entry.suspect

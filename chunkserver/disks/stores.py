@@ -19,7 +19,7 @@ from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.chunk import ChunkReport, Receipt, SyncedEnd
 from ...fs.ports.disk import DiskSpace
 from ..storage.chunk import Chunk
-from ..storage.chunk_table import Entry
+from ..storage.chunk_table import IndexedChunk
 from ..storage.staged_chunk import StagedChunk
 from ..storage.store import Store, stale_version
 from .open_disk import OpenDisk
@@ -99,7 +99,7 @@ class Stores:
 
     # --- the index -----------------------------------------------------------------------------
 
-    def entry(self, handle: int) -> Entry | None:
+    def entry(self, handle: int) -> IndexedChunk | None:
         for disk in self.disks:
             if (entry := disk.store.table.index.get(handle)) is not None:
                 return entry

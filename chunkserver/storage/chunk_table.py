@@ -22,7 +22,7 @@ EVICTION_CANDIDATES = 8
 """The most candidates that one eviction examines, which bounds its cost if none is evictable."""
 
 
-class Entry(msgspec.Struct, frozen=True, gc=False):
+class IndexedChunk(msgspec.Struct, frozen=True, gc=False):
     """The index entry of a chunk."""
 
     version: ChunkVersion
@@ -116,7 +116,7 @@ class ChunkTable:
 
     def __init__(self, disk: Disk, files_max: int) -> None:
         self.files = OpenFiles(disk, self._is_settled, files_max)
-        self.index: dict[int, Entry] = {}
+        self.index: dict[int, IndexedChunk] = {}
         self.unindexed: set[ChunkHandle] = set()
         """Chunks that have a file, but whose header was not read yet."""
         self.stored_bytes = 0
@@ -124,11 +124,11 @@ class ChunkTable:
 
     # --- the index -----------------------------------------------------------------------------
 
-    def entry(self, handle: int) -> Entry | None:
+    def entry(self, handle: int) -> IndexedChunk | None:
         """Return the index entry of a chunk, or None if the chunk does not exist."""
         return self.index.get(handle)
 
-    def add(self, handle: ChunkHandle, entry: Entry) -> None:
+    def add(self, handle: ChunkHandle, entry: IndexedChunk) -> None:
         """Add a chunk to the index, or replace its entry."""
         self.stored_bytes += entry.stored_bytes
         old = self.index.get(handle)
@@ -145,7 +145,7 @@ class ChunkTable:
 
     def update(self, chunk: Chunk) -> None:
         """Write the current state of an active chunk to the index."""
-        entry = Entry(chunk.version, chunk.suspect, chunk.lost_until_now, chunk.stored_bytes)
+        entry = IndexedChunk(chunk.version, chunk.suspect, chunk.lost_until_now, chunk.stored_bytes)
         self.add(chunk.handle, entry)
 
     def remove(self, handle: ChunkHandle) -> None:

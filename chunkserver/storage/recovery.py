@@ -34,7 +34,7 @@ from .chunk_format import (
     is_zero,
     unpack_header,
 )
-from .chunk_table import ChunkTable, Entry
+from .chunk_table import ChunkTable, IndexedChunk
 from .durability import Checkpointer
 from .journal import Journal
 from .journal_format import Kind, Record
@@ -286,7 +286,7 @@ class Inventory:
                     await self._disk.sync_directory(directory)
                 self._rebuilt += 1
 
-    async def _read_entry(self, handle: ChunkHandle) -> Entry | None:
+    async def _read_entry(self, handle: ChunkHandle) -> IndexedChunk | None:
         """Return the index entry from the header, or None if the chunk must be rebuilt."""
         with closing(self._disk.open(chunk_path(handle))) as file:
             header = await header_in(file, handle)
@@ -295,4 +295,4 @@ class Inventory:
             blocks = sum(1 for found in header.sums if found)
             stored_bytes = min(blocks * BLOCK_BYTES, max(file.size() - DATA_START, 0))
             lost = header.version if header.suspect else header.lost
-            return Entry(header.version, header.suspect, lost, stored_bytes)
+            return IndexedChunk(header.version, header.suspect, lost, stored_bytes)

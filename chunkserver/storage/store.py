@@ -39,7 +39,7 @@ from .chunk_format import (
     spans,
     unpack_header,
 )
-from .chunk_table import ChunkTable, Entry
+from .chunk_table import ChunkTable, IndexedChunk
 from .durability import Checkpointer
 from .journal import Journal
 from .journal_format import (
@@ -173,7 +173,7 @@ class Store:
 
     # --- the index -----------------------------------------------------------------------------
 
-    def entry(self, handle: int) -> Entry | None:
+    def entry(self, handle: int) -> IndexedChunk | None:
         """Return the index entry of a chunk, or None if the chunk does not exist."""
         return self.table.index.get(handle)
 

@@ -34,7 +34,7 @@ from ...fs.messages.meta import (
     Commit,
     Content,
     Create,
-    Entry,
+    EntryReply,
     Link,
     MakeDirectory,
     MakeSymlink,
@@ -249,7 +249,7 @@ class Record(msgspec.Struct, eq=False):
         if isinstance(self.request, Unlink | RemoveDirectory):
             return Removed(first, others[0])
         if isinstance(self.request, (*CREATING_CHANGES, Link)):
-            return Entry(first, others[0])
+            return EntryReply(first, others[0])
         return Node(first)
 
     @property

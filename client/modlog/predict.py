@@ -21,7 +21,7 @@ from ...fs.messages.meta import (
     Change,
     Commit,
     Create,
-    Entry,
+    EntryReply,
     Link,
     MakeDirectory,
     MakeSymlink,
@@ -224,7 +224,7 @@ def _new_inode(
         number, kind, mode, links, request.uid, gid, device, size, size, *times, 1, 1, has_acls
     )
     after = _with_entries(directory, 1, now_ns, links=is_directory)
-    return Prediction(Entry(made, after, leased=True), None, (made, after))
+    return Prediction(EntryReply(made, after, leased=True), None, (made, after))
 
 
 def inherited_acls(created: Attributes, default: bytes) -> dict[bytes, bytes | None]:
@@ -262,7 +262,7 @@ def _link(view: ExclusiveView, request: Link, now_ns: int, number: int) -> Predi
     if inode.kind is Kind.DIRECTORY or not view.in_one_volume(inode.inode, directory.inode):
         return None
     after = _changed(inode, now_ns, links=1), _with_entries(directory, 1, now_ns)
-    return Prediction(Entry(*after, leased=True), inode, after)
+    return Prediction(EntryReply(*after, leased=True), inode, after)
 
 
 def _entry(view: ExclusiveView, parent: int, name: bytes) -> tuple[Attributes, Attributes] | None:

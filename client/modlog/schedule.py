@@ -31,7 +31,7 @@ GATHER_PAUSE_MIN_MS = 5
 """On a shorter link, it is faster to send while the program writes."""
 
 
-class Schedule:
+class SendSchedule:
     """The background task of the write-back log of one mount."""
 
     def __init__(

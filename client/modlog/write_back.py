@@ -69,7 +69,7 @@ from .log import BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
 from .openings import opens_directory
 from .ordering import RequestOrder
 from .predict import PREDICTORS, ExclusiveView, Prediction
-from .schedule import Schedule
+from .schedule import SendSchedule
 from .sender import BatchSender
 from .tails import Tails
 from .transmission import Mispredicted, Transmission, WriteBackUsers
@@ -91,7 +91,7 @@ class WriteBack:
         sender: BatchSender,
         transmission: Transmission,
         flusher: Flusher,
-        schedule: Schedule,
+        schedule: SendSchedule,
         order: RequestOrder,
         tails: Tails,
         ahead: ChunksAhead,
@@ -391,7 +391,7 @@ class WriteBack:
             self.transmission.begin_replay()
 
     def hand_over(self) -> tuple[list[Record], SentBatch, Callable[[], Awaitable[None]]]:
-        """See ``Flusher.hand_over``. Nothing is sent until ``Schedule.resume``."""
+        """See ``Flusher.hand_over``. Nothing is sent until ``SendSchedule.resume``."""
         self._budgets.void()
         self.schedule.pause()
         return self.flusher.hand_over()
@@ -451,7 +451,7 @@ def new_write_back(
         wake=wake,
         enabled=enabled,
     )
-    schedule = Schedule(meta, changes, flusher, space, budgets, enabled=enabled)
+    schedule = SendSchedule(meta, changes, flusher, space, budgets, enabled=enabled)
     order = RequestOrder(meta, changes, flusher, transmission, tails, users)
     if enabled:
         meta.send_first(order)

@@ -52,7 +52,7 @@ from .dead_sessions import end_sessions, keep_listed
 from .flush import send_before_exit
 from .monitor import export_metrics
 from .point import free_point
-from .progress import Progress, UnsentNotes
+from .progress import UnsentNotes, WriteBackProgress
 from .remembered import note_end
 from .request import MountRequest
 from .snapshot_view import find_snapshot
@@ -158,7 +158,7 @@ class _Process:
             request, self._ports_in, nursery, closing, cache_files, network_of, self._start_syncs
         )
         losses = UnsentNotes(request.options.cache_directory, request.point)
-        self._progress = Progress(self._clients, losses, ports.clock)
+        self._progress = WriteBackProgress(self._clients, losses, ports.clock)
         self._access_log: AccessLog | None = None
         self._access: AccessSink | None = None
         if path := request.options.access_log:
@@ -432,7 +432,7 @@ async def _note_end(request: MountRequest, clients: Clients) -> None:
         await note_end(disk, options, point, clients.backlog)
 
 
-async def _close(clients: Clients, progress: Progress) -> None:
+async def _close(clients: Clients, progress: WriteBackProgress) -> None:
     """Write back all changes. Losses are reported in the log and to ``tidefs umount``."""
     failure = None
     try:

@@ -115,7 +115,7 @@ LOG_EACH = 4
 """During shutdown, one poll in this many is logged."""
 
 
-class Progress:
+class WriteBackProgress:
     """The write-back progress of one mount. ``status_file`` is set once it is mounted."""
 
     def __init__(self, clients: Clients, losses: UnsentNotes, clock: Clock) -> None:

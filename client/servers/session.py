@@ -17,7 +17,7 @@ from ...fs.messages.meta import (
     Compound,
     Create,
     CreateUnnamed,
-    Entry,
+    EntryReply,
     Node,
     Open,
     ResumeSession,
@@ -63,7 +63,7 @@ def opened_inode(request: Request[Any], reply: object) -> int:
     """The inode that an opening request has opened."""
     if isinstance(request, Open):
         return request.inode
-    assert isinstance(reply, Entry | Node), reply
+    assert isinstance(reply, EntryReply | Node), reply
     return reply.attributes.inode
 
 

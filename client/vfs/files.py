@@ -16,7 +16,7 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import FILE_MAX_BYTES
-from ...fs.messages.meta import Content, Create, CreateUnnamed, Entry, Node, Open
+from ...fs.messages.meta import Content, Create, CreateUnnamed, EntryReply, Node, Open
 from ...fs.snapshot_inodes import is_in_snapshot
 from ..file_io.file import File
 from ..locks.table import Holder
@@ -177,7 +177,7 @@ class FileOperations:
             umask=caller.umask,
         )
 
-        def learn(reply: Entry) -> MaybeAwaitable[tuple[Known, Opened]]:
+        def learn(reply: EntryReply) -> MaybeAwaitable[tuple[Known, Opened]]:
             attributes = reply.attributes
             is_local = self._write_back.log.touches(attributes.inode)
             self._names.created(parent, name, reply)

@@ -26,7 +26,7 @@ from ...fs.messages.leases import ClaimFree, Nodes
 from ...fs.messages.meta import (
     Change,
     Create,
-    Entry,
+    EntryReply,
     Lookup,
     MakeDirectory,
     RemoveDirectory,
@@ -288,7 +288,7 @@ class LocalChanges:
         return self._lease_ancestors(directory, unleased) if unleased else None
 
     async def _lease_ancestors(self, directory: int, unleased: int) -> None:
-        def learn(reply: Entry) -> None:
+        def learn(reply: EntryReply) -> None:
             self._metadata.absorb(reply.parent, leased=reply.leased)
             self._metadata.absorb(reply.attributes, leased=reply.leased)
             self._metadata.is_in(reply.attributes.inode, reply.parent)

@@ -21,7 +21,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import NAME_MAX_BYTES, SYMLINK_MAX_BYTES
 from ...fs.messages.meta import (
     Create,
-    Entry,
+    EntryReply,
     GetAttributes,
     Link,
     Lookup,
@@ -208,7 +208,7 @@ class Names:
     def _lookup(self, parent: int, name: bytes, *, pin: bool = False) -> MaybeAwaitable[Known]:
         version = self._names.version(parent)
 
-        def learn(reply: Entry) -> MaybeAwaitable[Known]:
+        def learn(reply: EntryReply) -> MaybeAwaitable[Known]:
             directory_has_changed = self._names.version(parent) != version
             self._metadata.absorb(reply.parent, leased=reply.leased)
             self._prefetch.looked_up(parent)
@@ -229,7 +229,7 @@ class Names:
 
         return then(self._meta.start(Lookup(parent, name, pin)), learn, failed)
 
-    def _enter(self, parent: int, name: bytes, reply: Entry) -> int | None:
+    def _enter(self, parent: int, name: bytes, reply: EntryReply) -> int | None:
         """Cache a name and its inode. Returns ``parent`` if the name is still current, so that the
         kernel may cache it."""
         self._metadata.absorb(reply.attributes, leased=reply.leased)
@@ -244,7 +244,7 @@ class Names:
         self._names.may_exist(parent, name)
         return None
 
-    def created(self, parent: int, name: bytes, reply: Entry) -> int | None:
+    def created(self, parent: int, name: bytes, reply: EntryReply) -> int | None:
         """Update the caches from the reply to an operation that created an inode with this name.
         Returns what ``_enter`` returns. An inode that was created locally is under a write lease,
         with the scope of its directory."""
@@ -263,7 +263,7 @@ class Names:
                     new.xattrs = inherited_acls(reply.attributes, default)
         return current_in
 
-    def _known_created(self, parent: int, name: bytes, reply: Entry) -> Known:
+    def _known_created(self, parent: int, name: bytes, reply: EntryReply) -> Known:
         return self._metadata.known(reply.attributes, self.created(parent, name, reply))
 
     def forget(self, inodes: object) -> None:
@@ -294,7 +294,7 @@ class Names:
     def mkdir(self, parent: int, name: bytes, mode: int, caller: Caller) -> MaybeAwaitable[Known]:
         _check_name(name)
 
-        def learn(reply: Entry) -> Known:
+        def learn(reply: EntryReply) -> Known:
             known = self._known_created(parent, name, reply)
             directory = reply.attributes
             # A new directory is empty, so lookups in it need no request.
@@ -311,7 +311,7 @@ class Names:
         if len(target) > SYMLINK_MAX_BYTES:
             raise TideError(Code.NAME_TOO_LONG, f"the target has {len(target)} bytes")
 
-        def learn(reply: Entry) -> Known:
+        def learn(reply: EntryReply) -> Known:
             known = self._known_created(parent, name, reply)
             self._keep_target(reply.attributes.inode, target)
             return known
@@ -343,7 +343,7 @@ class Names:
     def link(self, inode: int, parent: int, name: bytes) -> MaybeAwaitable[Known]:
         _check_name(name)
 
-        def learn(reply: Entry) -> Known:
+        def learn(reply: EntryReply) -> Known:
             self._metadata.absorb(reply.attributes, own=True, leased=reply.leased)
             self._metadata.absorb(reply.parent, own=True, leased=reply.leased)
             return self._metadata.known(reply.attributes, self._enter(parent, name, reply))

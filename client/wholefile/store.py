@@ -29,7 +29,7 @@ from .index import ContainerIndex
 from .offline_work import OfflineWork
 from .quarantine import Quarantine
 from .space import CacheSpace
-from .tails import Tails
+from .tails import UnsentAppends
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class Containers:
         self.quarantine = quarantine
         self.offline = offline
         self.ancestors = None if offline is None else offline.ancestors
-        self.tails = Tails()
+        self.tails = UnsentAppends()
         self.read_watchers: list[Callable[[int], None]] = []
         """Each gets the inode whenever a program is given the newest container of a file."""
 

@@ -13,7 +13,7 @@ from .container import CHECKSUM_END, SPARSE, Container, checksum_read, sum_of
 from .container_files import is_named_whole
 
 
-class Tail(NamedTuple):
+class AppendedData(NamedTuple):
     """``start``: the offset before which the container is unchanged since its version.
     ``checksum``: the checksum of that unchanged part, if known."""
 
@@ -21,11 +21,11 @@ class Tail(NamedTuple):
     checksum: int | None
 
 
-class Tails:
+class UnsentAppends:
     """The tails that were not sent yet."""
 
     def __init__(self) -> None:
-        self._of: dict[Container, Tail] = {}
+        self._of: dict[Container, AppendedData] = {}
 
     def __bool__(self) -> bool:
         return bool(self._of)
@@ -34,7 +34,7 @@ class Tails:
         """The containers with tails."""
         return list(self._of)
 
-    def of(self, container: Container) -> Tail | None:
+    def of(self, container: Container) -> AppendedData | None:
         """The tail, if nothing else was changed."""
         return self._of.get(container) if container.changed and container.is_append else None
 
@@ -43,12 +43,12 @@ class Tails:
         if not container.changed:
             is_known = not container.size or is_named_whole(container)
             checksum = container.checksum if container.size else 0
-            self._of[container] = Tail(container.size, checksum if is_known else None)
+            self._of[container] = AppendedData(container.size, checksum if is_known else None)
 
     def rebased(self, container: Container, size: int) -> None:
         """Record that the servers have the first ``size`` bytes of a container."""
         if container in self._of:
-            self._of[container] = Tail(min(size, container.size), None)
+            self._of[container] = AppendedData(min(size, container.size), None)
 
     def forget(self, container: Container) -> None:
         """Drop a tail that was sent, or is no longer the only change."""
@@ -65,7 +65,7 @@ class Tails:
     def inherit(self, container: Container, start: int, checksum: str) -> None:
         """Adopt one tail of a predecessor."""
         container.is_append = True
-        self._of[container] = Tail(start, int(checksum, 16) if checksum else None)
+        self._of[container] = AppendedData(start, int(checksum, 16) if checksum else None)
 
     async def checksum(self, container: Container) -> int:
         """Compute the checksum of a container, reading as little as possible."""

@@ -19,7 +19,7 @@ from ..vfs.core import Core
 from .container import Container, exactly
 from .copies import Copies
 from .publish import FULL
-from .tails import Tail
+from .tails import AppendedData
 from .transfer import InDoubtError
 
 
@@ -73,7 +73,7 @@ class Upload(NamedTuple):
 
     file: File
     container: Container
-    tail: Tail | None
+    tail: AppendedData | None
     sync: bool
 
 
@@ -133,7 +133,7 @@ class Uploader:
             self._containers.abandon(container, str(error))
         self._metadata.failed(container.inode, error)
 
-    async def _send_tail(self, upload: Upload, tail: Tail) -> None:
+    async def _send_tail(self, upload: Upload, tail: AppendedData) -> None:
         """Append the tail of a container to the remote file. If other clients have changed the file
         too, the container then has no version; otherwise it has the new one."""
         file, container = upload.file, upload.container

@@ -17,7 +17,7 @@ from ..exits import Exit, Failure
 from ..fstest.bench import report
 from ..fstest.bench.caches import Caches
 from ..fstest.bench.cases import CASES
-from ..fstest.bench.place import Place
+from ..fstest.bench.place import BenchDirectory
 from ..fstest.bench.rounds import Plan, run_rounds
 from ..fstest.bench.sizes import LONG, QUICK, STANDARD
 from ..fstest.command_line import SEVERAL, selected
@@ -112,9 +112,9 @@ def bench(
         raise Failure(Exit.USAGE, "--compare-remount needs --compare")
     if drop_caches and (obstacle := probes.drop_caches()):
         raise Failure(Exit.MISSING_PREREQUISITE, f"--drop-caches: {obstacle}, or use --remount")
-    places = [Place(path, label, Caches(remount, drop_caches))]
+    places = [BenchDirectory(path, label, Caches(remount, drop_caches))]
     if compare is not None:
-        places.append(Place(compare, None, Caches(compare_remount, drop_caches)))
+        places.append(BenchDirectory(compare, None, Caches(compare_remount, drop_caches)))
         if places[0].device == places[1].device:
             echo(f"{places[0].name} and {places[1].name} are on the same file system")
     # Every loop polls for an interruption, so that none can strike during a removal or a remount.
@@ -150,7 +150,7 @@ def _plan(
     return Plan(cases, sizes, duration_s, rounds)
 
 
-def _fitted(plan: Plan, places: Sequence[Place]) -> Plan:
+def _fitted(plan: Plan, places: Sequence[BenchDirectory]) -> Plan:
     """Check the places, and shrink the stream to the free space of the fullest."""
     stream_mib = min(place.check(plan.sizes) for place in places)
     if stream_mib >= plan.sizes.stream_mib or "stream" not in plan.cases:
@@ -159,7 +159,7 @@ def _fitted(plan: Plan, places: Sequence[Place]) -> Plan:
     return plan._replace(sizes=replace(plan.sizes, stream_mib=stream_mib))
 
 
-def _check_complete(places: Sequence[Place]) -> None:
+def _check_complete(places: Sequence[BenchDirectory]) -> None:
     problems = [
         f"{row} on {place.label}: {missing.reason}"
         for place in places

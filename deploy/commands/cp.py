@@ -6,7 +6,7 @@ import click
 
 from ...fs.process.quantities import format_size
 from ..api.connect.urls import is_url
-from ..api.files.stores import STANDARD_INPUT, LocalStore, Place
+from ..api.files.stores import STANDARD_INPUT, LocalStore, StorePath
 from ..console import count, echo
 from ..exits import Exit, Failure
 from ..files.copying import Copier
@@ -46,7 +46,7 @@ def cp(
     _check(sources, destination, cluster)
     with file_command(cluster, volume) as command:
         *origins, target = [
-            command.place_of(text) if is_url(text) else Place(LocalStore(), text)
+            command.place_of(text) if is_url(text) else StorePath(LocalStore(), text)
             for text in (*sources, destination)
         ]
         if not quiet:

@@ -15,7 +15,7 @@ from ..admin.owners import owner_names
 from ..api.files.errors import repeated_after_moves
 from ..api.files.file_system import FileSystem
 from ..api.files.results import NS_PER_S, Stat
-from ..api.files.stores import Place
+from ..api.files.stores import StorePath
 from ..console import on_one_line, table
 from ..files.file_command import (
     URL_HELP,
@@ -37,7 +37,7 @@ TYPES = {
 }
 
 
-class Entry(NamedTuple):
+class ListingLine(NamedTuple):
     """One line of a listing. ``status`` and ``target`` are read only for -l and --json."""
 
     name: str
@@ -85,7 +85,7 @@ def ls(
             write_output(json.dumps({"entries": rows}, indent=2).encode() + b"\n")
 
 
-def _entries(place: Place, *, detailed: bool) -> tuple[list[Entry], bool]:
+def _entries(place: StorePath, *, detailed: bool) -> tuple[list[ListingLine], bool]:
     """The entries of a directory, or else the file itself; and whether it is a directory."""
     fs, path = place.store, place.path
     assert isinstance(fs, FileSystem)
@@ -95,13 +95,15 @@ def _entries(place: Place, *, detailed: bool) -> tuple[list[Entry], bool]:
         is_directory = fs.exists(path) and fs.stat(path).is_dir()
     if is_directory:
         listed = repeated_after_moves(lambda: list(fs.scandir(path)))
-        found = [Entry(one.name, one.path, one.stat() if detailed else None) for one in listed]
+        found = [
+            ListingLine(one.name, one.path, one.stat() if detailed else None) for one in listed
+        ]
     else:
-        found = [Entry(os.path.basename(path), path, own if detailed else None)]
+        found = [ListingLine(os.path.basename(path), path, own if detailed else None)]
     return sorted(_with_targets(fs, found), key=lambda one: os.fsencode(one.name)), is_directory
 
 
-def _with_targets(fs: FileSystem, entries: list[Entry]) -> Iterator[Entry]:
+def _with_targets(fs: FileSystem, entries: list[ListingLine]) -> Iterator[ListingLine]:
     for entry in entries:
         if entry.status is None or not entry.status.is_symlink():
             yield entry
@@ -110,7 +112,7 @@ def _with_targets(fs: FileSystem, entries: list[Entry]) -> Iterator[Entry]:
                 yield entry._replace(target=fs.readlink(entry.path))
 
 
-def _as_json(entry: Entry) -> dict[str, Any]:
+def _as_json(entry: ListingLine) -> dict[str, Any]:
     found = entry.status
     assert found is not None
     return {
@@ -129,7 +131,7 @@ def _as_json(entry: Entry) -> dict[str, Any]:
     }
 
 
-def _long(entries: list[Entry]) -> list[str]:
+def _long(entries: list[ListingLine]) -> list[str]:
     """The names are appended to the table, which would strip their final spaces."""
     found = [one.status for one in entries if one.status is not None]
     width = max((len(str(one.st_size)) for one in found), default=0)

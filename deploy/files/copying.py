@@ -11,7 +11,7 @@ from ..api.files.file_system import FileSystem
 from ..api.files.permissions import current_caller
 from ..api.files.pieces import read_pieces, sparse_pieces, write_pieces
 from ..api.files.results import Stat, identity_of
-from ..api.files.stores import STANDARD_INPUT, Place, Status, replacing
+from ..api.files.stores import STANDARD_INPUT, Status, StorePath, replacing
 from ..exits import Exit, Failure
 from .file_command import FileCommand
 
@@ -32,7 +32,7 @@ class Copier:
         self._pending: list[Callable[[], None]] = []
         """A stack in place of recursion, because a tree can be deeper than Python's stack."""
 
-    def copy_all(self, sources: list[Place], destination: Place) -> None:
+    def copy_all(self, sources: list[StorePath], destination: StorePath) -> None:
         """Copy one source to a new name, or any number into a directory."""
         with self._command.about(destination):
             found = destination.status()
@@ -56,7 +56,12 @@ class Copier:
                     self._pending.pop()()
 
     def _copy(
-        self, source: Place, target: Place, *, is_named: bool = False, follows_target: bool = False
+        self,
+        source: StorePath,
+        target: StorePath,
+        *,
+        is_named: bool = False,
+        follows_target: bool = False,
     ) -> None:
         """``is_named``: the source is an argument. Of all symbolic links at the destination, only
         the argument is followed, so that a link from an earlier copy cannot redirect a write."""
@@ -83,7 +88,7 @@ class Copier:
             raise _refusal(source, "is a device, pipe or socket, which -r does not copy")
         self._command.successes += 1
 
-    def _status_of(self, source: Place) -> Status:
+    def _status_of(self, source: StorePath) -> Status:
         if source.path == STANDARD_INPUT:
             return os.fstat(sys.stdin.fileno())
         return (
@@ -91,7 +96,13 @@ class Copier:
         )
 
     def _copy_directory(
-        self, source: Place, found: Status, target: Place, old: Status | None, *, is_named: bool
+        self,
+        source: StorePath,
+        found: Status,
+        target: StorePath,
+        old: Status | None,
+        *,
+        is_named: bool,
     ) -> None:
         if not self._recursive:
             raise _refusal(source, "is a directory: give -r to copy it")
@@ -114,13 +125,13 @@ class Copier:
             partial(self._copy, source.below(one), target.below(one)) for one in names
         ]
 
-    def _withdraw(self, directory: Place, bits: int) -> None:
+    def _withdraw(self, directory: StorePath, bits: int) -> None:
         """Remove the permissions that the owner needed to fill a new directory."""
         with self._command.about(directory):
             mode = stat.S_IMODE(directory.store.stat(directory.path).st_mode)
             directory.store.chmod(directory.path, mode & ~bits)
 
-    def _check_outside(self, source: Place, target: Place, *, exists: bool) -> None:
+    def _check_outside(self, source: StorePath, target: StorePath, *, exists: bool) -> None:
         """Refuse a target below the source. ``..`` finds the ancestors behind symbolic links."""
         path = target.path if exists else os.path.dirname(target.path.rstrip("/")) or os.curdir
         with self._command.about(target):
@@ -136,7 +147,7 @@ class Copier:
         if any(_is_same(source, found, target, one) for one in above):
             raise _refusal(source, f"cannot be copied into itself, to {target}")
 
-    def _copy_link(self, source: Place, target: Place) -> None:
+    def _copy_link(self, source: StorePath, target: StorePath) -> None:
         with self._command.about(source):
             text = source.store.readlink(source.path)
         with self._command.about(target), replacing(target) as temporary:
@@ -145,9 +156,9 @@ class Copier:
 
     def _copy_file(
         self,
-        source: Place,
+        source: StorePath,
         found: Status,
-        target: Place,
+        target: StorePath,
         old: Status | None,
         *,
         follows_target: bool,
@@ -167,7 +178,7 @@ class Copier:
         self._command.progress.end()
 
     def _write(
-        self, source: Place, target: Place, permissions: int | None, *, sparse: bool
+        self, source: StorePath, target: StorePath, permissions: int | None, *, sparse: bool
     ) -> None:
         store = target.store
         if isinstance(store, FileSystem) and store is source.store:
@@ -181,12 +192,12 @@ class Copier:
                     file, self._read(source, sparse=sparse), self._command.progress.advance
                 )
 
-    def _read(self, source: Place, *, sparse: bool) -> Iterator[bytes | int]:
+    def _read(self, source: StorePath, *, sparse: bool) -> Iterator[bytes | int]:
         with self._command.about(source), source.store.open(source.path, "rb", 0) as file:
             yield from sparse_pieces(file) if sparse else read_pieces(file)
 
 
-def _is_same(one: Place, found: Status, other: Place, other_found: Status) -> bool:
+def _is_same(one: StorePath, found: Status, other: StorePath, other_found: Status) -> bool:
     """Whether two files are one. A mount shows the inode numbers of its cluster, but not the id of
     the cluster, so between a local path and a URL the ctime decides."""
     if isinstance(found, Stat) and isinstance(other_found, Stat):
@@ -205,5 +216,5 @@ def _number_in_cluster(found: Status) -> int:
     return member_inode_of(found.st_ino) or found.st_ino
 
 
-def _refusal(place: Place, reason: str) -> Failure:
+def _refusal(place: StorePath, reason: str) -> Failure:
     return Failure(Exit.FAILURE, f"{place} {reason}")

@@ -19,7 +19,7 @@ from ..admin.library_errors import command_errors
 from ..api.connect.connecting import connect
 from ..api.connect.urls import SCHEME, is_url, split_file_url
 from ..api.files.file_system import FileSystem
-from ..api.files.stores import Place
+from ..api.files.stores import StorePath
 from ..console import ERASE_LINE, count
 from ..exits import Exit, Failure
 from ..interruption import interruption
@@ -28,7 +28,7 @@ REDRAW_NS = 100_000_000
 COLUMNS = 80
 
 
-class Progress:
+class TransferProgress:
     """Counts the files and bytes of a transfer, and shows the state of the current file."""
 
     def __init__(self) -> None:
@@ -143,7 +143,7 @@ class FileCommand:
     """One run of a command. After an error with one path, the command continues with the next."""
 
     def __init__(self, cluster: str | None, volume: str | None, stack: ExitStack) -> None:
-        self.progress = Progress()
+        self.progress = TransferProgress()
         self.successes = 0
         self.failures = 0
         self._cluster = cluster
@@ -151,13 +151,13 @@ class FileCommand:
         self._stack = stack
         self._connections: dict[str, FileSystem] = {}
 
-    def place_of(self, text: str) -> Place:
+    def place_of(self, text: str) -> StorePath:
         """Resolve a URL, and connect to its cluster."""
         source, path = parse_url(text, self._cluster)
         if source not in self._connections:
             self._connections[source] = self._stack.enter_context(self._connect(source))
         address = "" if source == self._cluster else source.rpartition("@")[2]
-        return Place(self._connections[source], path, SCHEME + address)
+        return StorePath(self._connections[source], path, SCHEME + address)
 
     def _connect(self, source: str) -> FileSystem:
         try:
@@ -170,7 +170,7 @@ class FileCommand:
             raise Failure(_exit_of(error), f"{subject}{error.strerror}") from None
 
     @contextmanager
-    def about(self, place: Place) -> Iterator[None]:
+    def about(self, place: StorePath) -> Iterator[None]:
         """Raise an OSError of the body as a Failure that names ``place``."""
         try:
             yield

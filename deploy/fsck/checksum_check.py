@@ -9,7 +9,7 @@ from ...fs.errors import TideError
 from ...fs.messages.check import ChunkReplicas, ListDamage, ReadCopies
 from ...fs.process.quantities import format_size
 from ..admin.leader.leader_client import LeaderClient
-from .progress import Progress
+from .progress import PhaseProgress
 
 READ_TIMEOUT_MS = 60_000
 REPORTED_WITHIN_S = 10.0
@@ -75,7 +75,7 @@ class ChecksumCheck:
 
     async def read(self, servers: Sequence[int], echo: Callable[[str], None]) -> None:
         """Make the given servers read all their chunks, in parallel."""
-        progress = Progress("reading all replicas", format_size, echo)
+        progress = PhaseProgress("reading all replicas", format_size, echo)
         done, stored = dict.fromkeys(servers, 0), dict.fromkeys(servers, 0)
 
         async def read_one(server: int) -> None:

@@ -6,7 +6,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.check import CompareCopies, Divergence
 from ..admin.leader.leader_client import LeaderClient
 from ..console import count
-from .progress import Progress
+from .progress import PhaseProgress
 from .replica_check import REMEMBERED_MAX
 from .report import Report, Skipped
 
@@ -15,7 +15,9 @@ async def find_divergences(
     leader: LeaderClient, report: Report, echo: Callable[[str], None]
 ) -> list[Divergence]:
     """Return the chunks whose replicas differ. The report gets what could not be compared."""
-    progress = Progress("comparing the data of replicas", lambda done: count(done, "chunk"), echo)
+    progress = PhaseProgress(
+        "comparing the data of replicas", lambda done: count(done, "chunk"), echo
+    )
     found: list[Divergence] = []
     after = done = busy = unanswered = 0
     while len(found) <= REMEMBERED_MAX:

@@ -10,7 +10,7 @@ from ..admin.progress import ProgressLines
 PROGRESS_EVERY_S = 5.0
 
 
-class Progress:
+class PhaseProgress:
     """The progress of one phase of a check. Short phases print nothing."""
 
     def __init__(self, what: str, show: Callable[[int], str], echo: Callable[[str], None]) -> None:

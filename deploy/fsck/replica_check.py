@@ -11,7 +11,7 @@ import trio
 from ...fs.messages.check import CheckCopies, ChunkReplicas, ReplicasChecked
 from ..admin.leader.leader_client import LeaderClient
 from ..console import count
-from .progress import Progress
+from .progress import PhaseProgress
 
 UNDER_REPLICATED_S = 15.0
 """How long a replica may be missing while a write continues without it."""
@@ -46,7 +46,7 @@ class ReplicaCheck:
 
     async def scan(self, chunks: int, echo: Callable[[str], None]) -> None:
         """Scan all chunks once. ``chunks`` is their approximate number, for progress messages."""
-        progress = Progress("comparing replicas", lambda done: count(done, "chunk"), echo)
+        progress = PhaseProgress("comparing replicas", lambda done: count(done, "chunk"), echo)
         after, is_over = 0, False
         while not is_over:
             part = await self._leader.call(CheckCopies(after, []))

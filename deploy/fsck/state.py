@@ -17,7 +17,7 @@ from ..admin.leader.group_view import (
     MemberView,
 )
 from ..console import count
-from .progress import Progress
+from .progress import PhaseProgress
 
 BUSY_S = 40.0
 """An interrupted check keeps the metaserver busy for half a minute."""
@@ -58,7 +58,7 @@ class StateCheck:
         """Make a member check its state, and return the findings. TideError if it does not
         answer."""
         run = SystemRandom().randrange(1, RUN_END)
-        progress = Progress(
+        progress = PhaseProgress(
             "checking names and counters", lambda rows: count(rows, "record"), self._echo
         )
         findings: list[StateFinding] = []

@@ -17,7 +17,7 @@ from ..admin.leader.paths import NO_SUCH_PATH, attributes_of, shown
 from ..console import count, on_one_line, shell_word
 from ..exits import Exit, Failure
 from ..recovery.file_backup import xattr_of
-from ..recovery.manifest import Place
+from ..recovery.manifest import VolumePath
 from .gates import gate_of, gates_above
 from .intent import Intent
 from .life_cycle import PROMOTIONS, Finding, Phase, is_promotable
@@ -63,7 +63,7 @@ class Prospect:
     replicas: int = 0
 
     @property
-    def place(self) -> Place | None:
+    def place(self) -> VolumePath | None:
         """Where a promotion attaches the volume. Another volume may have the path of an ended
         one."""
         last = self.mirror.state.last if self.mirror else None
@@ -268,7 +268,7 @@ class _Places:
         elif gates is None:
             prospect.findings[Finding.NO_PATH] = f"would stay detached, without the path {where}"
 
-    async def _gates_at(self, place: Place) -> set[str] | None:
+    async def _gates_at(self, place: VolumePath) -> set[str] | None:
         """None: the volume cannot be attached there."""
         site, above = self._target.site, self._done.get(place.volume)
         if (parent := self._target.volumes.get(place.volume)) is None:

@@ -17,7 +17,7 @@ from ..admin.leader.paths import NO_SUCH_PATH, Directories, inode_at
 from ..admin.snapshots.lists import all_schedules
 from ..console import echo, shell_word
 from ..recovery.file_backup import living_volumes
-from ..recovery.manifest import Place
+from ..recovery.manifest import VolumePath
 from ..recovery.volume_settings import SettingsRestore
 from .gates import gates_above, gates_from
 from .intent import Intent
@@ -91,7 +91,7 @@ async def _attach(site: Site, parent: Volume, nested: Volume, former: DetachedVo
         return False
     restore = SettingsRestore(site, {parent.name: parent, nested.name: nested})
     is_as_private = {*gates.values()}.issuperset(former.gates)
-    return is_as_private and await restore.attach(nested.name, Place(parent.name, former.path))
+    return is_as_private and await restore.attach(nested.name, VolumePath(parent.name, former.path))
 
 
 async def _nested(site: Site, volume: Volume) -> list[tuple[Volume, bytes]]:

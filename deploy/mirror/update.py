@@ -21,7 +21,7 @@ from .contents import Basis, Meter
 from .gates import access_list
 from .sites import View
 from .walk import SOURCE, Walk, is_directory, relative
-from .worklist import Entry, Stage, open_worklist
+from .worklist import Stage, WorkItem, open_worklist
 
 _OF_OTHERS = 0o077
 
@@ -73,7 +73,7 @@ class _Update:
         await self._walk.run(Stage.LINK, self._link, self._find_bases)
         await self._walk.run(Stage.FINISH_DIRECTORY, self._finish_directory)
 
-    async def _visit(self, entry: Entry) -> None:
+    async def _visit(self, entry: WorkItem) -> None:
         path, is_deep, then, now = entry
         await self._walk.descend(entry, wholly=is_deep or is_directory(then) != is_directory(now))
         if is_directory(then):
@@ -82,7 +82,7 @@ class _Update:
                 await self._step(SnapshotRestore.restore_directory, entry._replace(now=None))
             elif await self._has_other_permissions(then, now):
                 await self._close(now)
-            self._later(Stage.FINISH_DIRECTORY, Entry(path))
+            self._later(Stage.FINISH_DIRECTORY, WorkItem(path))
             return
         if is_directory(now):
             self._later(Stage.REMOVE_DIRECTORY, entry)
@@ -92,15 +92,15 @@ class _Update:
             await self._file([entry])
             return
         if then is not None and self._walk.worklist.pair(then.inode) is None:
-            self._later(Stage.LINK, Entry(path))
+            self._later(Stage.LINK, WorkItem(path))
 
-    async def _link(self, entry: Entry) -> None:
+    async def _link(self, entry: WorkItem) -> None:
         """Update a file under all its names, once their directories exist and none is one."""
         assert entry.then is not None
         [paths] = (await _names(self._walk.source, [entry.then.inode])).values()
-        await self._file(await self._walk.resolve([*map(Entry, paths)]))
+        await self._file(await self._walk.resolve([*map(WorkItem, paths)]))
 
-    async def _file(self, names: list[Entry]) -> None:
+    async def _file(self, names: list[WorkItem]) -> None:
         _, _, then, now = first = names[0]
         assert then is not None
         basis = await self._basis(then)
@@ -142,17 +142,17 @@ class _Update:
         nor the new ones the old. Mode 0 also empties the mask of an ACL (acl(5))."""
         await self._target.call(SetAttributes(now.inode, mode=0))
 
-    async def _finish_directory(self, entry: Entry) -> None:
+    async def _finish_directory(self, entry: WorkItem) -> None:
         if is_directory(entry.then):
             await self._finish(entry)
 
-    async def _finish(self, entry: Entry) -> None:
+    async def _finish(self, entry: WorkItem) -> None:
         assert entry.then is not None
         assert entry.now is not None
         if await self._walk.attribute_difference(entry.then, entry.now):
             await self._step(SnapshotRestore.restore_attributes, entry)
 
-    async def _remove(self, entry: Entry) -> None:
+    async def _remove(self, entry: WorkItem) -> None:
         """Make a name unused. A directory must be empty."""
         self._changes_parent(entry)
         if entry.now is not None:
@@ -160,12 +160,12 @@ class _Update:
             name = await self._walk.paths.old_entry(TOP / relative(entry.path))
             await self._target.call(request(*name))
 
-    def _changes_parent(self, entry: Entry) -> None:
-        self._later(Stage.FINISH_DIRECTORY, Entry(entry.path.rpartition(b"/")[0]))
+    def _changes_parent(self, entry: WorkItem) -> None:
+        self._later(Stage.FINISH_DIRECTORY, WorkItem(entry.path.rpartition(b"/")[0]))
 
     # --- bases
 
-    async def _find_bases(self, batch: list[Entry]) -> None:
+    async def _find_bases(self, batch: list[WorkItem]) -> None:
         if self._common is not None:
             source, target = self._common
             files = [one.then for one in batch if one.then and one.then.kind is Kind.FILE]
@@ -186,7 +186,7 @@ class _Update:
         files = ServerFiles(self._walk.paths, fill=partial(self._walk.contents.update, basis=basis))
         return SnapshotRestore(files, SOURCE, TOP, (), lambda names, copied_bytes: None)
 
-    def _difference(self, entry: Entry) -> Difference:
+    def _difference(self, entry: WorkItem) -> Difference:
         assert entry.then is not None
         path = relative(entry.path)
         self._walk.paths.remember(SOURCE / path, entry.then)
@@ -195,6 +195,6 @@ class _Update:
         return Difference(path, stat_of(entry.then), stat_of(entry.now) if entry.now else None)
 
     async def _step(
-        self, step: Callable[[SnapshotRestore, Difference], None], entry: Entry
+        self, step: Callable[[SnapshotRestore, Difference], None], entry: WorkItem
     ) -> None:
         await in_thread(partial(step, self._copier(), self._difference(entry)))

@@ -21,7 +21,7 @@ from ..console import on_one_line
 from ..exits import Exit, Failure
 from .contents import Contents, Meter
 from .sites import Site, View
-from .worklist import Entry, Stage, Worklist
+from .worklist import Stage, WorkItem, Worklist
 
 SOURCE = Path("source")
 """The top of the source among the paths of the copier. That of the target is TOP."""
@@ -81,7 +81,7 @@ class Walk:
 
     def add(self, path: bytes, is_deep: bool) -> None:
         """Include a path, or a whole tree."""
-        self.worklist.add(Stage.VISIT, Entry(path, is_deep))
+        self.worklist.add(Stage.VISIT, WorkItem(path, is_deep))
 
     async def add_changes(self, since: View, until: View) -> None:
         """Include what has changed between two snapshots in one cluster."""
@@ -90,8 +90,8 @@ class Walk:
     async def run(
         self,
         stage: Stage,
-        visit: Callable[[Entry], Awaitable[None]],
-        prepare: Callable[[list[Entry]], Awaitable[None]] | None = None,
+        visit: Callable[[WorkItem], Awaitable[None]],
+        prepare: Callable[[list[WorkItem]], Awaitable[None]] | None = None,
     ) -> None:
         """Visit all entries of a stage, including those that the visits add. ``prepare`` precedes
         each batch. A Failure names the path."""
@@ -103,7 +103,7 @@ class Walk:
             await self.paths.add_top(SOURCE, self.source.inode(self.source.root))
             await self.paths.add_top(TOP, self.target.inode(self.target.root))
             parents = {one.path.rpartition(b"/")[0] for one in batch}
-            await self.resolve([*map(Entry, sorted(parents))])
+            await self.resolve([*map(WorkItem, sorted(parents))])
             batch = await self.resolve(batch)
             if prepare is not None:
                 await prepare(batch)
@@ -113,7 +113,7 @@ class Walk:
     def _new_paths(self) -> ServerPaths:
         return ServerPaths(self.target.site, as_user=False, remote=self.source.site)
 
-    async def resolve(self, entries: list[Entry]) -> list[Entry]:
+    async def resolve(self, entries: list[WorkItem]) -> list[WorkItem]:
         """Read the attributes that are not known from a listing."""
         found = [*entries]
 
@@ -142,7 +142,7 @@ class Walk:
                 return None
         return found
 
-    async def descend(self, entry: Entry, *, wholly: bool) -> None:
+    async def descend(self, entry: WorkItem, *, wholly: bool) -> None:
         """Include the entries that a path has in either tree. Unless ``wholly``, only read those
         that are included already, if a listing is cheaper than their lookups."""
         size = max((one.size for one in (entry.then, entry.now) if is_directory(one)), default=0)
@@ -155,14 +155,14 @@ class Walk:
                 sides = (one, None) if is_source else (None, one)
                 path = entry.path + b"/" + name
                 if wholly or self.worklist.is_pending(path):
-                    self.worklist.add(Stage.VISIT, Entry(path, wholly, *sides))
+                    self.worklist.add(Stage.VISIT, WorkItem(path, wholly, *sides))
 
         if is_directory(entry.then) and entry.then.size:
             await read_pages(self.source.site, entry.then.inode, partial(add, True))
         if is_directory(entry.now) and entry.now.size:
             await read_pages(self.target.site, entry.now.inode, partial(add, False))
 
-    def _is_placeholder(self, entry: Entry) -> bool:
+    def _is_placeholder(self, entry: WorkItem) -> bool:
         """Whether the source has another volume here, which a snapshot shows as empty."""
         return entry.then is not None and entry.then.inode in self.source_volumes
 
@@ -188,7 +188,7 @@ class Walk:
         """Report each included entry that differs, also in its data. ``equal``: two earlier
         snapshots that were found equal."""
 
-        async def visit(entry: Entry) -> None:
+        async def visit(entry: WorkItem) -> None:
             if is_directory(entry.then) and is_directory(entry.now):
                 await self.descend(entry, wholly=entry.is_deep)
             if difference := await self._difference(entry, equal):
@@ -196,7 +196,7 @@ class Walk:
 
         await self.run(Stage.VISIT, visit)
 
-    async def _difference(self, entry: Entry, equal: tuple[View, View] | None) -> str:
+    async def _difference(self, entry: WorkItem, equal: tuple[View, View] | None) -> str:
         _, _, then, now = entry
         if then is None or now is None:
             return f"is only in the {'target' if now else 'source'}"
@@ -214,7 +214,7 @@ class Walk:
         return "" if offset is None else f"differs at byte {offset}"
 
 
-async def _visit(visit: Callable[[Entry], Awaitable[None]], entry: Entry) -> None:
+async def _visit(visit: Callable[[WorkItem], Awaitable[None]], entry: WorkItem) -> None:
     try:
         with os_errors():
             await visit(entry)

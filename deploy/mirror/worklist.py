@@ -38,7 +38,7 @@ class Stage(IntEnum):
     FINISH_DIRECTORY = 3
 
 
-class Entry(NamedTuple):
+class WorkItem(NamedTuple):
     """A path, which is empty for the root and otherwise begins with a slash. ``is_deep``: all paths
     below it are to be visited too. ``then`` and ``now``: its attributes in the source and in the
     target; if both are None, they have not been read."""
@@ -55,13 +55,13 @@ class Worklist:
     def __init__(self, database: sqlite3.Connection) -> None:
         self._execute = database.execute
 
-    def add(self, stage: Stage, entry: Entry) -> None:
+    def add(self, stage: Stage, entry: WorkItem) -> None:
         """Add an entry, or merge it with the one that has its path."""
         level = entry.path.count(b"/") * (1 if stage is Stage.VISIT else -1)
         packed = [one and msgspec.msgpack.encode(one) for one in (entry.then, entry.now)]
         self._execute(_ADD, (stage, level, entry.path, entry.is_deep, *packed))
 
-    def take(self, stage: Stage) -> list[Entry]:
+    def take(self, stage: Stage) -> list[WorkItem]:
         """Remove and return the next entries, which have the same depth."""
         [level] = self._execute("SELECT min(level) FROM paths WHERE stage = ?", [stage]).fetchone()
         these = "FROM paths WHERE stage = ? AND level = ?"
@@ -72,7 +72,7 @@ class Worklist:
         if rows:
             self._execute(f"DELETE {these} AND path <= ?", (stage, level, rows[-1][0]))
         return [
-            Entry(path, bool(is_deep), then and _decode(then), now and _decode(now))
+            WorkItem(path, bool(is_deep), then and _decode(then), now and _decode(now))
             for path, is_deep, then, now in rows
         ]
 

@@ -28,7 +28,7 @@ from ..admin.leader.rpc_client import RpcClient, run_with_client
 from ..admin.leader.target import Target
 from ..console import count, echo
 from ..exits import Exit, Failure, failure_of
-from ..fsck.progress import Progress
+from ..fsck.progress import PhaseProgress
 from ..local_cluster.cluster_directory import os_failures
 
 ATTEMPTS = 5
@@ -86,7 +86,7 @@ async def verify(path: Path) -> Backup:
     summary = MemoryKeyValue()
     with reading(path) as reader:
         header, size_bytes = await reader.header(), reader.size_bytes
-        progress = Progress("verifying the backup", format_size, echo)
+        progress = PhaseProgress("verifying the backup", format_size, echo)
         async for pairs in reader.pieces():
             for key, value in pairs:
                 if key in _SUMMARY_KEYS:

@@ -21,7 +21,7 @@ Word = Annotated[str, msgspec.Meta(pattern=r"\A\w[\w.-]*\Z")]
 """Safe in a path and in a shell command."""
 
 
-class Place(Struct):
+class VolumePath(Struct):
     """A path from the root of a volume."""
 
     volume: Word
@@ -57,7 +57,7 @@ class SavedReferral(Struct):
     """A referral to the volume ``volume`` with the root ``root``. ``place`` None: detached."""
 
     name: Word
-    place: Place | None
+    place: VolumePath | None
     permissions: int
     uid: int
     gid: int
@@ -73,7 +73,7 @@ class SavedVolume(Struct):
     """``place`` None: detached, or the root volume. ``trash_s`` None: the cluster's default."""
 
     name: Word
-    place: Place | None
+    place: VolumePath | None
     stored_bytes: int
     inodes: int
     mode: str

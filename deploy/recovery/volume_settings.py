@@ -41,14 +41,14 @@ from ..admin.leader.paths import (
 from ..admin.results import Schedule
 from ..admin.snapshots.lists import all_schedules
 from ..console import echo, on_one_line
-from .manifest import Place, Root, SavedQuota, SavedReferral, SavedSchedule, SavedVolume
+from .manifest import Root, SavedQuota, SavedReferral, SavedSchedule, SavedVolume, VolumePath
 
 
 class ClusterSettings:
     """The schedules of a cluster, and the places of their directories and of the volumes."""
 
     def __init__(
-        self, leader: RequestSender, places: dict[int, Place], schedules: list[Schedule]
+        self, leader: RequestSender, places: dict[int, VolumePath], schedules: list[Schedule]
     ) -> None:
         self._leader = leader
         self._places = places
@@ -84,9 +84,9 @@ class ClusterSettings:
             if volume == (one.place.volume if one.place else ROOT_VOLUME)
         ]
 
-    def _place_of(self, volume: Volume) -> Place | None:
+    def _place_of(self, volume: Volume) -> VolumePath | None:
         above = self._places.get(volume.parent)
-        return above and Place(above.volume, f"{above.path}/{quote(volume.entry)}")
+        return above and VolumePath(above.volume, f"{above.path}/{quote(volume.entry)}")
 
     async def describe(self, volume: Volume, snapshot: Snapshot) -> SavedVolume:
         """The entry of a volume in a manifest."""
@@ -127,7 +127,7 @@ async def read_settings(leader: RequestSender, volumes: dict[int, Volume]) -> Cl
     schedules = await all_schedules(leader)
     wanted = {one.parent for one in volumes.values()} | {one.inode for one in schedules}
     found = await Directories(leader, ROOT).places(wanted - {0}, volumes)
-    places = {one: Place(volumes[top].name, quote(path)) for one, (top, path) in found.items()}
+    places = {one: VolumePath(volumes[top].name, quote(path)) for one, (top, path) in found.items()}
     settings = ClusterSettings(leader, places, schedules)
     for volume in volumes.values():
         if volume.state is VolumeState.REFERRAL:
@@ -155,7 +155,7 @@ class SettingsRestore:
             await self._configure(self._volumes[one.name].root, one)
         return not self._is_partial
 
-    async def attach(self, name: str, place: Place) -> bool:
+    async def attach(self, name: str, place: VolumePath) -> bool:
         """Give a detached volume its path. Return whether all settings so far were applied."""
         if not self._volumes[name].parent:
             with self._if_path_exists(f"volume {name} stays detached", place):
@@ -196,7 +196,7 @@ class SettingsRestore:
                 )
             echo(on_one_line(f"the referral {name} {outcome}"))
 
-    async def _path(self, place: Place | None) -> str:
+    async def _path(self, place: VolumePath | None) -> str:
         """The path from the root of the file system, or a placeholder."""
         volume = place and self._volumes.get(place.volume)
         above = volume and await directory_path(self._leader, volume.root)
@@ -205,13 +205,15 @@ class SettingsRestore:
         )
 
     @asynccontextmanager
-    async def _vacated(self, place: Place | None) -> AsyncIterator[tuple[int, bytes]]:
+    async def _vacated(self, place: VolumePath | None) -> AsyncIterator[tuple[int, bytes]]:
         """Remove the empty directory that stands for a volume, and provide its parent and name."""
         if place is None:
             yield 0, b""
             return
         above, _, name = place.path.rpartition("/")
-        parent = await attributes_of(self._leader, await self._inode(Place(place.volume, above)))
+        parent = await attributes_of(
+            self._leader, await self._inode(VolumePath(place.volume, above))
+        )
         entry = unquote_to_bytes(name)
         try:
             await self._call(meta.RemoveDirectory(parent.inode, entry))
@@ -242,12 +244,12 @@ class SettingsRestore:
             kind = OwnerKind[quota.kind.upper()]
             await call(SetQuota(root, kind, quota.id, quota.bytes_max, quota.inodes_max))
         for one in saved.schedules:
-            place = Place(saved.name, one.path)
+            place = VolumePath(saved.name, one.path)
             with self._if_path_exists("a snapshot schedule is not set", place):
                 await call(SetSchedule(await self._inode(place), one.hourly, one.daily))
 
     @contextmanager
-    def _if_path_exists(self, otherwise: str, place: Place) -> Iterator[None]:
+    def _if_path_exists(self, otherwise: str, place: VolumePath) -> Iterator[None]:
         """A backup program may have excluded a directory, or a user may have just moved it."""
         try:
             yield
@@ -257,7 +259,7 @@ class SettingsRestore:
             echo(on_one_line(f"{otherwise}: {place.path} in volume {place.volume}: {error}"))
             self._is_partial = True
 
-    async def _inode(self, place: Place) -> int:
+    async def _inode(self, place: VolumePath) -> int:
         if place.volume not in self._volumes:
             raise TideError(Code.NO_ENTRY, f"volume {place.volume}")
         path = os.fsdecode(unquote_to_bytes(place.path))

@@ -3,9 +3,9 @@
 A request has a method number and, as its type parameter, the type of its reply::
 
     @method(0x0101)
-    class Lookup(Request["Entry"]): ...
+    class Lookup(Request["EntryReply"]): ...
 
-so that the type checker knows that ``await peer.call(Lookup(...))`` returns an ``Entry``.
+so that the type checker knows that ``await peer.call(Lookup(...))`` returns an ``EntryReply``.
 
 A later release may add fields at the end of any message, each with a default. A receiver ignores
 the fields that it does not know, at any depth (``from_wire``). Log entries and stored records are

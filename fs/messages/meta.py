@@ -32,7 +32,7 @@ Grant = int | bool
 grant that the client makes up itself, and that every recall ends."""
 
 
-class Entry(Message):
+class EntryReply(Message):
     """One inode, and its directory after the request (the post-operation attributes of NFSv3).
 
     ``leased``, here and in other replies: the information about each inode in it stays valid
@@ -226,7 +226,7 @@ class Status(Message):
 
 
 @method(0x0101)
-class Lookup(Request[Entry]):
+class Lookup(Request[EntryReply]):
     """Look up ``name`` in a directory. ``.`` and ``..`` work; ``..`` of the root is the root.
 
     ``pin``: the session also has the inode open, as after ``Open``.
@@ -567,7 +567,7 @@ class CheckHistory(Request[HistoryChecked]):
 
 
 @method(0x0140)
-class Create(Change[Entry]):
+class Create(Change[EntryReply]):
     """Create a file, fifo, socket or device. With ``open`` it is then open, as after Open.
 
     With ``exclusive`` an existing name is EXISTS; otherwise an existing file is returned. ``umask``
@@ -588,7 +588,7 @@ class Create(Change[Entry]):
 
 
 @method(0x0141)
-class MakeDirectory(Change[Entry]):
+class MakeDirectory(Change[EntryReply]):
     """Create a directory. It inherits the group and bit of a set-group-id directory."""
 
     parent: int
@@ -600,7 +600,7 @@ class MakeDirectory(Change[Entry]):
 
 
 @method(0x0142)
-class MakeSymlink(Change[Entry]):
+class MakeSymlink(Change[EntryReply]):
     """Create a symbolic link."""
 
     parent: int
@@ -611,7 +611,7 @@ class MakeSymlink(Change[Entry]):
 
 
 @method(0x0143)
-class Link(Change[Entry]):
+class Link(Change[EntryReply]):
     """Create another name for a file."""
 
     inode: int

@@ -102,7 +102,7 @@ class Phase(IntEnum):
     ABORTED = 4
 
 
-class Progress(Message):
+class MoveProgress(Message):
     """The phase of a move, and the votes."""
 
     phase: Phase = Phase.OPEN
@@ -122,7 +122,7 @@ class Move(Message):
     target: Location
     began_ns: int
     history: int
-    progress: Progress
+    progress: MoveProgress
 
 
 class Moves(Message):
@@ -144,14 +144,14 @@ class BeginMove(Change[Done]):
 
 
 @method(0x0D04)
-class KeepMove(Request[Progress]):
+class KeepMove(Request[MoveProgress]):
     """Postpone the abort of an open move by MOVE_SILENCE_MS."""
 
     id: bytes
 
 
 @method(0x0D05)
-class AbortMove(Change[Progress]):
+class AbortMove(Change[MoveProgress]):
     """Abort a move, unless it is committed."""
 
     id: bytes
@@ -163,7 +163,7 @@ class ListMoves(Request[Moves]):
 
 
 @method(0x0D07)
-class ReportMove(Request[Progress]):
+class ReportMove(Request[MoveProgress]):
     """From a participant, which needs no identity: the logged state of its volume; None: it has not
     joined yet. The reply may wait briefly for the next phase."""
 

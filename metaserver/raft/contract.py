@@ -120,7 +120,7 @@ class Timing(NamedTuple):
     majority does not need."""
 
 
-class Progress(NamedTuple):
+class FollowerProgress(NamedTuple):
     """The leader's view of the replication to another member."""
 
     match_index: int  # its log matches the leader's up to this index
@@ -203,7 +203,7 @@ class Core(Protocol):
         """The number of elections that this member has started since its own start."""
         ...
 
-    def progress(self) -> dict[int, Progress]:
+    def progress(self) -> dict[int, FollowerProgress]:
         """Return the progress of all other members; empty unless this member is the leader."""
         ...
 

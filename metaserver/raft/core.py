@@ -26,7 +26,17 @@ from ...fs.messages.raft import (
     VoteReply,
 )
 from .append_entries import append_entries
-from .contract import NS_PER_MS, Begin, Core, Envelope, Progress, ReadReady, Ready, Record, Role
+from .contract import (
+    NS_PER_MS,
+    Begin,
+    Core,
+    Envelope,
+    FollowerProgress,
+    ReadReady,
+    Ready,
+    Record,
+    Role,
+)
 from .election import Election
 from .leadership import Leadership
 from .member_state import MemberState
@@ -92,7 +102,7 @@ class Member(Core):
     def elections(self) -> int:
         return self._election.started
 
-    def progress(self) -> dict[int, Progress]:
+    def progress(self) -> dict[int, FollowerProgress]:
         leadership = self._state.leadership
         return {} if leadership is None else leadership.progress()
 

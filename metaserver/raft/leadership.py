@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from ...fs.errors import Code, TideError
 from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import AppendReply, HeartbeatReply, ReadIndex
-from .contract import Kind, Progress, ReadReady, Record, Timing
+from .contract import FollowerProgress, Kind, ReadReady, Record, Timing
 from .heartbeats import Heartbeats
 from .log import RaftLog
 from .membership import Membership
@@ -60,7 +60,7 @@ class Leadership:
             self._reconfiguration.append(membership.current, now_ns)
         self._begin_round(now_ns)
 
-    def progress(self) -> dict[int, Progress]:
+    def progress(self) -> dict[int, FollowerProgress]:
         """See ``Core.progress``."""
         return {server: self._followers[server].progress() for server in self._membership.peers}
 

@@ -10,7 +10,7 @@ from enum import Enum
 
 from ...fs.limits import APPENDS_IN_FLIGHT_MAX, LOG_BATCH_MAX_ENTRIES
 from ...fs.messages.raft import Append, AppendReply, Heartbeat, HeartbeatReply
-from .contract import NS_PER_MS, Progress
+from .contract import NS_PER_MS, FollowerProgress
 from .log import RaftLog
 
 
@@ -89,8 +89,10 @@ class Follower:
     def needs_snapshot(self) -> bool:
         return self._flow is Flow.SNAPSHOT
 
-    def progress(self) -> Progress:
-        return Progress(self.match_index, self.next_index, self.needs_snapshot, self.heard_ns)
+    def progress(self) -> FollowerProgress:
+        return FollowerProgress(
+            self.match_index, self.next_index, self.needs_snapshot, self.heard_ns
+        )
 
     # --- sending -------------------------------------------------------------------------------
 

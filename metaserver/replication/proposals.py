@@ -13,7 +13,7 @@ from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES, LOG_BATCH_MAX_ENTRIES, MIB
 from ...fs.messages.base import Message, Request, to_version_1, to_wire
 from ...fs.ports.clock import Clock
 from ..raft.contract import Record
-from ..state.entries import Entry, RaiseVersion
+from ..state.entries import LogEntry, RaiseVersion
 from ..state.records import Totals
 from ..state.versions import PROTOCOL_2_FIELDS, WALL_TIMES
 from .timestamps import Timestamper
@@ -84,7 +84,7 @@ class Proposals:
         with_wall = totals.version >= WALL_TIMES or isinstance(request, RaiseVersion)
         time_ns, wall_ns = self._stamper.stamp(term, totals, with_wall=with_wall)
         fields = to_version_1(request) if totals.version < PROTOCOL_2_FIELDS else to_wire(request)
-        return Entry(
+        return LogEntry(
             index=index,
             term=term,
             time_ns=time_ns,

@@ -12,7 +12,7 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import ChangeMembers, Configuration
 from ...fs.ports.clock import Clock, elapsed_ns
 from ...fs.rpc.peer import Peer
-from ..raft.contract import Progress
+from ..raft.contract import FollowerProgress
 from .driver import Driver
 from .reconfiguration_plan import Plan, check_majority, name_of, names_of, plan_change
 
@@ -159,7 +159,7 @@ class Reconfiguration:
         progress = self._driver.core.progress()
         return {self._server, *(one for one in progress if self._is_active(progress[one]))}
 
-    def _is_active(self, progress: Progress) -> bool:
+    def _is_active(self, progress: FollowerProgress) -> bool:
         silent_ns = elapsed_ns(self._clock) - progress.heard_ns
         return progress.heard_ns > 0 and silent_ns <= ACTIVE_WITHIN_MS * 10**6
 

@@ -329,7 +329,7 @@ class PathAuthorization:
 
     def note_reply(self, access: Access, reply: Message) -> None:
         """Remember where the machine has found inodes with more links than a check examines."""
-        if isinstance(reply, meta.Entry):
+        if isinstance(reply, meta.EntryReply):
             directory, found = reply.parent.inode, [reply.attributes]
         elif isinstance(reply, meta.Listing):
             directory, found = reply.directory.inode, [one.attributes for one in reply.entries]

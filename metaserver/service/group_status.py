@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from ...fs.messages.health import NOTICE, WARNING, Alert
 from ...fs.messages.raft import Configuration
-from ..raft.contract import Progress
+from ..raft.contract import FollowerProgress
 from ..replication.clocks import SKEW_MAX_NS, Clocks, ahead_or_behind, format_time_span
 from ..replication.reconfiguration_plan import name_of
 
@@ -24,7 +24,7 @@ class GroupView(NamedTuple):
 
     server: int  # the leader's id
     configuration: Configuration
-    progress: Mapping[int, Progress]
+    progress: Mapping[int, FollowerProgress]
     last_index: int  # of the leader's log
     led_since_ns: int
     now_ns: int

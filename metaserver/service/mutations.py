@@ -23,7 +23,7 @@ from ...fs.messages.meta import (
     Commit,
     Create,
     CreateUnnamed,
-    Entry,
+    EntryReply,
     Node,
     Publish,
 )
@@ -365,7 +365,7 @@ class Mutations:
         """Update the leader's tables after a change was applied, before it is answered."""
         if (isinstance(request, Create) and request.open) or isinstance(request, CreateUnnamed):
             # Without this record, the file could be deleted while its creator has it open.
-            assert isinstance(reply, Entry | Node)
+            assert isinstance(reply, EntryReply | Node)
             self._sessions.open_files.open(session, reply.attributes.inode)
         elif isinstance(request, SetVolume):
             self._chunks.changed()  # the replica count may have changed

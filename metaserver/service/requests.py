@@ -291,7 +291,7 @@ class Service:
             elif is_new:
                 self._leader.feeds.note_change(incoming.peer)
                 if self._state.tables.feeds.records and isinstance(incoming.request, _WRITES):
-                    assert isinstance(outcome, meta.Entry | meta.Node)
+                    assert isinstance(outcome, meta.EntryReply | meta.Node)
                     self._leader.feeds.wrote(incoming.peer, outcome.attributes.inode)
                 self._reply(incoming, Answer(outcome))
             else:
@@ -406,7 +406,7 @@ class Service:
         def pin() -> Answer:
             self._check_alive(session)  # the session may have ended during a recall
             answer = READS[meta.Lookup](self._state, request)
-            assert isinstance(answer.message, meta.Entry)
+            assert isinstance(answer.message, meta.EntryReply)
             if not is_in_snapshot(inode := answer.message.attributes.inode):
                 self._sessions.open_files.open(session, inode)
             return answer

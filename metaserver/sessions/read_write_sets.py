@@ -383,7 +383,7 @@ READ_SETS: dict[type[Request[Any]], Callable[[State, Any], Inodes]] = {
 # --- replies -------------------------------------------------------------------------------------
 
 
-def _of_entry(reply: meta.Entry) -> Inodes:
+def _of_entry(reply: meta.EntryReply) -> Inodes:
     return (reply.attributes.inode, reply.parent.inode)
 
 
@@ -404,7 +404,7 @@ def _of_many(reply: leases.Nodes | leases.Contents) -> Inodes:
 
 
 REPLY_SETS: dict[type[Message], Callable[[Any], Inodes]] = {
-    meta.Entry: _of_entry,
+    meta.EntryReply: _of_entry,
     meta.Node: _of_one,
     meta.Content: _of_one,
     meta.Listing: _of_listing,

@@ -13,7 +13,7 @@ from ...fs.messages.tails import KeptTail
 from ...fs.messages.volumes import VolumeState
 
 
-class Entry(Message):
+class LogEntry(Message):
     """One log entry: a request, with the position and time that the leader has assigned.
 
     ``index`` counts up from 1. ``time_ns`` is the cluster time, which never decreases from one

@@ -14,7 +14,7 @@ from ...fs.messages.base import METHODS, Message, Request
 from ...fs.messages.modlog import Reintegrate
 from ...fs.replicated_limits import SESSION_SLOTS
 from .effects import Applied, ChunksReweighed, Context, Effect
-from .entries import INTERNAL_METHODS, Entry
+from .entries import INTERNAL_METHODS, LogEntry
 from .feed.recording import Recorder
 from .history import Past, SnapshotRecord
 from .kv import KeyValue, digest_of
@@ -39,7 +39,7 @@ class State(Queries):
         self._past: dict[int, State] = {}
         """The states at snapshots, by epoch."""
 
-    def apply(self, entry: Entry) -> Applied:
+    def apply(self, entry: LogEntry) -> Applied:
         """Apply the next entry. Its index must follow the applied index.
 
         An error in a request is returned as the reply, never raised. It changes only the slot, so a
@@ -82,7 +82,7 @@ class State(Queries):
         """A checksum of the whole state: equal on members that have applied the same entries."""
         return digest_of(self.tables.kv.scan(b""))
 
-    def _answer(self, entry: Entry, effects: list[Effect]) -> Message | TideError:
+    def _answer(self, entry: LogEntry, effects: list[Effect]) -> Message | TideError:
         """Apply a request exactly once (RFC 8881 section 2.10.6): a retry gets the cached reply."""
         if entry.session == NO_SESSION:
             return self._execute(entry, effects)
@@ -112,7 +112,7 @@ class State(Queries):
         """Whether a change that ``apply`` refuses for a quota leaves its slot unused."""
         return self.totals.version >= QUOTA_ERRORS_REPEATED or bool(self.tables.sessions.silent)
 
-    def _execute(self, entry: Entry, effects: list[Effect]) -> Message | TideError:
+    def _execute(self, entry: LogEntry, effects: list[Effect]) -> Message | TideError:
         try:
             request = logged_request(entry.method, entry.fields)
             if self.tables.totals.version < CHANGE_FEEDS and getattr(request, "closes", None):
@@ -132,14 +132,14 @@ class State(Queries):
         return reply
 
 
-def _check_mutation(entry: Entry) -> None:
+def _check_mutation(entry: LogEntry) -> None:
     if not 0 <= entry.slot < SESSION_SLOTS or entry.sequence < 1:
         raise TideError(Code.MALFORMED, f"slot {entry.slot}, sequence {entry.sequence}")
     if entry.method in INTERNAL_METHODS:
         raise TideError(Code.UNKNOWN_METHOD, f"{METHODS[entry.method].__name__} of a client")
 
 
-def _cached_reply(entry: Entry, last: SlotRecord) -> Message | TideError:
+def _cached_reply(entry: LogEntry, last: SlotRecord) -> Message | TideError:
     """The reply to a request that is not newer than the last one of its slot."""
     if entry.sequence < last.sequence:
         raise TideError(

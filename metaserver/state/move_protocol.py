@@ -8,16 +8,16 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ...fs.messages.referrals import Phase, Progress
+from ...fs.messages.referrals import MoveProgress, Phase
 from ...fs.messages.volumes import VolumeState
 
-UNKNOWN = Progress(Phase.ABORTED)
+UNKNOWN = MoveProgress(Phase.ABORTED)
 """The progress of a move that the coordinator has forgotten."""
 
 # --- the coordinator -----------------------------------------------------------------------------
 
 
-def after_source_report(progress: Progress, state: VolumeState) -> Progress:
+def after_source_report(progress: MoveProgress, state: VolumeState) -> MoveProgress:
     if progress.phase is Phase.OPEN and state is VolumeState.FROZEN:
         return _counted(replace(progress, has_source_voted=True))
     if progress.phase is Phase.COMMITTED and state is VolumeState.MOVED:
@@ -25,7 +25,7 @@ def after_source_report(progress: Progress, state: VolumeState) -> Progress:
     return after_abort(progress) if state is VolumeState.ACTIVE else progress
 
 
-def after_target_report(progress: Progress, state: VolumeState) -> Progress:
+def after_target_report(progress: MoveProgress, state: VolumeState) -> MoveProgress:
     if progress.phase is Phase.OPEN and state is VolumeState.PREPARED:
         return _counted(replace(progress, has_target_voted=True))
     if state is not VolumeState.ACTIVE:
@@ -33,11 +33,11 @@ def after_target_report(progress: Progress, state: VolumeState) -> Progress:
     return replace(progress, phase=Phase.DONE if is_committed(progress.phase) else Phase.ABORTED)
 
 
-def after_abort(progress: Progress) -> Progress:
+def after_abort(progress: MoveProgress) -> MoveProgress:
     return replace(progress, phase=Phase.ABORTED) if progress.phase is Phase.OPEN else progress
 
 
-def _counted(progress: Progress) -> Progress:
+def _counted(progress: MoveProgress) -> MoveProgress:
     is_unanimous = progress.has_source_voted and progress.has_target_voted
     return replace(progress, phase=Phase.COMMITTED) if is_unanimous else progress
 

@@ -19,7 +19,7 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration
 from ...fs.snapshot_inodes import TRASH
 from . import keys
-from .entries import DoubtChunks, EndSession, Entry, RaiseVersion
+from .entries import DoubtChunks, EndSession, LogEntry, RaiseVersion
 from .machine import State
 from .operations.access import SUCCESSIONS_MAX
 from .tables.accesses import ROLES, Rotation
@@ -158,7 +158,7 @@ def _apply(state: State, request: Request[Any]) -> None:
     totals = state.totals
     position = totals.applied_index + 1, totals.applied_term, totals.time_ns
     fields = unpack(pack(request))
-    reply = state.apply(Entry(*position, 0, 0, 0, request.METHOD, fields, b"")).reply
+    reply = state.apply(LogEntry(*position, 0, 0, 0, request.METHOD, fields, b"")).reply
     if isinstance(reply, TideError):
         raise reply
 

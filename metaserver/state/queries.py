@@ -57,7 +57,7 @@ class Queries:
 
     # --- the namespace
 
-    def lookup(self, parent: int, name: bytes) -> meta.Entry:
+    def lookup(self, parent: int, name: bytes) -> meta.EntryReply:
         """The inode with this name, and its directory. ``.`` and ``..`` are supported.
 
         ``.`` is ``parent`` itself, of any kind: the kernel uses it to look up a file that is opened
@@ -65,14 +65,14 @@ class Queries:
         """
         if name == b".":
             same = self.attributes(parent)
-            return meta.Entry(same, same)
+            return meta.EntryReply(same, same)
         directory = self.tables.inodes.directory(parent)
         if name == b"..":
-            return meta.Entry(self._parent_of(directory).attributes(), directory.attributes())
+            return meta.EntryReply(self._parent_of(directory).attributes(), directory.attributes())
         check_name(name)
         dentry = self.tables.names.require(directory, name)
         inode = self.tables.inodes.require(dentry.inode)
-        return meta.Entry(inode.attributes(), directory.attributes())
+        return meta.EntryReply(inode.attributes(), directory.attributes())
 
     def resolve(self, parent: int, name: bytes) -> int:
         """The number of the inode with this name, 0: there is none. ``parent`` may be any

@@ -174,10 +174,10 @@ def read_snapshot(
 
 def _lookup(
     state: State, past: State, record: SnapshotRecord, directory: Inode, request: meta.Lookup
-) -> meta.Entry:
+) -> meta.EntryReply:
     if request.name == b".." and directory.number == record.directory:
         above = _attributes(state, record.directory)
-        return meta.Entry(above, _numbered(directory.attributes(), record))
+        return meta.EntryReply(above, _numbered(directory.attributes(), record))
     is_elsewhere = directory.volume != record.volume
     if is_elsewhere and request.name not in (b".", b".."):
         raise _no_entry(request)
@@ -197,10 +197,10 @@ def is_snapshots(state: State, request: meta.Lookup) -> bool:
     )
 
 
-def look_up_snapshots(state: State, request: meta.Lookup) -> meta.Entry:
+def look_up_snapshots(state: State, request: meta.Lookup) -> meta.EntryReply:
     """The directory with all snapshots of its parent."""
     parent = state.attributes(request.parent)
-    return meta.Entry(_attributes(state, request.parent), parent)
+    return meta.EntryReply(_attributes(state, request.parent), parent)
 
 
 def _read_directory(state: State, request: Request[Any], directory: int) -> Message:
@@ -210,13 +210,13 @@ def _read_directory(state: State, request: Request[Any], directory: int) -> Mess
         return meta.Node(current)
     if isinstance(request, meta.Lookup):
         if request.name == b".":
-            return meta.Entry(current, current)
+            return meta.EntryReply(current, current)
         if request.name == b"..":
-            return meta.Entry(state.attributes(directory), current)
+            return meta.EntryReply(state.attributes(directory), current)
         found = snapshots.named(directory, request.name)
         if found is None:
             raise _no_entry(request)
-        return meta.Entry(_root(state, found), current)
+        return meta.EntryReply(_root(state, found), current)
     if isinstance(request, meta.ReadDirectory):
         most = max(1, min(request.count_max, READDIR_ENTRIES_MAX))
         epochs, end = _page(snapshots.of_directory(directory), request.cookie - FIRST_COOKIE, most)

@@ -79,19 +79,19 @@ def inode_in_bin(state: State, where: Bin, number: int) -> Inode:
     return found
 
 
-def _lookup(state: State, where: Bin, directory: Inode, request: meta.Lookup) -> meta.Entry:
+def _lookup(state: State, where: Bin, directory: Inode, request: meta.Lookup) -> meta.EntryReply:
     current = shown_in_bin(directory.attributes(), where)
     if request.name == b".":
-        return meta.Entry(current, current)
+        return meta.EntryReply(current, current)
     if request.name == b"..":
         if directory.number == where.volume:
-            return meta.Entry(of_top(state.tables, where.volume), current)
+            return meta.EntryReply(of_top(state.tables, where.volume), current)
         above = inode_in_bin(state, where, directory.parent)
-        return meta.Entry(shown_in_bin(above.attributes(), where), current)
+        return meta.EntryReply(shown_in_bin(above.attributes(), where), current)
     found = state.tables.trash.bins.find(where, directory.number, request.name)
     if found is None:
         raise TideError(Code.NO_ENTRY, f"{printable(request.name)} in the trash")
-    return meta.Entry(shown_in_bin(found.attributes(), where), current)
+    return meta.EntryReply(shown_in_bin(found.attributes(), where), current)
 
 
 def _list(state: State, where: Bin, directory: Inode, request: meta.ReadDirectory) -> meta.Listing:

@@ -44,10 +44,10 @@ def is_trash(state: State, request: meta.Lookup) -> bool:
     return bool(top and top.entries) or any(one.volume == volume for one in trash.bins.live)
 
 
-def look_up_trash(state: State, request: meta.Lookup) -> meta.Entry:
+def look_up_trash(state: State, request: meta.Lookup) -> meta.EntryReply:
     """Look up the parent of a volume's hourly directories."""
     volume = request.parent
-    return meta.Entry(trash_view.of_top(state.tables, volume), state.attributes(volume))
+    return meta.EntryReply(trash_view.of_top(state.tables, volume), state.attributes(volume))
 
 
 def read_trash(state: State, request: Request[Any], number: int) -> tuple[Message, Buffer]:
@@ -60,7 +60,7 @@ def read_trash(state: State, request: Request[Any], number: int) -> tuple[Messag
     else:
         return trash_bin_reads.read_bin(state, request, number)
     if isinstance(request, meta.Lookup):
-        return meta.Entry(_lookup(tables, attributes, request.name), attributes), b""
+        return meta.EntryReply(_lookup(tables, attributes, request.name), attributes), b""
     if isinstance(request, meta.ReadDirectory):
         return _list(tables, attributes, request), b""
     if isinstance(request, meta.ListXattrs):

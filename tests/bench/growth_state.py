@@ -15,7 +15,7 @@ from tidefs.fs.limits import CHUNK_BYTES, REPORT_CHUNKS_PER_MESSAGE
 from tidefs.fs.messages.base import Request
 from tidefs.fs.messages.chunk import ChunkReport, ReportChunks
 from tidefs.fs.messages.hello import CHUNKSERVER
-from tidefs.metaserver.state.entries import AdmitServer, Entry, FormatCluster, RaiseVersion
+from tidefs.metaserver.state.entries import AdmitServer, FormatCluster, LogEntry, RaiseVersion
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.versions import NEWEST
 
@@ -40,7 +40,7 @@ class Synthetic:
         totals = self.state.tables.totals
         index = totals.applied_index + 1
         fields = unpack(pack(request))
-        applied = self.state.apply(Entry(index, 1, index, 0, 0, 0, request.METHOD, fields, b""))
+        applied = self.state.apply(LogEntry(index, 1, index, 0, 0, 0, request.METHOD, fields, b""))
         assert not isinstance(applied.reply, Exception), applied.reply
 
     def add_files(self, names: list[bytes], chunks_each: int = 0) -> None:

@@ -14,7 +14,7 @@ WITH_LEASE = {
 
 
 def test_the_batch_replies_are_covered():
-    assert {leases.Nodes, leases.Contents, prefetch.Listings, meta.Entry} <= WITH_LEASE
+    assert {leases.Nodes, leases.Contents, prefetch.Listings, meta.EntryReply} <= WITH_LEASE
 
 
 @pytest.mark.parametrize("kind", sorted(WITH_LEASE, key=str), ids=lambda kind: kind.__name__)

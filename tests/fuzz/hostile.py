@@ -103,7 +103,7 @@ class Hostile:
 
     def learn(self, request, reply):
         """Remember what later requests can refer to."""
-        if isinstance(reply, meta.Entry):
+        if isinstance(reply, meta.EntryReply):
             self._entries.append((request.parent, request.name, reply.attributes))
         elif isinstance(reply, meta.Removed | meta.RenameDone):
             old = request.parent, request.name

@@ -8,7 +8,7 @@ from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta, modlog, snapshots
 from tidefs.fs.messages.base import to_version_1, to_wire
-from tidefs.metaserver.state.entries import Entry, Noop
+from tidefs.metaserver.state.entries import LogEntry, Noop
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations.registry import OPERATIONS
 from tidefs.metaserver.state.versions import NEWEST, PROTOCOL_2_FIELDS
@@ -64,7 +64,7 @@ class Log:
         index, fields = last.index + 1, unpack(pack(as_logged(request)))
         times = {"time_ns": last.time_ns + 10**6, "wall_ns": self.state.totals.wall_ns + 10**6}
         origin = {"session": session, "slot": 9, "sequence": index}
-        entry = Entry(
+        entry = LogEntry(
             index=index,
             term=last.term,
             method=request.METHOD,
@@ -94,7 +94,7 @@ def replayed(entries):
 
 
 def noop(entry):
-    return Entry(entry.index, entry.term, entry.time_ns, 0, 0, 0, Noop.METHOD, [], b"")
+    return LogEntry(entry.index, entry.term, entry.time_ns, 0, 0, 0, Noop.METHOD, [], b"")
 
 
 @pytest.mark.parametrize("version", [2, NEWEST])

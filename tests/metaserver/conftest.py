@@ -7,7 +7,7 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.messages.base import to_version_1, to_wire
 from tidefs.fs.messages.meta import Create, MakeDirectory
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.entries import Entry, FormatCluster, RaiseVersion, StartSession
+from tidefs.metaserver.state.entries import FormatCluster, LogEntry, RaiseVersion, StartSession
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations.registry import logged_request
@@ -44,7 +44,7 @@ class Cluster:
         as_logged = to_version_1 if self.state.totals.version < PROTOCOL_2_FIELDS else to_wire
         fields = unpack(pack(as_logged(request)))
         return self.apply_entry(
-            Entry(
+            LogEntry(
                 self.index,
                 1,
                 self.now,

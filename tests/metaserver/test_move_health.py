@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 from tidefs.fs.coverage import referrals_in
 from tidefs.fs.messages import meta, referrals, volumes
-from tidefs.fs.messages.referrals import Phase, Progress
+from tidefs.fs.messages.referrals import MoveProgress, Phase
 from tidefs.fs.messages.tree_size import GetTreeSize
 from tidefs.fs.messages.volumes import VolumeState
 from tidefs.metaserver.service.health import checks, moves
@@ -87,7 +87,7 @@ async def test_the_state_check_finds_damaged_records(move):
         (states, replace(referral, root=1), "another referral"),
         (states, replace(referral, root=999), "no such volume"),
         (records, replace(begun, root=999), "no such volume"),
-        (records, replace(begun, progress=Progress(Phase.DONE)), "without both votes"),
+        (records, replace(begun, progress=MoveProgress(Phase.DONE)), "without both votes"),
     ):
         table.put(damaged)
         assert text in "".join(check(state))

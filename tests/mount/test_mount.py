@@ -28,7 +28,7 @@ from tidefs.fs.messages.meta import (
     CloseSession,
     Commit,
     Create,
-    Entry,
+    EntryReply,
     GetAttributes,
     GetSpace,
     GetXattr,
@@ -87,7 +87,7 @@ class SmallMeta(FakeMeta):
             GetSpace: Space(1 << 30, 1 << 29, 1),
             Lookup: TideError(Code.NO_ENTRY, "empty"),
             GetXattr: TideError(Code.NO_ATTRIBUTE, "none"),
-            Create: Entry(FILE, ROOT),
+            Create: EntryReply(FILE, ROOT),
             Commit: Node(FILE),
         }
         return answers.get(type(request)) or super().default(request)

@@ -10,7 +10,7 @@ from collections import defaultdict, deque
 from enum import IntEnum
 from typing import NamedTuple
 
-from tidefs.fs.messages.referrals import Phase, Progress
+from tidefs.fs.messages.referrals import MoveProgress, Phase
 from tidefs.fs.messages.volumes import VolumeState
 from tidefs.metaserver.state import move_protocol as protocol
 
@@ -33,7 +33,7 @@ class World(NamedTuple):
     """``moves`` and ``commands`` have an item for each attempt. ``current``: the parties that have
     every acknowledged write."""
 
-    moves: tuple[Progress, ...] = ()
+    moves: tuple[MoveProgress, ...] = ()
     commands: tuple[Command, ...] = ()
     path: str = "source"
     source: Party = Party()
@@ -94,7 +94,7 @@ def server_steps(world):
 def command_steps(world, attempts):
     last = len(world.moves) - 1
     if len(world.moves) < attempts and world.path == "source" and not world.has_open_move:
-        moves, commands = (*world.moves, Progress()), (*world.commands, Command.FREEZING)
+        moves, commands = (*world.moves, MoveProgress()), (*world.commands, Command.FREEZING)
         yield "a move begins", world._replace(moves=moves, commands=commands)
     if world.commands[-1:] == (Command.FREEZING,) and world.source.move == last:
         commands = (*world.commands[:-1], Command.COPYING)

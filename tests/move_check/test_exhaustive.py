@@ -1,7 +1,7 @@
 """The two-phase commit of a move is safe and ends, in all interleavings."""
 
 import pytest
-from tidefs.fs.messages.referrals import Phase, Progress
+from tidefs.fs.messages.referrals import MoveProgress, Phase
 from tidefs.fs.messages.volumes import VolumeState
 from tidefs.metaserver.state import move_protocol as protocol
 from tidefs.metaserver.state.move_protocol import Standing, after_answer
@@ -24,8 +24,8 @@ def answering(case, standing):
 
 
 DEFECTS = {
-    "one vote commits": ("_counted", lambda _: Progress(Phase.COMMITTED), "write is lost"),
-    "a timeout undoes a commit": ("after_abort", lambda _: Progress(Phase.ABORTED), "lost|two"),
+    "one vote commits": ("_counted", lambda _: MoveProgress(Phase.COMMITTED), "write is lost"),
+    "a timeout undoes a commit": ("after_abort", lambda _: MoveProgress(Phase.ABORTED), "lost|two"),
     "the home forgets a commit": ("may_forget", lambda one: one is not Phase.OPEN, "stale|two"),
     "leases outlast the move": ("may_report", lambda *_, **__: True, "stale"),
     "a late request replaces a vote": ("may_join", lambda _: True, "stale|lost|two"),

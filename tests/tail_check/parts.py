@@ -14,8 +14,8 @@ from tidefs.fs.messages.tails import TailOpened
 from tidefs.metaserver.sessions.tail_gate import TailGate
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.entries import (
-    Entry,
     FormatCluster,
+    LogEntry,
     RaiseVersion,
     ReserveHandles,
     StartSession,
@@ -37,7 +37,7 @@ def commit(size, version, inline_base=0):
 def _apply(state, request, session=NO_SESSION):
     position = state.totals.applied_index + 1, 1, 1
     fields = unpack(pack(to_wire(request)))
-    return state.apply(Entry(*position, session, 0, 1, request.METHOD, fields, b"")).reply
+    return state.apply(LogEntry(*position, session, 0, 1, request.METHOD, fields, b"")).reply
 
 
 def first_metadata():

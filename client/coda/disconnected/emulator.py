@@ -36,7 +36,7 @@ from ....fs.messages.meta import (
     Content,
     Create,
     CreateUnnamed,
-    Entry,
+    EntryReply,
     GetAttributes,
     GetContent,
     GetSpace,
@@ -210,7 +210,7 @@ class Emulator:
             message, _ = READS[type(request)](self._state, request)
         except TideError as error:
             if isinstance(request, Lookup) and request.name == b"..":
-                return Entry(attributes, attributes)  # the top of the cached tree
+                return EntryReply(attributes, attributes)  # the top of the cached tree
             if error.code is Code.STALE_HANDLE:  # the entry is cached, but not its inode
                 raise _not_cached(error.detail) from None
             raise
@@ -296,7 +296,7 @@ class Emulator:
         if isinstance(request, CREATING) or is_whiteout:
             made = number or self.log.next_inode()
         reply = self._performed(perform, now_ns, made)
-        if isinstance(reply, Entry) and made and reply.attributes.inode != made:
+        if isinstance(reply, EntryReply) and made and reply.attributes.inode != made:
             return reply  # the file existed, and was only opened
         if isinstance(reply, RenameDone) and reply.whiteout is not None:
             assert isinstance(request, Rename)

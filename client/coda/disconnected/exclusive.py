@@ -31,7 +31,7 @@ from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
 from ....fs.limits import SHARED_DIRECTORY_MS
 from ....fs.messages.base import Message, Request
-from ....fs.messages.meta import Change, Entry, Link, MakeDirectory, Open
+from ....fs.messages.meta import Change, EntryReply, Link, MakeDirectory, Open
 from ....fs.ports.clock import Clock
 from ...cache.shared_directories import excludes_in
 from ...servers.session import opens
@@ -185,7 +185,7 @@ class ExclusiveCreations:
     async def _updated(self, request: Request[Any], reply: Message) -> Message:
         """The reply after a transaction, which has replaced the local versions of its inodes."""
         is_connected = self._connectivity.phase is Phase.CONNECTED
-        if is_connected and opens(request) and isinstance(reply, Entry):
+        if is_connected and opens(request) and isinstance(reply, EntryReply):
             with suppress(TideError):  # the file is then an orphan, or is announced later
                 await self._call(Open(reply.attributes.inode, 0))
         current = {

@@ -17,7 +17,7 @@ from ....fs.messages.leases import Confirm
 from ....fs.messages.meta import (
     Commit,
     DirectoryEntry,
-    Entry,
+    EntryReply,
     GetContent,
     Listing,
     Lookup,
@@ -137,7 +137,7 @@ class RemoteReads:
         """Handle the remote lookup of an uncached name, which a logged change may have removed."""
 
         def learn(reply: Any) -> Any:
-            found: Entry = self._numbers.from_servers(reply)
+            found: EntryReply = self._numbers.from_servers(reply)
             dentry, emulator = (request.parent, request.name), self._emulator
             if emulator.log.may_have_taken(found.attributes.inode, *dentry):
                 raise TideError(Code.NO_ENTRY, f"{request.name!r} was removed on this machine")

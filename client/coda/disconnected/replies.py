@@ -17,7 +17,7 @@ from ....fs.messages.leases import Claimed, Contents, Nodes
 from ....fs.messages.locks import LockAnswer
 from ....fs.messages.meta import (
     Content,
-    Entry,
+    EntryReply,
     Listing,
     Lookup,
     MakeSymlink,
@@ -64,7 +64,7 @@ class Replies:
         self._named: list[tuple[Attributes, dict[bytes, Named | None]]] = []
         """The entries in the latest reply."""
         self._rules: dict[type[Message], Callable[[Any, Any], None]] = {
-            Entry: self._entry,
+            EntryReply: self._entry,
             Node: self._node,
             Claimed: self._node,
             Listing: self._listing,
@@ -144,7 +144,7 @@ class Replies:
 
     # --- names
 
-    def _entry(self, request: Any, reply: Entry) -> None:
+    def _entry(self, request: Any, reply: EntryReply) -> None:
         self._one(request, Node(reply.parent))
         self._tree.node(reply.attributes)
         if isinstance(request, Lookup) and request.name in (b".", b".."):
@@ -184,7 +184,7 @@ class Replies:
 
     def _restored(self, request: Restore, reply: Restored) -> None:
         self._entry(
-            Lookup(request.new_parent, request.new_name), Entry(reply.attributes, reply.parent)
+            Lookup(request.new_parent, request.new_name), EntryReply(reply.attributes, reply.parent)
         )
         if reply.displaced is not None:
             self._one(request, Node(reply.displaced))

@@ -158,7 +158,7 @@ class Contents(Protocol):
 
 
 @dataclass
-class Progress:
+class PlannedEffects:
     """What a plan has changed. A prediction passes it to the plan of the next changes."""
 
     next_inode: int
@@ -173,9 +173,9 @@ class Progress:
     created: dict[int, int] = field(default_factory=dict)
     """The new inodes, each with its directory."""
 
-    def copy(self) -> "Progress":
+    def copy(self) -> "PlannedEffects":
         """An independent copy."""
-        return Progress(*(copy(getattr(self, one.name)) for one in fields(self)))
+        return PlannedEffects(*(copy(getattr(self, one.name)) for one in fields(self)))
 
 
 class Draft:
@@ -187,7 +187,7 @@ class Draft:
         numbers: InodeNumbers,
         contents: Callable[[int], Contents | None],
         facts: Facts,
-        progress: Progress,
+        progress: PlannedEffects,
     ) -> None:
         self.local, self.log, self.tree = local, local.log, local.tree
         self.contents = contents

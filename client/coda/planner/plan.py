@@ -17,7 +17,7 @@ from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.records import entries_of
 from .attribute_rules import change_attributes
 from .content_rules import ContentRules
-from .draft import Contents, Draft, Facts, Outcome, Progress, Step
+from .draft import Contents, Draft, Facts, Outcome, PlannedEffects, Step
 from .moved_volumes import is_stranded
 from .name_rules import NameRules
 from .placement import Placement
@@ -47,7 +47,7 @@ class Plan(NamedTuple):
 
     guards: list[Guard]
     outcomes: list[Outcome]
-    progress: Progress
+    progress: PlannedEffects
     watched: dict[int, list[Guard]]
     """By change, the guards that leases must stand in for, because they are too many."""
     failed: tuple[int, TideError] | None = None
@@ -66,7 +66,7 @@ class Plan(NamedTuple):
 
 
 def plan(
-    setting: Setting, local: LocalState, facts: Facts, units: Sequence[Unit], before: Progress
+    setting: Setting, local: LocalState, facts: Facts, units: Sequence[Unit], before: PlannedEffects
 ) -> Plan:
     """Plan units of the log."""
     refusals = dict(setting.refusals)
@@ -86,7 +86,12 @@ def plan(
 
 
 def plan_open_set(
-    setting: Setting, local: LocalState, facts: Facts, files: FileSet, before: Progress, now_ns: int
+    setting: Setting,
+    local: LocalState,
+    facts: Facts,
+    files: FileSet,
+    before: PlannedEffects,
+    now_ns: int,
 ) -> Plan:
     """Plan the conflict of an open file set that has no logged change, if it has one."""
     planner = _Planner(setting, local, facts, before, {})
@@ -105,7 +110,7 @@ class _Planner:
         setting: Setting,
         local: LocalState,
         facts: Facts,
-        before: Progress,
+        before: PlannedEffects,
         refusals: dict[int, TideError],
     ) -> None:
         self.draft = draft = Draft(local, setting.numbers, setting.contents, facts, before.copy())

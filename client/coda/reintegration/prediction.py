@@ -16,7 +16,7 @@ from ..disconnected.records import (
 )
 from ..disconnected.tree import path_of
 from ..disconnected.wording import Planned, described
-from ..planner.draft import Facts, Progress
+from ..planner.draft import Facts, PlannedEffects
 from ..planner.plan import Plan, Setting, plan
 from ..planner.units import LocalState, units_of
 from .survey import Survey
@@ -31,7 +31,7 @@ class Prediction:
     def __init__(self, local: Local, setting: Setting) -> None:
         self._local, self._log, self._tree = local, local.log, local.tree
         self._setting = setting
-        self._progress = Progress(FIRST_LOCAL_INODE // 2)
+        self._progress = PlannedEffects(FIRST_LOCAL_INODE // 2)
         self._planned = 0
         self._conflicts: dict[int, str] = {}
 

@@ -88,7 +88,7 @@ class StepSize:
 log = logging.getLogger(__name__)
 
 
-class Progress:
+class StagingState:
     """The state of one staging file, relative to the frozen view that was written last."""
 
     def __init__(self, container: Container, source: int, done: IntervalSet) -> None:
@@ -148,22 +148,22 @@ class PartialUploads:
         self._rounds = rounds
         self._journal = local.journal
         self._log = local.log
-        self._live: dict[int, Progress] = {}
+        self._live: dict[int, StagingState] = {}
         self._records = {
             keys.last_number(key): decoded(PartialUpload, packed)
             for key, packed in self._journal.scan(PARTIAL_UPLOAD)
         }
 
-    def of(self, inode: int) -> Progress | None:
+    def of(self, inode: int) -> StagingState | None:
         """The progress that this process has made with a file."""
         return self._live.get(inode)
 
-    def resume(self, view: Frozen) -> Progress | None:
+    def resume(self, view: Frozen) -> StagingState | None:
         """The progress of an earlier upload of the same container, if it is usable."""
         progress, record = self._live.get(view.inode), self._records.get(view.inode)
         if progress is None and record is not None and record.content == _content_of(view):
             done = IntervalSet(record.done)
-            progress = self._live[view.inode] = Progress(view.original, record.source, done)
+            progress = self._live[view.inode] = StagingState(view.original, record.source, done)
             progress.source_size = record.source_size
             progress.doubtful = IntervalSet(progress.done.gaps(0, view.size))
         if progress is None or progress.container is not view.original:
@@ -178,7 +178,7 @@ class PartialUploads:
             self._put(view.inode, PartialUpload(record.source, 0, _NO_CONTENT, []))
             await self._journal.sync()
 
-    def note(self, view: Frozen, progress: Progress) -> None:
+    def note(self, view: Frozen, progress: StagingState) -> None:
         """Record the progress. After a restart it is valid only for a closed container with the
         same version and checksum."""
         self._live[view.inode] = progress
@@ -476,7 +476,7 @@ class ResumingTransfers(Transfers):
             )
         else:
             source, remaining = await self._begin(view, beside, prefix)
-            progress = Progress(view.original, source.inode, IntervalSet(view.data))
+            progress = StagingState(view.original, source.inode, IntervalSet(view.data))
             for start, end in remaining:
                 progress.done.remove(start, end)
         try:
@@ -506,7 +506,7 @@ class ResumingTransfers(Transfers):
             if basis is not None:
                 await self.drop(basis)
 
-    async def _adopt(self, progress: Progress) -> File | None:
+    async def _adopt(self, progress: StagingState) -> File | None:
         """Open the staging file of an earlier attempt; None if the servers no longer have its
         data."""
         try:
@@ -522,7 +522,7 @@ class ResumingTransfers(Transfers):
         return None
 
     async def _write_in_steps(
-        self, view: Frozen, source: File, progress: Progress, remaining: list[Range]
+        self, view: Frozen, source: File, progress: StagingState, remaining: list[Range]
     ) -> None:
         began_ns, dentry = self._clock.monotonic_ns(), self._uploader.tree.entry(view.inode)
         is_short = sum(end - start for start, end in remaining) <= SHORT_TAIL_BYTES
@@ -547,7 +547,7 @@ class ResumingTransfers(Transfers):
             self._check_wanted(view.inode, dentry)
 
     async def _write_step(
-        self, view: Frozen, source: File, progress: Progress, step: list[Range]
+        self, view: Frozen, source: File, progress: StagingState, step: list[Range]
     ) -> None:
         new = [gap for start, end in step for gap in progress.doubtful.gaps(start, end)]
         for start, end in new:

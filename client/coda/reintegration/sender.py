@@ -38,7 +38,7 @@ from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.records import LoggedChange, inodes_of
 from ..disconnected.tree import DEPTH_MAX
-from ..planner.draft import Ask, Facts, Progress, Step
+from ..planner.draft import Ask, Facts, PlannedEffects, Step
 from ..planner.plan import Plan, Setting, plan, plan_open_set
 from ..planner.units import LocalState, Unit, units_of
 from .background import Background, DeferredError
@@ -167,7 +167,7 @@ class Sender:
         inodes = {inode for item in items for inode in inodes_of(item.change, item.request)}
         # The planner compares the directory of a written file, and would ask for it separately.
         inodes.update(entry[0] for item in items for entry in state.entries_affected(item))
-        before = Progress(await self._channel.first_inode())
+        before = PlannedEffects(await self._channel.first_inode())
         async with AsyncExitStack() as held:
             # Locked before the survey, so that no append falls between the plan and its sending.
             if items[0].change.is_append and self._attempts[items[0].number]:
@@ -210,12 +210,15 @@ class Sender:
         would mix the two versions."""
         for _ in range(ATTEMPTS_MAX):
             await self._channel.recover()
-            before, now_ns = Progress(await self._channel.first_inode()), self._core.clock.wall_ns()
+            before, now_ns = (
+                PlannedEffects(await self._channel.first_inode()),
+                self._core.clock.wall_ns(),
+            )
             planner = partial(self._plan_open, files, before, now_ns)
             if await self._attempt(await self._survey.plan([files.directory], planner)):
                 return
 
-    def _plan_open(self, files: FileSet, before: Progress, now_ns: int, facts: Facts) -> Plan:
+    def _plan_open(self, files: FileSet, before: PlannedEffects, now_ns: int, facts: Facts) -> Plan:
         return plan_open_set(self._setting, LocalState(self._local), facts, files, before, now_ns)
 
     def _units(

@@ -23,7 +23,7 @@ from ...console import count
 from ...exits import Exit, Failure
 from ..restores.sharing import request_ranges
 from .batches import Batches, Step
-from .trees import Entry, Tree, parts
+from .trees import Tree, TreeEntry, parts
 
 READ_AT_ONCE = 256
 """The number of inodes whose extended attributes are in memory."""
@@ -87,7 +87,7 @@ class TreeCopier:
         return [owner, *self._xattrs(top, acls, ""), _mode_and_times(top, old)]
 
     async def _creation(
-        self, entry: Entry, xattrs: Mapping[bytes, bytes], targets: Mapping[int, bytes]
+        self, entry: TreeEntry, xattrs: Mapping[bytes, bytes], targets: Mapping[int, bytes]
     ) -> list[Step]:
         old = entry.attributes
         place = self._copies[self._tree.entries[entry.parent].attributes.inode], entry.name

@@ -28,7 +28,7 @@ XATTR_READS_MAX = FRAME_HEADER_MAX_BYTES // XATTRS_PER_INODE_MAX_BYTES * 3 // 4
 """So many of the largest replies fit into one frame."""
 
 
-class Entry(NamedTuple):
+class TreeEntry(NamedTuple):
     """A name in a tree. ``parent``: the position of its directory in ``Tree.entries``."""
 
     parent: int
@@ -42,7 +42,7 @@ class Tree:
 
     def __init__(self, leader: RequestSender, top: Attributes) -> None:
         self.top = top
-        self.entries = [Entry(0, b"", top)]
+        self.entries = [TreeEntry(0, b"", top)]
         self.closed: set[int] = set()
         """The positions of the directories whose entries the leader withholds. In a snapshot, these
         are the roots of other volumes."""
@@ -69,7 +69,7 @@ class Tree:
                     found = one.attributes
                     if found.kind is Kind.DIRECTORY and found.size and may_list(found):
                         pending.append((len(self.entries), 0, found.size))
-                    self.entries.append(Entry(at, one.name, found))
+                    self.entries.append(TreeEntry(at, one.name, found))
                 if not page.end:
                     pending.append((at, page.entries[-1].cookie, left - len(page.entries)))
             on_progress(len(self.entries))

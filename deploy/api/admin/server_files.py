@@ -48,7 +48,7 @@ else:
     staging = on_demand("..files.staging", __package__)
 
 
-R = TypeVar("R", meta.Node, meta.Entry)
+R = TypeVar("R", meta.Node, meta.EntryReply)
 
 TOP = Path("/")
 

@@ -12,7 +12,7 @@ from ....fs.attributes import MODE_XATTR, Kind
 from ....fs.errors import Code, TideError
 from ....fs.limits import NAME_MAX_BYTES, XATTR_NAME_MAX_BYTES
 from ....fs.permissions import READ, WRITE
-from .paths import MISSING, AnyPath, Place
+from .paths import MISSING, AnyPath, ResolvedPath
 from .permissions import (
     UNCHANGED,
     check_chown,
@@ -64,13 +64,13 @@ async def statvfs(tree: Tree, path: AnyPath = "/") -> os.statvfs_result:
     return os.statvfs_result((*sizes, inodes, free_inodes, free_inodes, 0, NAME_MAX_BYTES))
 
 
-async def _changeable(tree: Tree, path: AnyPath, *, follow_symlinks: bool = True) -> Place:
+async def _changeable(tree: Tree, path: AnyPath, *, follow_symlinks: bool = True) -> ResolvedPath:
     place = await tree.resolve(path, follow_symlinks=follow_symlinks)
     place.cluster.permissions.check_writable()
     return place
 
 
-async def _change(place: Place, new: NewAttributes) -> None:
+async def _change(place: ResolvedPath, new: NewAttributes) -> None:
     found = place.existing()
     async with place.cluster.changing(found.inode):
         await settled(place.cluster.vfs.setattr(found.inode, new, None))

@@ -10,14 +10,14 @@ from ....fs.errors import Code, ErrorData, TideError
 from ....fs.messages.meta import RenameFlags
 from ....fs.permissions import WRITE
 from .clusters import Cluster
-from .paths import AnyPath, Follow, Place, encoded
+from .paths import AnyPath, Follow, ResolvedPath, encoded
 from .permissions import current_caller
 from .tree import Tree
 
 DIRECTORY_MODE_BITS = 0o777 | stat.S_ISVTX
 
 
-async def _free_place(tree: Tree, path: AnyPath, *, for_directory: bool = False) -> Place:
+async def _free_place(tree: Tree, path: AnyPath, *, for_directory: bool = False) -> ResolvedPath:
     place = await tree.walk(path, Follow.NEVER)
     place.check_name()
     if place.found is not None:
@@ -110,7 +110,7 @@ async def rmdir(tree: Tree, path: AnyPath) -> None:
     )
 
 
-async def removable_place(tree: Tree, path: AnyPath) -> Place:
+async def removable_place(tree: Tree, path: AnyPath) -> ResolvedPath:
     """Resolve the path of a directory that is to be removed."""
     place = await tree.walk(path, Follow.NEVER)
     if not place.is_entry:
@@ -157,7 +157,7 @@ async def rename(
 
 
 async def _check_same_cluster(
-    tree: Tree, source: AnyPath, old: Place, new: Place, follow: Follow
+    tree: Tree, source: AnyPath, old: ResolvedPath, new: ResolvedPath, follow: Follow
 ) -> None:
     """Two paths of one volume also differ in their cluster if it moved between the two walks."""
     if old.cluster.id == new.cluster.id:
@@ -167,12 +167,12 @@ async def _check_same_cluster(
     raise TideError(Code.CROSS_DEVICE, data=ErrorData(crosses_volumes=True))
 
 
-def _leads_through(place: Place, directory: Attributes) -> bool:
+def _leads_through(place: ResolvedPath, directory: Attributes) -> bool:
     own = (one.attributes for one in place.directories if one.cluster is place.cluster)
     return any(one.inode == directory.inode for one in own)
 
 
-async def _check_rename(old: Place, new: Place, moved: Attributes) -> None:
+async def _check_rename(old: ResolvedPath, new: ResolvedPath, moved: Attributes) -> None:
     permissions, is_directory = old.cluster.permissions, moved.kind is Kind.DIRECTORY
     await permissions.check_remove(old.directory, moved, as_directory=is_directory)
     if new.found is None:

@@ -9,7 +9,7 @@ from ....fs.errors import Code, TideError
 from ....fs.permissions import READ, WRITE
 from ....fs.snapshot_inodes import is_in_snapshot, is_in_trash
 from .async_file import AsyncFile, checked_offset
-from .paths import AnyPath, Follow, Place
+from .paths import AnyPath, Follow, ResolvedPath
 from .permissions import creation_mode, current_caller, is_superuser
 from .tree import Tree
 
@@ -69,7 +69,7 @@ async def open_path(
                 raise
 
 
-async def place_to_create(tree: Tree, path: AnyPath, *, exclusive: bool) -> Place:
+async def place_to_create(tree: Tree, path: AnyPath, *, exclusive: bool) -> ResolvedPath:
     """Resolve the path of a file that is created unless it exists."""
     place = await tree.walk(path, Follow.NEVER if exclusive else Follow.WITHOUT_SLASH)
     if place.has_slash and place.is_entry:
@@ -84,7 +84,7 @@ async def place_to_create(tree: Tree, path: AnyPath, *, exclusive: bool) -> Plac
     return place
 
 
-async def checked_file(place: Place, flags: int) -> Attributes:
+async def checked_file(place: ResolvedPath, flags: int) -> Attributes:
     """The regular file at a place, if the user may open it with these flags."""
     found, wanted = place.existing(), _WANTED[flags & os.O_ACCMODE]
     if found.kind is not Kind.DIRECTORY or wanted == READ:
@@ -92,7 +92,7 @@ async def checked_file(place: Place, flags: int) -> Attributes:
     return place.existing_file()
 
 
-async def open_place(tree: Tree, place: Place, flags: int, name: str) -> AsyncFile:
+async def open_place(tree: Tree, place: ResolvedPath, flags: int, name: str) -> AsyncFile:
     """Open an existing file in its consistency mode."""
     found = await checked_file(place, flags)
     return await _open_inode(tree, place, found.inode, flags, name)
@@ -109,7 +109,9 @@ async def open_original(tree: Tree, path: AnyPath) -> AsyncFile:
     return AsyncFile(tree, place.cluster, place.cluster.vfs, opened.handle, os.O_RDONLY, name)
 
 
-async def _open_inode(tree: Tree, place: Place, inode: int, flags: int, name: str) -> AsyncFile:
+async def _open_inode(
+    tree: Tree, place: ResolvedPath, inode: int, flags: int, name: str
+) -> AsyncFile:
     vfs = await place.cluster.clients.vfs_for(tree.mode_at(place))
     if flags & os.O_TRUNC:
         async with place.cluster.changing(inode):
@@ -119,7 +121,9 @@ async def _open_inode(tree: Tree, place: Place, inode: int, flags: int, name: st
     return AsyncFile(tree, place.cluster, vfs, opened.handle, flags, name)
 
 
-async def _create(tree: Tree, place: Place, flags: int, permissions: int, name: str) -> AsyncFile:
+async def _create(
+    tree: Tree, place: ResolvedPath, flags: int, permissions: int, name: str
+) -> AsyncFile:
     vfs, directory = await place.cluster.clients.vfs_for(tree.mode_at(place)), place.directory
     what = directory.inode, place.name
     mode, caller = creation_mode(directory, permissions), current_caller()

@@ -22,7 +22,7 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.limits import COMPOUND_STEPS_MAX, NAME_MAX_BYTES, PATH_MAX_BYTES, SYMLINKS_FOLLOWED_MAX
 from ....fs.messages.base import Request, from_wire, to_wire
-from ....fs.messages.meta import CURRENT, Compound, Entry, GetAttributes, Lookup, Node, Step
+from ....fs.messages.meta import CURRENT, Compound, EntryReply, GetAttributes, Lookup, Node, Step
 from ....fs.permissions import SEARCH
 from .clusters import Cluster, Clusters
 from .permissions import Permissions
@@ -79,7 +79,7 @@ class Directory(NamedTuple):
     attributes: Attributes
 
 
-class Place(NamedTuple):
+class ResolvedPath(NamedTuple):
     """The end of a path: the directories that lead there from the root, the last name, and its
     inode if it exists. The name is empty for the root. ``cluster`` has the inode, and also the
     last directory, unless the name is a referral that was followed."""
@@ -153,7 +153,7 @@ class Walker:
         self._prefixes: set[tuple[bytes, ...]] = set()
         """The beginnings of paths that have led to a referral. They only select the client."""
 
-    async def walk(self, root: Root, path: AnyPath, follow: Follow) -> Place:
+    async def walk(self, root: Root, path: AnyPath, follow: Follow) -> ResolvedPath:
         """Resolve a path. Only its last name may be missing."""
         if self._prefixes and (place := await self._walk_leased(root, path, follow)):
             return place
@@ -167,12 +167,12 @@ class Walker:
                 self._prefixes.add(walk.prefix)
         return (await self._walk_leased(root, path, follow) if walk.prefix else None) or place
 
-    async def walk_once(self, root: Root, path: AnyPath) -> Place:
+    async def walk_once(self, root: Root, path: AnyPath) -> ResolvedPath:
         """Resolve a path that is not worth a lease."""
         walk = _Walk(self._clusters, path, None, follows=self._follows)
         return await walk.run(root, Follow.ALWAYS)
 
-    async def _walk_leased(self, root: Root, path: AnyPath, follow: Follow) -> Place | None:
+    async def _walk_leased(self, root: Root, path: AnyPath, follow: Follow) -> ResolvedPath | None:
         """None unless the path has a known prefix, which still leads to a referral."""
         names, home = tuple(_names_in(encoded(path))), self._clusters.home
         ends = range(1, len(names) + 1 if follow is not Follow.NEVER else len(names))
@@ -215,7 +215,7 @@ class _Walk:
         self._ahead: _Run = deque()
         self._links = 0
 
-    async def run(self, root: Root, follow: Follow) -> Place:
+    async def run(self, root: Root, follow: Follow) -> ResolvedPath:
         names, directories = self._names, [await self._start(root)]
         while names:
             name, (cluster, directory) = names.popleft(), directories[-1]
@@ -235,17 +235,17 @@ class _Walk:
                 cluster, found = await self._cross(found)
             is_link = found is not None and found.kind is Kind.SYMLINK
             if not names and not (is_link and follow.applies(has_slash=self._has_slash)):
-                return Place(cluster, directories, name, found, self._has_slash)
+                return ResolvedPath(cluster, directories, name, found, self._has_slash)
             if found is not None and is_link:
                 await self._follow_link(directories, found)
             else:
-                found = Place(cluster, directories, name, found, True).existing()
+                found = ResolvedPath(cluster, directories, name, found, True).existing()
                 directories.append(Directory(cluster, found))
         return self._at_last(directories, b"")
 
-    def _at_last(self, directories: list[Directory], name: bytes) -> Place:
+    def _at_last(self, directories: list[Directory], name: bytes) -> ResolvedPath:
         cluster, found = directories[-1]
-        return Place(cluster, directories, name, found, self._has_slash)
+        return ResolvedPath(cluster, directories, name, found, self._has_slash)
 
     async def _start(self, root: Root) -> Directory:
         try:
@@ -323,7 +323,7 @@ async def _look_up(
         return (await settled(cluster.vfs.getattr(directory, None))).attributes, deque()
     first, *others = reply.outcomes
     found: _Run = deque(
-        cluster.with_local_writes(from_wire(Entry, one.fields).attributes) for one in others
+        cluster.with_local_writes(from_wire(EntryReply, one.fields).attributes) for one in others
     )
     if reply.code == Code.NO_ENTRY:
         found.append(None)

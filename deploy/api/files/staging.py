@@ -30,7 +30,7 @@ from .async_file import AsyncFile, copy_contents
 from .clusters import Cluster
 from .errors import ConflictError, MovedError, is_error, os_errors
 from .opening import FILE_PERMISSIONS, checked_file, open_original, place_to_create
-from .paths import AnyPath, Place
+from .paths import AnyPath, ResolvedPath
 from .permissions import creation_mode, current_caller, inherited_mode, is_in_group, is_superuser
 from .pieces import view_of
 from .results import Stat, stat_of, version_of
@@ -89,7 +89,7 @@ class _Goal(NamedTuple):
     if_version: str | None
     permissions: int | None
 
-    async def place(self, tree: Tree) -> Place:
+    async def place(self, tree: Tree) -> ResolvedPath:
         """Resolve the path, and check the conditions. Replacing a file needs the permissions to
         write it and to remove it."""
         place = await place_to_create(tree, self.path, exclusive=self.if_absent)
@@ -212,7 +212,7 @@ class AsyncStagedFile(AsyncFile):
                 elif error.code not in _RACES:
                     raise
 
-    async def _replace(self, place: Place, old: Attributes) -> Attributes:
+    async def _replace(self, place: ResolvedPath, old: Attributes) -> Attributes:
         await self._inherit(old)
         expected = (0, 0) if self._goal.if_version is None else (old.inode, old.data_version)
         core = self._vfs.core
@@ -227,7 +227,7 @@ class AsyncStagedFile(AsyncFile):
         core.metadata.lost_name(reply.displaced)
         return reply.attributes
 
-    async def _replace_by_rename(self, place: Place) -> Attributes:
+    async def _replace_by_rename(self, place: ResolvedPath) -> Attributes:
         """Replace a file before cluster version 3. A crash can leave the temporary name behind."""
         vfs, directory = self._vfs, place.directory.inode
         temporary = b".tidefs-put-%x" % self._inode

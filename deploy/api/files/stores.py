@@ -44,7 +44,7 @@ class LocalStore:
     def stage(self, path: str, *, permissions: int | None) -> Iterator[BinaryIO]:
         """Create or replace a file atomically and durably, as ``FileSystem.stage`` does. A device
         or pipe, such as /dev/null, is written in place."""
-        old = Place(self, path).status()
+        old = StorePath(self, path).status()
         if old is not None and not stat.S_ISREG(old.st_mode):
             with open(path, "wb") as device:
                 yield device
@@ -53,7 +53,7 @@ class LocalStore:
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
         with (
-            replacing(Place(self, os.path.realpath(path))) as temporary,
+            replacing(StorePath(self, os.path.realpath(path))) as temporary,
             open(
                 os.open(temporary, flags, 0o600 if permissions is None else permissions), "wb"
             ) as file,
@@ -88,7 +88,7 @@ def _acl_of(file: str | int) -> bytes | None:
 
 def move_between_volumes(fs: FileSystem, old: str, new: str, found: Stat) -> None:
     """Move a file or symbolic link with its attributes, as mv(1) does between file systems."""
-    with replacing(Place(fs, new)) as temporary:
+    with replacing(StorePath(fs, new)) as temporary:
         if found.is_symlink():
             fs.symlink(fs.readlink(old), temporary)
         else:
@@ -106,7 +106,7 @@ def move_between_volumes(fs: FileSystem, old: str, new: str, found: Stat) -> Non
     fs.remove(old)
 
 
-class Place(NamedTuple):
+class StorePath(NamedTuple):
     """A path in a store. ``prefix`` makes a URL of the path."""
 
     store: FileSystem | LocalStore
@@ -116,7 +116,7 @@ class Place(NamedTuple):
     def __str__(self) -> str:
         return on_one_line(os.fsencode(self.prefix + self.path).decode(errors="backslashreplace"))
 
-    def below(self, name: str) -> "Place":
+    def below(self, name: str) -> "StorePath":
         """An entry of this directory."""
         return self._replace(path=os.path.join(self.path, name))
 
@@ -130,7 +130,7 @@ class Place(NamedTuple):
 
 
 @contextmanager
-def replacing(place: Place) -> Iterator[str]:
+def replacing(place: StorePath) -> Iterator[str]:
     """Yield a path beside ``place``, at which the body creates what then replaces ``place``."""
     name = f".tidefs-cp-{RealRandomness().bytes(8).hex()}"
     temporary = os.path.join(os.path.dirname(place.path), name)

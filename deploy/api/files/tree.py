@@ -21,7 +21,7 @@ from .clients import CLOSE_TO_OPEN, Clients
 from .clusters import Cluster, Clusters, MemberOpener
 from .errors import os_error
 from .fence import Fence
-from .paths import MISSING, AnyPath, Follow, Place, Root, StaleRootError, Walker
+from .paths import MISSING, AnyPath, Follow, ResolvedPath, Root, StaleRootError, Walker
 
 
 class View(NamedTuple):
@@ -35,7 +35,7 @@ class View(NamedTuple):
 
 class Tree:
     """The files below one root. ``clients`` and ``vfs`` belong to the home cluster, so an operation
-    on a path uses those of its ``Place``."""
+    on a path uses those of its ``ResolvedPath``."""
 
     def __init__(
         self, clusters: Clusters, view: View, nursery: trio.Nursery, randomness: Randomness
@@ -53,7 +53,7 @@ class Tree:
         self._walker = Walker(clusters, follows=view.follow_symlinks)
         self._forced_mode = view.mode
         self._root_mode = CLOSE_TO_OPEN.name
-        self._find_root: Callable[[], Awaitable[Place]] | None = None
+        self._find_root: Callable[[], Awaitable[ResolvedPath]] | None = None
 
     async def change_root(
         self, top: int, path: AnyPath, find_top: Callable[[], Awaitable[int]]
@@ -61,7 +61,7 @@ class Tree:
         """Make a directory below ``top`` the root. After a move of its volume, the path is resolved
         again, in the result of ``find_top``."""
 
-        async def find(known_top: int | None = None) -> Place:
+        async def find(known_top: int | None = None) -> ResolvedPath:
             start = Root(self.clusters.home, known_top or await find_top())
             place = await self._walker.walk_once(start, path)
             place.existing_directory()
@@ -75,11 +75,11 @@ class Tree:
                 raise
             self._set_root(await find())
 
-    def _set_root(self, place: Place) -> None:
+    def _set_root(self, place: ResolvedPath) -> None:
         self.root = Root(place.cluster, place.existing().inode)
         self._root_mode = _mode_set_at(place._replace(found=None)) or CLOSE_TO_OPEN.name
 
-    async def walk(self, path: AnyPath, follow: Follow = Follow.ALWAYS) -> Place:
+    async def walk(self, path: AnyPath, follow: Follow = Follow.ALWAYS) -> ResolvedPath:
         """Resolve a path. Only its last name may be missing."""
         root = self.root
         try:
@@ -92,7 +92,7 @@ class Tree:
         self._set_root(place)
         return await self._walker.walk(self.root, path, follow)
 
-    async def _root_by_path(self) -> Place | None:
+    async def _root_by_path(self) -> ResolvedPath | None:
         """None if the root is missing, which must not look like a missing file."""
         try:
             return None if self._find_root is None else await self._find_root()
@@ -103,13 +103,13 @@ class Tree:
                 raise
             return None
 
-    async def resolve(self, path: AnyPath, *, follow_symlinks: bool = True) -> Place:
+    async def resolve(self, path: AnyPath, *, follow_symlinks: bool = True) -> ResolvedPath:
         """Resolve a path that must exist."""
         place = await self.walk(path, Follow.ALWAYS if follow_symlinks else Follow.WITH_SLASH)
         place.existing()
         return place
 
-    def mode_at(self, place: Place) -> str:
+    def mode_at(self, place: ResolvedPath) -> str:
         """The name of the consistency mode in effect (`docs/reference/modes.md`)."""
         return self._forced_mode or _mode_set_at(place) or self._root_mode
 
@@ -150,7 +150,7 @@ class Tree:
             raise failures[0]
 
 
-def _mode_set_at(place: Place) -> str:
+def _mode_set_at(place: ResolvedPath) -> str:
     path = reversed([*(one.attributes for one in place.directories), place.found])
     return next(
         (one.caching for one in path if one and one.caching and not referral_epoch(one)), ""

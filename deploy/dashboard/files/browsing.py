@@ -18,7 +18,7 @@ from ...api.files.async_file_system import AsyncFileSystem
 from ...api.files.results import DirEntry, Stat
 from ..context import Context
 from ..web import message_of
-from .places import Place, connected, number, origin_of, tree_of
+from .places import BrowsedPath, connected, number, origin_of, tree_of
 
 WHOLE_ENTRIES_MAX = 500
 """A directory of up to so many entries is sent whole, so that the page can sort it."""
@@ -42,7 +42,7 @@ Fields = dict[str, Any]
 async def entry(context: Context, request: Request) -> Fields:
     """Everything about one path, except its versions. ``after`` selects a page of entries or of
     chunks."""
-    place = Place.of(request)
+    place = BrowsedPath.of(request)
     try:
         return await _entry(context, place, number(request, "after"))
     except OSError as error:
@@ -52,7 +52,7 @@ async def entry(context: Context, request: Request) -> Fields:
         return {"path": str(place.path), "kind": "elsewhere", "volume": volume}
 
 
-async def _volume_elsewhere(context: Context, place: Place) -> Volume | None:
+async def _volume_elsewhere(context: Context, place: BrowsedPath) -> Volume | None:
     """The referral or the retained copy into which a path leads. A dashboard shows one cluster."""
     found = {one.inode: one for one in await context.admin.list_volumes() if one.state in ELSEWHERE}
     for volume in found.values():
@@ -65,7 +65,7 @@ async def _volume_elsewhere(context: Context, place: Place) -> Volume | None:
     return None
 
 
-async def _entry(context: Context, place: Place, after: int) -> Fields:
+async def _entry(context: Context, place: BrowsedPath, after: int) -> Fields:
     path = place.path
     async with connected(context, place) as fs:
         clients = await _clients(context, place)  # first, because lstat recalls a write lease
@@ -162,7 +162,7 @@ async def _origin(fs: AsyncFileSystem, path: PurePosixPath) -> Fields | None:
     }
 
 
-async def _clients(context: Context, place: Place) -> Fields:
+async def _clients(context: Context, place: BrowsedPath) -> Fields:
     """A limited access may not list clients, and the page is useful without them."""
     try:
         return {"clients": await context.admin.list_file_clients(place.path, volume=place.volume)}

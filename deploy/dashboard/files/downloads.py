@@ -21,7 +21,7 @@ from ...api.files.async_file import AsyncFile
 from ...api.files.results import Stat
 from ..context import Context
 from ..web import message_of, refusal, status_of
-from .places import Place, connected
+from .places import BrowsedPath, connected
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +35,7 @@ _UNSAFE = re.compile("[\0-\x1f\x7f-\x9f\u061c\u200e\u200f\u202a-\u202e\u2066-\u2
 async def check(context: Context, request: Request) -> dict[str, int]:
     """Read the start of a file. A page calls this first, because a browser does not show the
     message of a refused download."""
-    place = Place.of(request)
+    place = BrowsedPath.of(request)
     async with connected(context, place) as fs, await fs.open(place.path) as file:
         await file.read_at(0, 1)
         return {"size": (await file.stat()).st_size}
@@ -43,13 +43,13 @@ async def check(context: Context, request: Request) -> dict[str, int]:
 
 async def download(context: Context, request: Request) -> Response:
     """The contents of a regular file."""
-    return _Download(context, Place.of(request))
+    return _Download(context, BrowsedPath.of(request))
 
 
 class _Download(Response):
     """Holds its connection only while it is being sent."""
 
-    def __init__(self, context: Context, place: Place) -> None:
+    def __init__(self, context: Context, place: BrowsedPath) -> None:
         super().__init__()
         self._context = context
         self._place = place

@@ -30,7 +30,7 @@ _REMEDIES = {
 }
 
 
-class Place(NamedTuple):
+class BrowsedPath(NamedTuple):
     """An absolute path in a volume; without a volume, in the tree that a mount shows."""
 
     volume: str | None
@@ -60,7 +60,7 @@ def number(request: Request, name: str) -> int:
 
 @asynccontextmanager
 async def connected(
-    context: Context, place: Place, timeout_s: float = TIMEOUT_S
+    context: Context, place: BrowsedPath, timeout_s: float = TIMEOUT_S
 ) -> AsyncIterator[AsyncFileSystem]:
     """A connection that changes nothing, not even an atime, and follows no symbolic link."""
     async with connect_to_browse(context.connection.target.source, place.volume, timeout_s) as fs:

@@ -9,7 +9,7 @@ from ...admin.results import TrashListing, Volume
 from ..context import Context
 from ..web import get, post
 from . import browsing, downloads, versions
-from .places import Place, number
+from .places import BrowsedPath, number
 from .restores import Restores
 
 TRASH_PAGE_ENTRIES = 100
@@ -24,7 +24,7 @@ def routes(context: Context) -> list[Route]:
         return [one for one in found if not (one.removed or one.state in browsing.ELSEWHERE)]
 
     async def trash(request: Request) -> TrashListing:
-        place = Place.of(request)
+        place = BrowsedPath.of(request)
         return await context.admin.list_trash(
             place.path,
             volume=place.volume,

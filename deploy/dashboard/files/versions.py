@@ -13,7 +13,7 @@ from ...api.files.async_file_system import AsyncFileSystem
 from ...api.files.results import Snapshot, Stat
 from ..context import Context
 from .browsing import Fields, described
-from .places import Place, connected, inode_number, number
+from .places import BrowsedPath, connected, inode_number, number
 
 PAGE_SNAPSHOTS = 200
 _NOT_THERE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ESTALE, errno.ENAMETOOLONG)
@@ -27,7 +27,7 @@ class _Candidate(NamedTuple):
 async def versions(context: Context, request: Request) -> Fields:
     """The versions in one page of snapshots, the newest first. The path need not exist. Adjacent
     snapshots with the same version of a file form one row."""
-    place, skip = Place.of(request), number(request, "skip")
+    place, skip = BrowsedPath.of(request), number(request, "skip")
     path, denied = place.path, set[PurePosixPath]()
     roots = {one.inode for one in await context.admin.list_volumes()}
     async with connected(context, place) as fs:

@@ -36,7 +36,7 @@ _REMEDIES = {
 }
 
 
-class Place:
+class BenchDirectory:
     """One column of the table. ``leftovers``: messages about files that could not be removed."""
 
     def __init__(self, path: Path, label: str | None, caches: Caches) -> None:

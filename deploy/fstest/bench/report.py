@@ -8,7 +8,7 @@ from .... import __version__
 from ...console import count
 from .caches import MEANINGS, CacheState
 from .cases import CASES
-from .place import Place
+from .place import BenchDirectory
 
 
 class Figure(NamedTuple):
@@ -36,7 +36,7 @@ class Row(NamedTuple):
         return values[0] / values[1] if len(values) == 2 and len(coldness) < 2 else None
 
 
-def rows_of(places: Sequence[Place], cases: Sequence[str]) -> list[Row]:
+def rows_of(places: Sequence[BenchDirectory], cases: Sequence[str]) -> list[Row]:
     """The rows of the cases."""
     return [
         Row(name, unit, [_figure(place, name) for place in places])
@@ -45,7 +45,7 @@ def rows_of(places: Sequence[Place], cases: Sequence[str]) -> list[Row]:
     ]
 
 
-def _figure(place: Place, row: str) -> Figure:
+def _figure(place: BenchDirectory, row: str) -> Figure:
     if not (samples := place.samples.get(row)):
         return Figure(None, [], False, None, place.missing[row].reason)
     rates = [sample.rate for sample in samples]
@@ -60,7 +60,7 @@ def mean_ratio(rows: Sequence[Row]) -> float | None:
     return statistics.geometric_mean(ratios) if ratios else None
 
 
-def as_json(places: Sequence[Place], rows: Sequence[Row], rounds: int) -> dict[str, Any]:
+def as_json(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) -> dict[str, Any]:
     """The keys are stable, because scripts use them."""
     return {
         "version": __version__,
@@ -79,7 +79,7 @@ def as_json(places: Sequence[Place], rows: Sequence[Row], rounds: int) -> dict[s
     }
 
 
-def as_text(places: Sequence[Place], rows: Sequence[Row], rounds: int) -> str:
+def as_text(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) -> str:
     """The table, followed by the notes that a reader needs to interpret it."""
     compares = len(places) > 1
     labels = [place.label.replace("|", "\\|") for place in places]
@@ -101,7 +101,7 @@ def _markdown(cells: list[list[str]], left_aligned: int) -> list[str]:
     return [f"| {' | '.join(map(format, row, formats))} |" for row in (cells[0], rule, *cells[1:])]
 
 
-def _notes(places: Sequence[Place], rows: Sequence[Row], rounds: int) -> list[str]:
+def _notes(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) -> list[str]:
     types = ", ".join(f"{place.label} is on {place.type}" for place in places)
     notes = [f"Median of {count(rounds, 'round')}; higher is faster. {types}."]
     if len(places) > 1:

@@ -12,7 +12,7 @@ from ...interruption import interruption
 from .caches import settle
 from .cases import CASES, Case
 from .contents import WrongAnswerError, pool, write_new
-from .place import Place
+from .place import BenchDirectory
 from .sizes import Sizes
 from .timer import Timer
 from .trial import Missing, Trial
@@ -35,7 +35,7 @@ class Plan(NamedTuple):
     rounds: int | None
 
 
-def run_rounds(places: Sequence[Place], plan: Plan, clock: Clock) -> int:
+def run_rounds(places: Sequence[BenchDirectory], plan: Plan, clock: Clock) -> int:
     """Collect samples in the places, and return the number of rounds."""
     pool()  # generated once, outside any row
     run = Timer(clock, plan.duration_s)
@@ -65,7 +65,7 @@ def run_rounds(places: Sequence[Place], plan: Plan, clock: Clock) -> int:
     return number
 
 
-def _removals_per_s(place: Place, clock: Clock) -> float:
+def _removals_per_s(place: BenchDirectory, clock: Clock) -> float:
     """Probe how fast files are removed. The removal cannot stop at a time limit, and can be much
     slower than the creation: a purge from the trash of TideFS is not written back."""
     with place.directory() as directory:
@@ -77,7 +77,7 @@ def _removals_per_s(place: Place, clock: Clock) -> float:
     return creation.done / removal.seconds()
 
 
-def run_case(place: Place, case: Case, sizes: Sizes, limit_s: float, clock: Clock) -> None:
+def run_case(place: BenchDirectory, case: Case, sizes: Sizes, limit_s: float, clock: Clock) -> None:
     """Run a case once in a new directory, and add the outcome of each row to the place."""
     fitted = case.fitted(sizes, place.removals_per_s * limit_s)
     with place.directory() as directory:

@@ -27,7 +27,7 @@ class Done(Struct, tag=True):
     omitted: dict[str, str] = {}
 
 
-class Progress(Struct, tag=True):
+class WorkerProgress(Struct, tag=True):
     """The operations since the last message. ``pending``: the operations that have not returned.
     ``needs_time``: see ``Workload.needs_time``. ``excuses``: all that were needed so far.
     ``faults_max``: see ``Workload.faults_max``."""
@@ -46,7 +46,7 @@ class Checked(Struct, tag=True):
     checks: list[Check]
 
 
-Message: TypeAlias = Done | Progress | Checked
+Message: TypeAlias = Done | WorkerProgress | Checked
 
 
 _lock = threading.Lock()

@@ -9,7 +9,7 @@ import msgspec
 import trio
 
 from ..testbed.time_source import now_s
-from .channel import Checked, Done, Message, Progress
+from .channel import Checked, Done, Message, WorkerProgress
 from .checkers.excuses import Usage
 from .model import Check, Setting, Step, Verdict
 from .workload_process import COMPLETES
@@ -22,7 +22,10 @@ class Child:
     """A running worker process. ``checks``: its results, once ``concluded`` is set."""
 
     def __init__(
-        self, subject: str, process: trio.Process, on_progress: Callable[[str, Progress], None]
+        self,
+        subject: str,
+        process: trio.Process,
+        on_progress: Callable[[str, WorkerProgress], None],
     ) -> None:
         self.subject = subject
         self.checks: list[Check] = []
@@ -83,7 +86,7 @@ class Child:
             case Done():
                 self.omitted |= message.omitted
                 self._done.set()
-            case Progress():
+            case WorkerProgress():
                 self.pending = message.pending
                 self.needs_time = message.needs_time
                 self.faults_max = message.faults_max
@@ -111,7 +114,7 @@ async def started(
     subject: str,
     module: str,
     setting: Setting,
-    on_progress: Callable[[str, Progress], None] = lambda subject, progress: None,
+    on_progress: Callable[[str, WorkerProgress], None] = lambda subject, progress: None,
 ) -> AsyncIterator[Child]:
     """Run a module of this package with the argument ``subject``. The process is killed at the end
     of the block. It has its own session, so that only the command receives Ctrl-C."""

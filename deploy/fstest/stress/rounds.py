@@ -14,7 +14,7 @@ from ....fs.ports.randomness import RealRandomness
 from ..testbed.recordings import around
 from ..testbed.time_source import now_s, wall_s
 from ..testbed.together import until_signal
-from .channel import CHECK, STOP, WORK, Progress
+from .channel import CHECK, STOP, WORK, WorkerProgress
 from .child import Child, started
 from .fault_log import FaultLog
 from .model import DIRECTORY_PREFIX, MOUNTS, Check, Plan, Setting, Verdict
@@ -216,7 +216,7 @@ class Rounds:
                 self._outcome.omitted[name] = reason
                 self._display.say(f"omitting the {name}: {reason}")
 
-    def _note_progress(self, workload: str, progress: Progress) -> None:
+    def _note_progress(self, workload: str, progress: WorkerProgress) -> None:
         self._outcome.series.add(workload, progress.at_s, progress.latencies)
         self._display.count(progress.latencies)
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from ..testbed.time_source import now_s
 from . import channel
-from .channel import CHECK, STOP, WORK, Done, Progress
+from .channel import CHECK, STOP, WORK, Done, WorkerProgress
 from .checkers.call_errors import NO_ERRORS
 from .checkers.excuses import Usage, summed
 from .fault_log import FaultLog
@@ -145,7 +145,9 @@ class Runner:
         pending = [channel.printable(step) for step in latest if step.ended_s is None]
         needs_time, faults_max = self._workload.needs_time(), self._workload.faults_max()
         channel.send(
-            Progress(now_s(), self._meter.take(), pending, needs_time, self._excuses(), faults_max)
+            WorkerProgress(
+                now_s(), self._meter.take(), pending, needs_time, self._excuses(), faults_max
+            )
         )
 
 

@@ -85,7 +85,7 @@ def serving(settings: Settings, endpoint: Path) -> Iterator[None]:
         yield
 
 
-def run_mount_service(settings: Settings, entry: roster.Entry) -> None:
+def run_mount_service(settings: Settings, entry: roster.ServiceFiles) -> None:
     """Run the worker of a mount service."""
     with _connected(settings) as catalog:
         probes = Probes()

@@ -33,7 +33,7 @@ class MountService:
     """Runs in the worker of a mount service (``init_process.py``)."""
 
     def __init__(
-        self, entry: roster.Entry, node: NodeMounts, publisher: Publisher, probes: Probes
+        self, entry: roster.ServiceFiles, node: NodeMounts, publisher: Publisher, probes: Probes
     ) -> None:
         self._entry = entry
         self._node = node

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from ...local_cluster.cluster_directory import os_failures
 
 
-class Entry(NamedTuple):
+class ServiceFiles(NamedTuple):
     """The files of one mount service."""
 
     directory: Path
@@ -53,14 +53,14 @@ class Entry(NamedTuple):
             path.unlink(missing_ok=True)
 
 
-def running(directory: Path) -> list[Entry]:
+def running(directory: Path) -> list[ServiceFiles]:
     """The running services, the current one first."""
     found = [entry for entry in _entries(directory) if entry.is_running()]
     return sorted(found, key=lambda entry: (entry.stopping.exists(), -entry.number))
 
 
 @contextmanager
-def registered(directory: Path) -> Iterator[Entry]:
+def registered(directory: Path) -> Iterator[ServiceFiles]:
     """Register this process and its forks as the newest service, and remove dead entries."""
     with os_failures(directory):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -68,7 +68,7 @@ def registered(directory: Path) -> Iterator[Entry]:
         try:
             fcntl.flock(guard, fcntl.LOCK_EX)
             others = _entries(directory)
-            entry = Entry(directory, 1 + max((one.number for one in others), default=0))
+            entry = ServiceFiles(directory, 1 + max((one.number for one in others), default=0))
             for other in others:
                 if not other.is_running():
                     other.remove()
@@ -83,6 +83,6 @@ def registered(directory: Path) -> Iterator[Entry]:
             entry.remove()
 
 
-def _entries(directory: Path) -> list[Entry]:
+def _entries(directory: Path) -> list[ServiceFiles]:
     stems = (path.stem for path in directory.glob("*.lock"))
-    return [Entry(directory, int(stem)) for stem in stems if stem.isdecimal()]
+    return [ServiceFiles(directory, int(stem)) for stem in stems if stem.isdecimal()]

@@ -32,7 +32,7 @@ from ....fs.ports import Ports
 from ....fs.ports.disk import File
 from ....fs.rpc.backoff import Backoff
 from ....fs.rpc.peer import Peer
-from ...raft.contract import Progress
+from ...raft.contract import FollowerProgress
 from ...storage.checkpoint import Checkpoint, Checkpoints, Manifest
 
 _EXPECTED = (Code.BUSY, Code.TIMED_OUT, Code.NOT_LEADER)
@@ -68,7 +68,7 @@ class SnapshotSender:
         ports: Ports,
         transport: Connector,
         checkpoints: Checkpoints,
-        progress: Callable[[], Mapping[int, Progress]],
+        progress: Callable[[], Mapping[int, FollowerProgress]],
         first_index: Callable[[], int],
     ) -> None:
         self._ports = ports

@@ -9,7 +9,7 @@ import trio
 from ....fs.errors import Code, TideError
 from ....fs.limits import MOVE_POLL_MS, MOVE_SILENCE_MS
 from ....fs.messages.meta import Change
-from ....fs.messages.referrals import AbortMove, Progress, ReportMove
+from ....fs.messages.referrals import AbortMove, MoveProgress, ReportMove
 from ...replication.driver import Driver
 from ...sessions.coherence import Coherence, perform_own
 from ...state import move_protocol as protocol
@@ -46,13 +46,13 @@ class MoveCoordinator:
                 with trio.move_on_at(min(self._deadlines_s.values(), default=math.inf)):
                     await self._woken.wait()
 
-    def keep(self, move: bytes) -> Progress:
+    def keep(self, move: bytes) -> MoveProgress:
         """Answer a ``KeepMove``."""
         if move in self._deadlines_s:
             self._deadlines_s[move] = trio.current_time() + MOVE_SILENCE_MS / 1000
         return self._progress(move)
 
-    async def report(self, request: ReportMove) -> Progress:
+    async def report(self, request: ReportMove) -> MoveProgress:
         """Answer a ``ReportMove``."""
         move, sender = self._tables.moves.get(request.id), (request.cluster, request.root)
         if move is None or sender not in (move.source.key, move.target.key):
@@ -70,7 +70,7 @@ class MoveCoordinator:
             await self._driver.until(has_news)
         return self._progress(request.id)
 
-    def _progress(self, move: bytes) -> Progress:
+    def _progress(self, move: bytes) -> MoveProgress:
         found = self._tables.moves.get(move)
         return protocol.UNKNOWN if found is None else found.progress
 

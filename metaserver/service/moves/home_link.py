@@ -7,13 +7,13 @@ from ....fs.access.one_request import with_peer
 from ....fs.errors import Code, TideError
 from ....fs.limits import MOVE_REPORT_TIMEOUT_MS
 from ....fs.messages.hello import CLIENT, METASERVER
-from ....fs.messages.referrals import Coordinator, Progress, ReportMove
+from ....fs.messages.referrals import Coordinator, MoveProgress, ReportMove
 from ....fs.ports import Ports
 from ....fs.rpc.handshake import Identity
 from ....fs.tls.network import Credentials, TlsNetwork
 
 
-async def report_to(ports: Ports, coordinator: Coordinator, request: ReportMove) -> Progress:
+async def report_to(ports: Ports, coordinator: Coordinator, request: ReportMove) -> MoveProgress:
     """Ask all metaservers at once, of which only the leader answers. Raises DISCONNECTED."""
     contact, network = coordinator.contact, ports.network
     if isinstance(network, IdentityNetwork):
@@ -26,7 +26,7 @@ async def report_to(ports: Ports, coordinator: Coordinator, request: ReportMove)
             network, anonymous, admits=lambda one: one.principal.role == METASERVER
         )
     ports, identity = ports._replace(network=network), Identity(contact.cluster, CLIENT, 0)
-    answers: list[Progress] = []
+    answers: list[MoveProgress] = []
     failures = {address: f"{address} does not answer" for address in contact.addresses}
 
     async def ask(address: str) -> None:

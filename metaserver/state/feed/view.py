@@ -44,12 +44,12 @@ class Sight(Enum):
     LIST = auto()
 
 
-class Place(NamedTuple):
+class ViewedDirectory(NamedTuple):
     """A directory. ``state`` is None above the top of the view, and for a missing directory."""
 
     sight: Sight
     state: DirectoryState | None = None
-    above: "Place | None" = None
+    above: "ViewedDirectory | None" = None
     """The parent, if that is in the watched subtree."""
     depth: int = 0
     path_bytes: int = 0
@@ -63,8 +63,8 @@ class Place(NamedTuple):
         return b"/".join(reversed(names))
 
 
-_HIDDEN = Place(Sight.NOTHING)
-_OPEN = Place(Sight.PASS)
+_HIDDEN = ViewedDirectory(Sight.NOTHING)
+_OPEN = ViewedDirectory(Sight.PASS)
 
 
 class View:
@@ -79,7 +79,7 @@ class View:
         self._volume = volume
         self._number = number
         self._top = _top_of(state, watcher, volume)
-        self._known: dict[int, Place] = {}
+        self._known: dict[int, ViewedDirectory] = {}
         access = watcher.access
         is_anyone = access is None or access.uid == ANY_USER
         self._machine_user = (
@@ -95,7 +95,7 @@ class View:
             self._known.pop(event.inode, None)
             self._known.pop(event.replaced, None)
 
-    def listed(self, directory: int) -> Place | None:
+    def listed(self, directory: int) -> ViewedDirectory | None:
         """The place of a directory whose entries the watcher sees; else None."""
         if not directory or not (self._watcher.recursive or directory == self._watcher.directory):
             return None
@@ -128,7 +128,7 @@ class View:
         inode = tables.inodes.get(present.inode)
         return cookie, None if inode is None else EntryState(inode.number, inode.kind, present.name)
 
-    def _find(self, directory: int) -> Place:
+    def _find(self, directory: int) -> ViewedDirectory:
         """Walk up to a known directory, and then derive each place from that of its parent."""
         walked: list[tuple[int, DirectoryState, DirectoryState | None]] = []
         while (place := self._known.get(directory)) is None:
@@ -157,8 +157,8 @@ class View:
         return self._tables.feeds.directory_at(self._volume, self._number, directory) or now, now
 
     def _below(
-        self, parent: Place, number: int, then: DirectoryState, now: DirectoryState | None
-    ) -> Place:
+        self, parent: ViewedDirectory, number: int, then: DirectoryState, now: DirectoryState | None
+    ) -> ViewedDirectory:
         is_inside = parent.sight is Sight.LIST
         is_listed = is_inside or number == self._watcher.directory
         wanted = READ | SEARCH if is_listed else SEARCH
@@ -172,7 +172,7 @@ class View:
         ):
             return _HIDDEN
         sight = Sight.LIST if is_listed else Sight.PASS
-        return Place(sight, then, parent if is_inside else None, depth, path_bytes)
+        return ViewedDirectory(sight, then, parent if is_inside else None, depth, path_bytes)
 
     def _permits(self, wanted: int, state: DirectoryState) -> bool:
         """As for all requests, a machine has all permissions for the directories of its user."""

@@ -5,7 +5,7 @@ from ....fs.attributes import Kind
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
-from ....fs.messages.meta import Create, CreateUnnamed, Entry, MakeDirectory, MakeSymlink, Node
+from ....fs.messages.meta import Create, CreateUnnamed, EntryReply, MakeDirectory, MakeSymlink, Node
 from ....fs.replicated_limits import SYMLINK_MAX_BYTES
 from ..effects import Context
 from ..tables.catalog import Tables
@@ -40,7 +40,7 @@ def create(tables: Tables, request: Create, payload: Buffer) -> Perform:
     dentry = tables.names.find(directory, request.name)
     if dentry is not None:
         found = _existing_file(tables, request, directory, dentry.inode)
-        return lambda context: Entry(found.attributes(), directory.attributes())
+        return lambda context: EntryReply(found.attributes(), directory.attributes())
     check_quotas(tables, directory, request.uid, request.gid)
 
     def perform(context: Context) -> Message:
@@ -207,9 +207,9 @@ def make_inode(
 
 def add_entry(
     tables: Tables, directory: Inode, name: bytes, inode: Inode, context: Context
-) -> Entry:
+) -> EntryReply:
     """Link an inode into a directory, store both inodes, and return their attributes."""
     tables.names.add(directory, name, inode, context.time_ns)
     tables.inodes.put(inode)
     tables.inodes.put(directory)
-    return Entry(inode.attributes(), directory.attributes())
+    return EntryReply(inode.attributes(), directory.attributes())

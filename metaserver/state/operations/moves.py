@@ -13,8 +13,8 @@ from ....fs.messages.referrals import (
     AbortMove,
     BeginMove,
     Move,
+    MoveProgress,
     Phase,
-    Progress,
     ReopenVolume,
 )
 from ....fs.messages.volumes import Role, VolumeState
@@ -65,7 +65,7 @@ def begin_move(tables: Tables, request: BeginMove, payload: Buffer) -> Perform:
         if len(moves) >= MOVES_MAX:
             tables.moves.delete(finished[0])
         what = request.id, context.log_index, volume.name, volume.root, source, target
-        _store(tables, Move(*what, context.time_ns, _history(tables), Progress()), context)
+        _store(tables, Move(*what, context.time_ns, _history(tables), MoveProgress()), context)
         return Done()
 
     return perform
@@ -104,7 +104,7 @@ def note_report(tables: Tables, request: NoteReport, payload: Buffer) -> Perform
     return perform
 
 
-def progress_after(tables: Tables, move: Move, report: NoteReport) -> Progress:
+def progress_after(tables: Tables, move: Move, report: NoteReport) -> MoveProgress:
     """After a recovery, the lost end of the log may have had an abort."""
     progress = move.progress
     if move.history != _history(tables):

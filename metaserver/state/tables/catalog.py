@@ -24,7 +24,7 @@ from .referrals import MoveRecords, VolumeStates
 from .roles import VolumeRoles
 from .servers import Servers
 from .sessions import Sessions
-from .tails import Tails
+from .tails import TailTable
 from .trash import Trash
 from .trash_bins import Bins
 from .trash_tree import TrashTree
@@ -56,7 +56,7 @@ class Tables:
         self.xattrs = Xattrs(history)
         self.inline = InlineData(history, self.inodes)
         self.writers = ChunkWriters(kv, self.totals)
-        self.tails = Tails(kv)
+        self.tails = TailTable(kv)
         self.pins = BackupPins(kv)
         self.aliases = Aliases(kv)
         self.chunks = Chunks(

@@ -25,7 +25,7 @@ class TailRecord(NamedTuple):
     size_max: int
 
 
-class Tails:
+class TailTable:
     """At most one tail for each file."""
 
     def __init__(self, kv: KeyValue) -> None:

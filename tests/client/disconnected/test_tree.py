@@ -11,7 +11,7 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.leases import Confirm, Nodes
 from tidefs.metaserver.state import keys
-from tidefs.metaserver.state.entries import Entry, FormatCluster, RaiseVersion, Reap
+from tidefs.metaserver.state.entries import FormatCluster, LogEntry, RaiseVersion, Reap
 from tidefs.metaserver.state.keys import LISTING
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
@@ -35,7 +35,7 @@ class Servers:
     def change(self, request):
         index = self.state.totals.applied_index + 1
         fields = unpack(pack(request))
-        entry = Entry(index, 1, index * 1000, 0, 0, index, request.METHOD, fields, b"")
+        entry = LogEntry(index, 1, index * 1000, 0, 0, index, request.METHOD, fields, b"")
         reply, _ = self.state.apply(entry)
         if isinstance(reply, TideError):
             raise reply

@@ -6,12 +6,12 @@ from contextlib import asynccontextmanager
 from tidefs.client.servers.leader_link import SessionOwner
 from tidefs.client.servers.metaserver import MetaClient
 from tidefs.fs.attributes import Attributes, Kind
-from tidefs.fs.messages.meta import Create, Entry, Removed, Unlink
+from tidefs.fs.messages.meta import Create, EntryReply, Removed, Unlink
 from tidefs.tests.client.fake_servers import FakeMeta, World
 
 ATTRIBUTES = Attributes(5, Kind.FILE, 0o644, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1)
 REMOVED = Removed(ATTRIBUTES, ATTRIBUTES)
-ENTRY = Entry(ATTRIBUTES, ATTRIBUTES)
+ENTRY = EntryReply(ATTRIBUTES, ATTRIBUTES)
 UNLINK = Unlink(1, b"name")
 CREATE = Create(1, b"name", Kind.FILE, 0o644, 0, 0, 0, False, True)
 

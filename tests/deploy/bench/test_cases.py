@@ -10,7 +10,7 @@ from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.bench import contents, of_data, of_names, of_processes, of_tree, report
 from tidefs.deploy.fstest.bench.caches import Caches, CacheState
 from tidefs.deploy.fstest.bench.cases import CASES
-from tidefs.deploy.fstest.bench.place import Place
+from tidefs.deploy.fstest.bench.place import BenchDirectory
 from tidefs.deploy.fstest.bench.rounds import Plan, run_case, run_rounds
 from tidefs.deploy.fstest.bench.sizes import QUICK, STANDARD
 from tidefs.deploy.fstest.bench.timer import Timer
@@ -39,7 +39,7 @@ def _no_sync(monkeypatch):
 
 @pytest.fixture
 def place(tmp_path):
-    yield Place(tmp_path, None, Caches())
+    yield BenchDirectory(tmp_path, None, Caches())
     assert not list(tmp_path.iterdir())
 
 
@@ -136,7 +136,7 @@ def test_batches_fit_the_time_limit():
 
 
 def test_ratios_compare_medians_of_rows_with_like_caches(tmp_path):
-    places = [Place(tmp_path, label, Caches()) for label in "ab"]
+    places = [BenchDirectory(tmp_path, label, Caches()) for label in "ab"]
     places[0].samples = {
         "mkdir": [Sample(50), Sample(50), Sample(900)],
         "rmdir": [Sample(80)],

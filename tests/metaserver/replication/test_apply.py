@@ -7,7 +7,7 @@ from tidefs.fs.codec import pack
 from tidefs.metaserver.raft.contract import Record
 from tidefs.metaserver.replication.apply import LANDMARK_NS, SLICE_NS, Applier
 from tidefs.metaserver.replication.log_tail import LogTail
-from tidefs.metaserver.state.entries import Entry, FormatCluster, Reap
+from tidefs.metaserver.state.entries import FormatCluster, LogEntry, Reap
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
@@ -31,7 +31,7 @@ class SlowMachine:
 def record(index, request):
     fields = [getattr(request, name) for name in request.__struct_fields__]
     time_ns = index * LANDMARK_NS // 5
-    return Record(1, index, pack(Entry(index, 1, time_ns, 0, 0, 0, request.METHOD, fields, b"")))
+    return Record(1, index, pack(LogEntry(index, 1, time_ns, 0, 0, 0, request.METHOD, fields, b"")))
 
 
 async def test_slow_entries_are_applied_in_several_slices():

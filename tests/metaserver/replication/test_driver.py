@@ -5,7 +5,7 @@ import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import FRAME_PAYLOAD_MAX_BYTES, MIB
-from tidefs.fs.messages.meta import Create, Entry, MakeDirectory, RemoveDirectory, Unlink
+from tidefs.fs.messages.meta import Create, EntryReply, MakeDirectory, RemoveDirectory, Unlink
 from tidefs.fs.messages.volumes import MountVolume, RemoveVolume
 from tidefs.metaserver.replication.driver import Driver
 from tidefs.metaserver.state.entries import DoubtChunks, EndSession, FormatCluster, StartSession
@@ -73,7 +73,7 @@ async def test_nothing_is_answered_before_it_is_synced(nursery):
     crashed = disk.crash()
     disk.sync_gate.set()
     await answers.wait(1)
-    assert isinstance(answers.outcomes[0][0], Entry)
+    assert isinstance(answers.outcomes[0][0], EntryReply)
     assert state.lookup(1, b"a")
 
     lost = await recovered(crashed)

@@ -7,7 +7,7 @@ import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import APPEND_MAX_BYTES, MIB
 from tidefs.fs.messages.locations import ServerAddress
-from tidefs.fs.messages.meta import Entry, MakeDirectory
+from tidefs.fs.messages.meta import EntryReply, MakeDirectory
 from tidefs.fs.messages.raft import Append, AppendReply, AskReadIndex, Heartbeat, HeartbeatReply
 from tidefs.metaserver.raft.contract import Envelope, Role
 from tidefs.metaserver.replication import apply as apply_module
@@ -100,7 +100,7 @@ async def test_partitioned_leader_replies_not_leader(nursery, autojump_clock):
     assert then.term > old_term
     then.propose(mkdir("lost"), answers, origin=origin)
     await answers.wait(2)
-    assert isinstance(answers.outcomes[1], Entry)
+    assert isinstance(answers.outcomes[1], EntryReply)
     members.heal()
     await members.settle()
     assert leader.core.leader == members.id_of(then)

@@ -8,7 +8,7 @@ import trio.testing
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import ChangeMembers, Configuration
 from tidefs.fs.ports.clock import RealClock
-from tidefs.metaserver.raft.contract import Progress
+from tidefs.metaserver.raft.contract import FollowerProgress
 from tidefs.metaserver.replication.reconfiguration import NEAR_ENTRIES, Reconfiguration
 
 LAST = 7
@@ -31,7 +31,7 @@ class FakeCore:
     def progress(self):
         heard_ns = self._clock.monotonic_ns()
         return {
-            server: Progress(match, match + 1, False, heard_ns)
+            server: FollowerProgress(match, match + 1, False, heard_ns)
             for server, match in self.match.items()
         }
 

@@ -9,7 +9,7 @@ from tidefs.fs.codec import checksum
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.raft import OfferSnapshot, SnapshotPiece, SnapshotWanted
 from tidefs.fs.ports.disk_real import RealDisk
-from tidefs.metaserver.raft.contract import Progress
+from tidefs.metaserver.raft.contract import FollowerProgress
 from tidefs.metaserver.replication.peers import snapshot_file, snapshot_receiver, snapshot_sender
 from tidefs.metaserver.replication.peers.snapshot_file import IncomingSnapshot, unfinished
 from tidefs.metaserver.replication.peers.snapshot_receiver import SnapshotReceiver
@@ -98,7 +98,7 @@ class Pair:
 
     def progress(self):
         needs = self.needs and self.driver.commit_index + 1 < self.first_index
-        return {FOLLOWER: Progress(0, 1, needs, 0)}
+        return {FOLLOWER: FollowerProgress(0, 1, needs, 0)}
 
     def sender(self):
         ports = self.leader.ports._replace(disk=self.leader_disk)
@@ -189,7 +189,7 @@ async def test_snapshot_of_whole_pieces_and_tiny_snapshot(tmp_path):
 
 async def test_up_to_date_follower_requests_no_pieces(pair):
     pair.driver.commit_index = 120
-    pair.progress = lambda: {FOLLOWER: Progress(0, 1, True, 0)}
+    pair.progress = lambda: {FOLLOWER: FollowerProgress(0, 1, True, 0)}
     async with pair.living():
         peer = await pair.leader.group.reach(FOLLOWER)
         offer = OfferSnapshot(index=120, term=7, length=500, checksum=1)

@@ -1,6 +1,6 @@
 """The group in the status: the states of the members, and the alerts about them."""
 
-from tidefs.metaserver.raft.contract import Progress
+from tidefs.metaserver.raft.contract import FollowerProgress
 from tidefs.metaserver.replication.clocks import Clocks
 from tidefs.metaserver.service.group_status import FAR_BEHIND_ENTRIES, GroupView
 
@@ -23,7 +23,7 @@ def problems(found):
 
 
 def member(match=100_000, *, silent_s=0, needs_snapshot=False):
-    return Progress(match, match + 1, needs_snapshot, NOW - silent_s * SECOND)
+    return FollowerProgress(match, match + 1, needs_snapshot, NOW - silent_s * SECOND)
 
 
 def test_healthy_group_has_no_problems():
@@ -50,14 +50,14 @@ def test_one_of_three_is_down():
 
 
 def test_one_of_five_is_down():
-    others = {2: member(), 3: member(), 4: member(), 5: Progress(0, 1, False, 0)}
+    others = {2: member(), 3: member(), 4: member(), 5: FollowerProgress(0, 1, False, 0)}
     found = view(group(1, 2, 3, 4, 5), others)
     assert len(problems(found)) == 1
     assert "for 500 s" in problems(found)[0]
 
 
 def test_new_leader_gives_members_time_to_respond():
-    silent = Progress(0, 1, False, 0)
+    silent = FollowerProgress(0, 1, False, 0)
     found = view(group(1, 2, 3), {2: silent, 3: silent}, led_since_s=1)
     assert found.state_of(2) == "follower"
     assert problems(found) == []

@@ -25,8 +25,8 @@ from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import ChunksDropped
 from tidefs.metaserver.state.entries import (
     CopyOnWrite,
-    Entry,
     FormatCluster,
+    LogEntry,
     Migrate,
     RaiseVersion,
     Reap,
@@ -78,7 +78,7 @@ class Model:
         """Apply a request and return its reply, or None if it is refused."""
         index = len(self.log) + 1
         fields = unpack(pack(to_wire(request)))
-        self.log.append(Entry(index, 1, index * 10**9, 0, 0, 0, request.METHOD, fields, payload))
+        self.log.append(LogEntry(index, 1, index * 10**9, 0, 0, 0, request.METHOD, fields, payload))
         applied = self.state.apply(self.log[-1])
         for effect in applied.effects:
             for handle in effect.handles if isinstance(effect, ChunksDropped) else ():

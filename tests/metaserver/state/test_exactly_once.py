@@ -14,8 +14,8 @@ from tidefs.metaserver.state.entries import (
     INTERNAL_METHODS,
     AdmitServer,
     EndSession,
-    Entry,
     FormatCluster,
+    LogEntry,
     Noop,
     StartSession,
 )
@@ -150,14 +150,14 @@ def test_client_cannot_send_internal_requests(cluster, session):
 )
 def test_malformed_fields_are_refused(cluster, session, method, fields, code):
     cluster.index += 1
-    entry = Entry(cluster.index, 1, cluster.now, session, 0, 1, method, fields, b"")
+    entry = LogEntry(cluster.index, 1, cluster.now, session, 0, 1, method, fields, b"")
     assert code_of(cluster.apply_entry(entry)) == code
     assert cluster.state.totals.applied_index == cluster.index
 
 
 def test_entries_come_in_order(cluster):
     with pytest.raises(AssertionError):
-        cluster.state.apply(Entry(cluster.index + 2, 1, 0, 0, 0, 0, Noop.METHOD, [], b""))
+        cluster.state.apply(LogEntry(cluster.index + 2, 1, 0, 0, 0, 0, Noop.METHOD, [], b""))
 
 
 def test_every_change_has_its_operation_and_its_reply():
@@ -170,7 +170,7 @@ def test_every_change_has_its_operation_and_its_reply():
 def test_entry_survives_encoding(cluster):
     cluster.file()
     for entry in cluster.log:
-        assert Entry(*unpack(pack(entry))) == entry
+        assert LogEntry(*unpack(pack(entry))) == entry
 
 
 # --- sessions
@@ -260,7 +260,7 @@ def test_servers(cluster):
 
 def test_applied_index_and_term(cluster):
     cluster.index += 1
-    entry = Entry(cluster.index, 9, 5, 0, 0, 0, Noop.METHOD, [], b"")
+    entry = LogEntry(cluster.index, 9, 5, 0, 0, 0, Noop.METHOD, [], b"")
     assert cluster.apply_entry(entry) == Done()
     totals = cluster.state.totals
     assert (totals.applied_index, totals.applied_term) == (cluster.index, 9)

@@ -14,7 +14,7 @@ from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import (
     DoubtChunks,
     EndSession,
-    Entry,
+    LogEntry,
     NameTerm,
     Noop,
     StartSession,
@@ -70,7 +70,7 @@ def test_a_history_contains_its_own_positions():
     cluster.do(NameTerm(b"name"))
     terms, totals = cluster.state.tables.terms, cluster.state.totals
     term, index = totals.applied_term, totals.applied_index
-    cluster.state.apply(Entry(index + 1, term + 1, 0, 0, 0, 0, Noop.METHOD, [], b""))
+    cluster.state.apply(LogEntry(index + 1, term + 1, 0, 0, 0, 0, Noop.METHOD, [], b""))
     assert terms.continues(Position(), 0)
     assert terms.continues(Position(term, b"name", index), 0)
     assert not terms.continues(Position(term, b"other", index), 99)

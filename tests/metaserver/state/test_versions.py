@@ -22,7 +22,7 @@ from tidefs.fs.messages.meta import (
 from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from tidefs.fs.messages.raft import GetMetrics
 from tidefs.metaserver.replication.proposals import OWN, Proposal, Proposals
-from tidefs.metaserver.state.entries import EndSession, Entry, RaiseVersion, Reap, ReserveHandles
+from tidefs.metaserver.state.entries import EndSession, LogEntry, RaiseVersion, Reap, ReserveHandles
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.versions import NEWEST
@@ -110,7 +110,7 @@ def test_first_release_stops_at_the_entry_that_raises_the_version(new_cluster, f
     done = first_release([*(entry.packed() for entry in cluster.log), raising])
     assert done.returncode
     assert b"MALFORMED" in done.stderr
-    cluster.state.apply(Entry(*unpack(raising)))
+    cluster.state.apply(LogEntry(*unpack(raising)))
     assert cluster.state.totals.version == NEWEST
 
 
@@ -123,7 +123,7 @@ def test_files_get_the_time_of_day(new_cluster, version):
     request = MakeDirectory(1, b"new", 0o755, 0, 0)
     proposals.waiting.append(Proposal(request, b"", OWN, None))
     (entry,) = proposals.next_batch(cluster.index + 1, 1, cluster.state.totals)
-    made = cluster.state.apply(Entry(*unpack(entry))).reply.attributes
+    made = cluster.state.apply(LogEntry(*unpack(entry))).reply.attributes
     assert made.mtime_ns == (StoppedClock().wall_ns() if version else later + 1)
     assert cluster.state.totals.time_ns == later + 1
 
@@ -137,7 +137,7 @@ class StoppedClock:
 
 
 def test_this_release_stops_at_a_later_version(cluster):
-    later = Entry(cluster.index + 1, 1, 1, 0, 0, 0, RaiseVersion.METHOD, [NEWEST + 1], b"", 1)
+    later = LogEntry(cluster.index + 1, 1, 1, 0, 0, 0, RaiseVersion.METHOD, [NEWEST + 1], b"", 1)
     with pytest.raises(TideError, match="start the release") as caught:
         State(_copy(cluster.state.tables.kv)).apply(later)
     assert caught.value.code is Code.WRONG_PROTOCOL

@@ -6,7 +6,7 @@ from tidefs.fs.codec import decode, pack
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.meta import MakeDirectory
 from tidefs.metaserver.raft.contract import HardState, Record
-from tidefs.metaserver.state.entries import Entry, FormatCluster
+from tidefs.metaserver.state.entries import FormatCluster, LogEntry
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.checkpoint import Checkpoints
@@ -35,7 +35,7 @@ def entries(last: int, forked_from: int) -> list[Record]:
             else MakeDirectory(1, f"t{term}-{index}".encode(), 0o755, 0, 0)
         )
         fields = [getattr(request, name) for name in request.__struct_fields__]
-        entry = Entry(index, term, index, 0, 0, 0, request.METHOD, fields, b"x" * 300)
+        entry = LogEntry(index, term, index, 0, 0, 0, request.METHOD, fields, b"x" * 300)
         records.append(Record(term, index, pack(entry)))
     return records
 
@@ -43,7 +43,7 @@ def entries(last: int, forked_from: int) -> list[Record]:
 def state_at(records: list[Record], last: int) -> State:
     state = State(MemoryKeyValue())
     for record in records[:last]:
-        state.apply(decode(Entry, record.body))
+        state.apply(decode(LogEntry, record.body))
     return state
 
 

@@ -21,10 +21,10 @@ from tidefs.metaserver.state.effects import Applied, SessionStarted
 from tidefs.metaserver.state.entries import (
     EndProtection,
     EndSession,
-    Entry,
     GrantOutOfOrder,
     InheritSession,
     KeepTail,
+    LogEntry,
     Reap,
     RevokeLocks,
     SilenceSession,
@@ -56,7 +56,7 @@ def observed(watch: GroupWatch) -> Iterator[None]:
     apply, ready, begin, propose = State.apply, Member.ready, Driver.__init__, Driver.propose
     changed: list[Subject] = []
 
-    def seen_apply(self: State, entry: Entry) -> Any:
+    def seen_apply(self: State, entry: LogEntry) -> Any:
         first = watch.applied(entry.index, checksum(pack(entry)))
         again = _is_repeated(self, entry) if first and entry.method in ABOUT_LOCKS else True
         changed.clear()
@@ -145,7 +145,7 @@ def _tell_of_sessions(expiries: Expiries, state: State, applied: Applied) -> Non
         expiries.happened(effect)
 
 
-def _count_tails(watch: GroupWatch, entry: Entry, applied: Applied) -> None:
+def _count_tails(watch: GroupWatch, entry: LogEntry, applied: Applied) -> None:
     match applied.reply:
         case TailOpened(token=entry.index):
             watch.tails["opened"] += 1
@@ -153,7 +153,7 @@ def _count_tails(watch: GroupWatch, entry: Entry, applied: Applied) -> None:
             watch.tails["recovered"] += 1
 
 
-def _is_repeated(state: State, entry: Entry) -> bool:
+def _is_repeated(state: State, entry: LogEntry) -> bool:
     """Whether the entry has no effect, because it is a duplicate or its session has ended."""
     if not entry.session:
         return False
@@ -164,7 +164,7 @@ def _is_repeated(state: State, entry: Entry) -> bool:
     return last is not None and entry.sequence <= last.sequence
 
 
-def _tell_of_locks(watch: GroupWatch, state: State, entry: Entry, applied: Applied) -> None:
+def _tell_of_locks(watch: GroupWatch, state: State, entry: LogEntry, applied: Applied) -> None:
     try:
         request = convert(METHODS[entry.method], entry.fields)
     except TideError:

@@ -20,7 +20,7 @@ WATCHERS = "watchers"
 REFERENCE = "reference"
 
 
-class Entry(NamedTuple):
+class CatalogueEntry(NamedTuple):
     """``implementation``: MODULE:CLASS. ``program``: a program that must be installed."""
 
     summary: str
@@ -29,35 +29,41 @@ class Entry(NamedTuple):
 
 
 WORKLOADS = {
-    "data": Entry("random writes, truncations, mappings and holes, against a model", "data:Data"),
-    "namespace": Entry(
+    "data": CatalogueEntry(
+        "random writes, truncations, mappings and holes, against a model", "data:Data"
+    ),
+    "namespace": CatalogueEntry(
         "random creates, renames, links and removals, against a model", "namespace:Namespace"
     ),
-    "durability": Entry(
+    "durability": CatalogueEntry(
         "synced files, which are read back on the other mounts", "durability:Durability"
     ),
-    "registers": Entry("all mounts read and overwrite the same files", "registers:Registers"),
-    "appends": Entry("all mounts append to the same files", "appends:Appends"),
-    "counters": Entry("all mounts increment counters under locks", "counters:Counters"),
-    "sqlite": Entry("transfers between accounts in one SQLite database", "transfers:Transfers"),
-    WATCHERS: Entry(
+    "registers": CatalogueEntry(
+        "all mounts read and overwrite the same files", "registers:Registers"
+    ),
+    "appends": CatalogueEntry("all mounts append to the same files", "appends:Appends"),
+    "counters": CatalogueEntry("all mounts increment counters under locks", "counters:Counters"),
+    "sqlite": CatalogueEntry(
+        "transfers between accounts in one SQLite database", "transfers:Transfers"
+    ),
+    WATCHERS: CatalogueEntry(
         "inotify on all mounts, also on the files of the other workloads", "watchers:Watchers"
     ),
-    MIXED: Entry(
+    MIXED: CatalogueEntry(
         "users, volumes, quotas, snapshots, the trash and offline periods", "mixed.workload:Mixed"
     ),
-    CLONES: Entry(
+    CLONES: CatalogueEntry(
         "copies from snapshots that share chunks, and changes of both sides", "clones:Clones"
     ),
-    REFERENCE: Entry(
+    REFERENCE: CatalogueEntry(
         "random system calls, compared with a local disk", "reference.workload:Reference"
     ),
-    "fio": Entry("fio with verification, if installed", "programs:Fio", "fio"),
-    "stress-ng": Entry(
+    "fio": CatalogueEntry("fio with verification, if installed", "programs:Fio", "fio"),
+    "stress-ng": CatalogueEntry(
         "the file system stressors of stress-ng, if installed", "programs:StressNg", "stress-ng"
     ),
 }
-_OF_RUN = Entry("the commands of --run", "commands:Commands")
+_OF_RUN = CatalogueEntry("the commands of --run", "commands:Commands")
 
 
 def obstacle(name: str, plan: Plan) -> str:

@@ -24,7 +24,7 @@ from . import tree_calls
 from .base import WITHHELD, Workload, may_go_offline, may_withhold, once_caches_expire
 from .file_calls import sync_directory
 from .tree_calls import perform, show_call, show_entry, show_path, unsupported_verbs
-from .tree_model import DIRECTORY, Call, Entry, Names, RefusedError, Tree
+from .tree_model import DIRECTORY, Call, ModelEntry, Names, RefusedError, Tree
 
 PREDICTED = "names and attributes behave as on a local disk"
 PREFIX = "a fault leaves all durable changes of names, and a prefix of the others"
@@ -168,14 +168,14 @@ class PrivateTree:
     def _has_xattrs(self) -> bool:
         return "setxattr" not in self.omitted
 
-    def _scan(self, worker: Worker) -> dict[Names, Entry]:
+    def _scan(self, worker: Worker) -> dict[Names, ModelEntry]:
         with self._operation(worker, f"read all of {self.name}") as step:
             found = tree_calls.scan(worker.directory / self.name, with_xattr=self._has_xattrs)
             step.result = f"{len(found)} entries"
         return found
 
     def _violation(
-        self, guarantee: str, worker: Worker, state: Tree, found: dict[Names, Entry]
+        self, guarantee: str, worker: Worker, state: Tree, found: dict[Names, ModelEntry]
     ) -> ViolationError:
         path = state.differences(found)[0]
         expected = show_entry(state.entry(path) if path in state.names else None)

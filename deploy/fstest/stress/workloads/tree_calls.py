@@ -15,7 +15,7 @@ from .tree_model import (
     FILE_MODE,
     SYMLINK,
     Call,
-    Entry,
+    ModelEntry,
     Names,
     Tree,
     target_of,
@@ -113,19 +113,19 @@ def _choose_path(tree: Tree, rng: random.Random, existing_share: float) -> Names
     return (*rng.choice(parents), rng.choice(NAMES))
 
 
-def look_at(path: Path, *, with_xattr: bool) -> Entry:
+def look_at(path: Path, *, with_xattr: bool) -> ModelEntry:
     """What a name shows."""
     found = path.lstat()
     if stat.S_ISLNK(found.st_mode):
-        return Entry(SYMLINK, links=found.st_nlink, target=os.readlink(path))
+        return ModelEntry(SYMLINK, links=found.st_nlink, target=os.readlink(path))
     mode = found.st_mode & 0o777
     xattr = os.getxattr(path, XATTR) if with_xattr and XATTR in os.listxattr(path) else None
     if stat.S_ISDIR(found.st_mode):
-        return Entry(DIRECTORY, mode, xattr=xattr)
-    return Entry(FILE, mode, found.st_size, found.st_nlink, int(found.st_mtime), xattr=xattr)
+        return ModelEntry(DIRECTORY, mode, xattr=xattr)
+    return ModelEntry(FILE, mode, found.st_size, found.st_nlink, int(found.st_mtime), xattr=xattr)
 
 
-def scan(top: Path, below: Names = (), *, with_xattr: bool) -> dict[Names, Entry]:
+def scan(top: Path, below: Names = (), *, with_xattr: bool) -> dict[Names, ModelEntry]:
     """What every name of a tree shows."""
     found = {}
     for name in os.listdir(top.joinpath(*below)):
@@ -152,7 +152,7 @@ def show_call(top: str, call: Call) -> str:
     return " ".join(words)
 
 
-def show_entry(entry: Entry | None) -> str:
+def show_entry(entry: ModelEntry | None) -> str:
     """An entry in words."""
     if entry is None:
         return "missing"

@@ -24,7 +24,7 @@ _RENAMES = {
 }
 
 
-class Entry(NamedTuple):
+class ModelEntry(NamedTuple):
     """What a name shows. Attributes that a kind lacks, or that the model does not predict, have
     their default. ``xattr``: the value of the one extended attribute."""
 
@@ -36,7 +36,7 @@ class Entry(NamedTuple):
     target: str = ""
     xattr: bytes | None = None
 
-    def matches(self, found: "Entry") -> bool:
+    def matches(self, found: "ModelEntry") -> bool:
         """Whether ``found`` has every attribute that this entry predicts."""
         return self == (found._replace(mtime_s=None) if self.mtime_s is None else found)
 
@@ -65,10 +65,10 @@ def target_of(number: int) -> str:
 
 @dataclass(eq=False)
 class _Node(tree.Node):
-    shows: Entry
+    shows: ModelEntry
 
 
-def _new(entry: Entry) -> _Node:
+def _new(entry: ModelEntry) -> _Node:
     return _Node(Kind[entry.kind.upper()], entry)
 
 
@@ -76,7 +76,7 @@ class Tree:
     """One state of the tree, which never changes. ``names``: all paths below the top."""
 
     def __init__(self, top: _Node | None = None) -> None:
-        self._top = top or _new(Entry(DIRECTORY))
+        self._top = top or _new(ModelEntry(DIRECTORY))
         self.names = {path: node for path, node in self._top.walk() if path}
 
     def after(self, call: Call) -> "Tree":
@@ -103,7 +103,7 @@ class Tree:
             return DIRECTORY
         return self.names[path].shows.kind if path in self.names else ""
 
-    def entry(self, path: Names) -> Entry:
+    def entry(self, path: Names) -> ModelEntry:
         """What an existing name shows."""
         node = self.names[path]
         return node.shows._replace(links=0 if node.is_directory else node.links)
@@ -112,7 +112,7 @@ class Tree:
         """The sorted names in a directory."""
         return sorted(self._top.find(*path).names)
 
-    def differences(self, found: dict[Names, Entry]) -> list[Names]:
+    def differences(self, found: dict[Names, ModelEntry]) -> list[Names]:
         """The paths at which ``found`` contradicts this state."""
         return [
             path
@@ -129,11 +129,11 @@ def _apply(top: _Node, call: Call) -> None:
     parent, name = top.find(*call.path[:-1]), call.path[-1]
     match call.verb:
         case "create" | "create_exclusive" if call.verb != "create" or name not in parent.names:
-            parent.make(name, _new(Entry(FILE, FILE_MODE)))
+            parent.make(name, _new(ModelEntry(FILE, FILE_MODE)))
         case "mkdir":
-            parent.make(name, _new(Entry(DIRECTORY, DIRECTORY_MODE)))
+            parent.make(name, _new(ModelEntry(DIRECTORY, DIRECTORY_MODE)))
         case "symlink":
-            parent.make(name, _new(Entry(SYMLINK, target=target_of(call.number))))
+            parent.make(name, _new(ModelEntry(SYMLINK, target=target_of(call.number))))
         case "link":
             top.find(*call.other[:-1]).link(call.other[-1], parent.find(name))
         case "unlink":
@@ -147,7 +147,7 @@ def _apply(top: _Node, call: Call) -> None:
             node.shows = _changed(node.shows, call)
 
 
-def _changed(entry: Entry, call: Call) -> Entry:
+def _changed(entry: ModelEntry, call: Call) -> ModelEntry:
     """The result of a call that follows symbolic links."""
     if entry.kind == SYMLINK:
         raise RefusedError(ENOENT)

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 
-from .calls import Calls, LeftOutError, Place
+from .calls import Calls, LeftOutError, ProgramSite
 from .descriptions import Times, describe_error
 from .syntax import parse
 
@@ -27,7 +27,7 @@ class Caller:
             text=True,
         )
 
-    def call(self, place: Place, line: str) -> Result:
+    def call(self, place: ProgramSite, line: str) -> Result:
         """Make one call."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
@@ -44,7 +44,7 @@ class Caller:
             self._process.kill()
 
 
-def _result(calls: Calls, place: Place, line: str) -> Result:
+def _result(calls: Calls, place: ProgramSite, line: str) -> Result:
     _, method, arguments = parse(line)
     try:
         result = getattr(calls, method)(*arguments)
@@ -58,10 +58,10 @@ def _result(calls: Calls, place: Place, line: str) -> Result:
 
 
 def _serve(bounce: int) -> None:
-    programs: dict[Place, Calls] = {}
+    programs: dict[ProgramSite, Calls] = {}
     for request in sys.stdin:
         fields, line = json.loads(request)
-        place = Place(*fields)
+        place = ProgramSite(*fields)
         if place not in programs:
             programs[place] = Calls(place, bounce)
         result = _result(programs[place], place, line)

@@ -60,7 +60,7 @@ _RENAMES: dict[int, Callable[[Path, Path], None]] = {
 }
 
 
-class Place(NamedTuple):
+class ProgramSite(NamedTuple):
     """Where a process runs a program. ``is_foreign``: it may be no TideFS mount. ``is_shared``: the
     program runs on two mounts. ``is_unleased``: no recall drops the pages of those mounts."""
 
@@ -75,7 +75,7 @@ class Place(NamedTuple):
 class Calls:
     """One process of one program. ``bounce``: a descriptor of a local file."""
 
-    def __init__(self, place: Place, bounce: int) -> None:
+    def __init__(self, place: ProgramSite, bounce: int) -> None:
         directory, self._is_oracle, self._is_foreign, self._is_shared, self._is_unleased = place[:5]
         self._maps_appenders = place.maps_appenders
         self._top = Path(directory)

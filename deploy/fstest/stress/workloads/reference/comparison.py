@@ -17,7 +17,7 @@ from ....testbed.time_source import now_s
 from ...model import Step
 from ..file_calls import remove_tree
 from .caller import Caller, Result
-from .calls import Place
+from .calls import ProgramSite
 from .descriptions import Times, describe_times
 from .syntax import EVENTS, OF_OTHER_USER, PROCESSES, RECONNECT, REMOUNT, Program, events_of
 from .traveller import Traveller
@@ -38,7 +38,7 @@ class View(NamedTuple):
 class Site(NamedTuple):
     """Where programs are tested: one directory on one or two mounts. ``traveller``: it executes the
     events. ``is_foreign``: the site may be another file system, such as a local disk. For
-    ``is_unleased``, see ``Place``. ``linux``: the release whose features the mounts use.
+    ``is_unleased``, see ``ProgramSite``. ``linux``: the release whose features the mounts use.
     ``takes_turns``: programs alternate every few calls, so that an outage meets many of them."""
 
     views: Sequence[View]
@@ -95,7 +95,7 @@ class _Run:
         self.lines += [f"{one} tree" for one in PROCESSES[: len(site.views)]]
         if site.traveller is not None:
             self.lines += [RECONNECT, TREE]
-        self.places: set[tuple[str, Place]] = set()
+        self.places: set[tuple[str, ProgramSite]] = set()
         self.local: dict[int, Result] = {}
         self.steps: list[Step] = []
         self.own_steps = 0
@@ -206,7 +206,7 @@ class Comparer:
         is_foreign = is_oracle or site.is_foreign
         if is_foreign and any("times " in one for one in run.program):
             _wait_for_tick(run.returned_ns or time.time_ns())
-        place = Place(
+        place = ProgramSite(
             f"{view.directory}/{run.name}",
             is_oracle,
             is_foreign,
