@@ -88,8 +88,7 @@ class ChunkCloner:
             assert base is not None, "its alias exists"
             await self._grants.check_not_lost(alias.base, base)
             sources = [one.server for one in self._servers.intact(alias.base, base.version)]
-            are_enough = len(sources) >= self._grants.minimum(handle)
-            if are_enough and not self._grants.is_unsettled(alias.base, base):
+            if not self._grants.is_unsettled(alias.base, base):
                 try:
                     return await self._replace(handle, alias.base, base.version, sources)
                 except TideError as error:
@@ -116,6 +115,10 @@ class ChunkCloner:
     async def _replace(self, handle: int, source: int, version: int, sources: list[int]) -> Grant:
         """Replace ``handle`` with a clone of ``source``, which ``sources`` have at ``version``."""
         chunk = self._in_file(handle)
+        # Before the copy: each retry of a waiting write would make one, and delete it again.
+        if len(sources) < (needed := self._grants.minimum(handle)):
+            detail = f"{len(sources)} of its replicas can be copied, a write needs {needed}"
+            raise TideError(Code.UNAVAILABLE, f"{name_of(source)} is shared: {detail}")
         copy, copy_version = self._handles.take(), self._versions.next()
         self._reservations.reserve(LEADER, chunk.inode, chunk.index, copy, chunk.volume)
         try:

@@ -145,3 +145,20 @@ def test_a_backup_continues_without_a_pin_if_a_writer_does_not_answer():
         assert await status(other) == (0, "")
 
     play(scene)
+
+
+def test_a_write_that_waits_for_a_second_replica_copies_no_pinned_chunk():
+    async def scene(stage):
+        (user, file), server = await synced_file(stage, "strict"), stage.cluster.chunkservers[0]
+        await back_up(user)
+        server.stop(machine=False)
+        await trio.sleep(1)  # the leader notices
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(store, file, 0, NEW)
+            with trio.move_on_after(2):
+                await stage.seen("CloneChunk")
+                pytest.fail("each retry copies the chunk, and deletes the copy")
+            server.start()
+        assert await stored(stage) == b"ab"
+
+    play(scene, chunkservers=2, replicas=2)
