@@ -4,6 +4,9 @@ On a slow link, all data in flight waits in one queue, ahead of probes, keep-ali
 whose timeouts are running. So the *window* is what the link delivers in the shortest measured round
 trip plus QUEUE_MS, and larger transfers are split into pieces. On a fast link the window exceeds
 every request after a few round trips, and nothing is split.
+
+A full window must grow by a whole piece, or it never grows. After a long round trip QUEUE_MS is too
+little for that, so there the window grows by a piece until the queue delays the replies.
 """
 
 from __future__ import annotations

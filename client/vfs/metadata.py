@@ -462,7 +462,9 @@ class Metadata:
             self._file_cache.renumber(numbers)
 
     def report_loss(self, inodes: Sequence[int], error: TideError, recorded_for: int = 0) -> None:
-        """Report a lost change to the files and directories that are open on its inodes."""
+        """Report a lost change to the files and directories that are open on its inodes. Its
+        salvage entry must be under one of them, or under ``recorded_for``. Otherwise the unmount
+        reports a loss that nobody has recorded."""
         error = as_write_error(error)
         self._files.errors.add(inodes, error, recorded_for)
         if self._kernel.leased is not None:

@@ -1,7 +1,8 @@
 """Log replication to one follower: the leader's view of its log, and what to send next. Pure.
 
 The leader probes until it finds an index at which the logs match, and then replicates: it pipelines
-consecutive Appends without waiting for replies (thesis section 10.2.1).
+consecutive Appends without waiting for replies (thesis section 10.2.1). `leadership.py` decides
+which followers may wait for a later batch.
 """
 
 from collections import deque
