@@ -21,10 +21,7 @@ from ...fs.messages.meta import (
     ReportFailure,
     ReturnGrants,
 )
-from ...fs.messages.modlog import (
-    BeginLog,
-    Reintegrate,
-)
+from ...fs.messages.modlog import BeginLog, Reintegrate
 from ...fs.messages.tails import CloseTail, OpenTail
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
 from ..servers.interface import MetaServers

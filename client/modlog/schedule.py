@@ -13,10 +13,7 @@ import math
 import trio
 
 from ...fs.errors import TideError
-from ...fs.limits import (
-    FEED_WRITE_BACK_MS,
-    WRITE_BACK_MS,
-)
+from ...fs.limits import FEED_WRITE_BACK_MS, WRITE_BACK_MS
 from ..servers.interface import MetaServers
 from .budgets import IDLE_MS, Budgets
 from .cluster_space import ClusterSpace

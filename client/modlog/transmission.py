@@ -19,13 +19,7 @@ from ...fs.imports import on_demand
 from ...fs.internal_errors import log_bug
 from ...fs.messages.base import to_wire
 from ...fs.messages.meta import Link, Publish, Rename, SetAttributes
-from ...fs.messages.modlog import (
-    Ancestor,
-    BatchedChange,
-    Guard,
-    Refused,
-    Reintegrated,
-)
+from ...fs.messages.modlog import Ancestor, BatchedChange, Guard, Refused, Reintegrated
 from ..cache.dentries import CachedNames, Places
 from ..leases import LeaseTable
 from ..salvage import LostChange, Outcome, Salvage

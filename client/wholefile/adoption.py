@@ -7,11 +7,7 @@ from collections.abc import Iterable
 
 from ..takeover_record import StoreRecord
 from .container import Container, inherited_container
-from .container_files import (
-    DIRECTORY,
-    NEW,
-    is_local_only,
-)
+from .container_files import DIRECTORY, NEW, is_local_only
 from .store import HOARD_MARK, Containers
 
 

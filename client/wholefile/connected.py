@@ -14,10 +14,7 @@ import trio
 
 from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
-from ...fs.limits import (
-    BUFFERED_FILE_MAX_BYTES,
-    INLINE_MAX_BYTES,
-)
+from ...fs.limits import BUFFERED_FILE_MAX_BYTES, INLINE_MAX_BYTES
 from ...fs.messages.meta import Publish
 from ..file_io.file import File
 from ..servers.future import Future, settled

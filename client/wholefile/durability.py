@@ -14,13 +14,7 @@ from ...fs.concurrent_calls import each
 from ...fs.errors import TideError
 from .ancestors import Ancestor
 from .container import Container
-from .container_files import (
-    DIRECTORY,
-    Whole,
-    is_local_only,
-    parts_of,
-    was_synced,
-)
+from .container_files import DIRECTORY, Whole, is_local_only, parts_of, was_synced
 from .store import Containers
 
 SYNCED_AT_ONCE = 8

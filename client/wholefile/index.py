@@ -7,9 +7,7 @@ were open when another client published a version, and for the last complete sta
 from __future__ import annotations
 
 from .container import Container
-from .container_files import (
-    is_local_only,
-)
+from .container_files import is_local_only
 from .delta.by_size import BySize
 from .idle import Hoarded, Idle
 

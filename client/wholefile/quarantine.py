@@ -6,9 +6,7 @@ import logging
 from collections.abc import Callable
 
 from .container import Container
-from .container_files import (
-    ContainerFiles,
-)
+from .container_files import ContainerFiles
 from .offline_work import OfflineWork
 from .space import CacheSpace
 

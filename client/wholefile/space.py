@@ -11,13 +11,7 @@ from ...fs.limits import MIB
 from ...fs.ports.disk import Disk, File
 from .ancestors import Ancestor
 from .container import Container
-from .container_files import (
-    NEW,
-    ContainerFiles,
-    is_local_only,
-    is_named_whole,
-    parts_of,
-)
+from .container_files import NEW, ContainerFiles, is_local_only, is_named_whole, parts_of
 from .index import ContainerIndex
 from .offline_work import OfflineWork
 

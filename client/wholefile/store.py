@@ -17,13 +17,7 @@ from ...fs.limits import KIB
 from ...fs.ports.disk import Disk
 from ..cache_format import LOCAL_VERSIONS
 from .container import Container, checksum_of, checksum_read
-from .container_files import (
-    NEW,
-    ContainerFiles,
-    is_local_only,
-    is_named_whole,
-    was_synced,
-)
+from .container_files import NEW, ContainerFiles, is_local_only, is_named_whole, was_synced
 from .idle import NO_HOARD
 from .index import ContainerIndex
 from .offline_work import OfflineWork

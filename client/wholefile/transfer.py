@@ -20,12 +20,7 @@ from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
-from ...fs.limits import (
-    CHUNK_BYTES,
-    CONTAINER_PIECES_IN_FLIGHT,
-    INLINE_MAX_BYTES,
-    SPARSE_MIN_BYTES,
-)
+from ...fs.limits import CHUNK_BYTES, CONTAINER_PIECES_IN_FLIGHT, INLINE_MAX_BYTES, SPARSE_MIN_BYTES
 from ...fs.messages.base import from_wire
 from ...fs.messages.meta import (
     GET_REPLY_VERSION,

@@ -9,9 +9,7 @@ import trio
 
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import (
-    MERGED_MAX_BYTES,
-)
+from ...fs.limits import MERGED_MAX_BYTES
 from ...fs.messages.meta import Node
 from ..file_io.file import File
 from ..servers.session import fenced

@@ -18,9 +18,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ....fs.messages.base import Request
-from ....fs.messages.meta import (
-    Change,
-)
+from ....fs.messages.meta import Change
 from ....fs.ports import Ports
 from ...servers.metaserver import MetaClient
 from .connection import Connection

@@ -20,15 +20,7 @@ from ....fs.attributes import Attributes, Kind, ctime_after_write, referral_epoc
 from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message, Request
-from ....fs.messages.leases import (
-    Claim,
-    Claimed,
-    ClaimFree,
-    Confirm,
-    Contents,
-    GetContents,
-    Nodes,
-)
+from ....fs.messages.leases import Claim, Claimed, ClaimFree, Confirm, Contents, GetContents, Nodes
 from ....fs.messages.locks import LocksGranted
 from ....fs.messages.meta import (
     Change,

@@ -8,9 +8,7 @@ from collections.abc import Callable, Sequence
 
 from ....fs.attributes import Attributes
 from ....fs.errors import TideError
-from ....fs.messages.meta import (
-    Node,
-)
+from ....fs.messages.meta import Node
 from ...modlog.log import Record, SentBatch
 from .connection import LARGE_BYTES, Connection
 from .connectivity import Connectivity

@@ -9,9 +9,7 @@ from __future__ import annotations
 import trio
 from msgspec.structs import replace
 
-from ....fs.messages.locks import (
-    LocksGranted,
-)
+from ....fs.messages.locks import LocksGranted
 from ...servers.interface import SessionEvents
 from ...servers.metaserver import MetaClient
 from .connectivity import Connectivity

@@ -12,9 +12,7 @@ from collections.abc import Sequence
 import trio
 
 from ....fs.errors import TideError
-from ....fs.messages.meta import (
-    Open,
-)
+from ....fs.messages.meta import Open
 from ...servers.metaserver import MetaClient
 from .connectivity import Connectivity
 from .emulator import Emulator

@@ -10,9 +10,7 @@ from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
-from ....fs.messages.locks import (
-    LocksGranted,
-)
+from ....fs.messages.locks import LocksGranted
 from ...servers.metaserver import MetaClient
 from .connection import Connection
 from .connectivity import Connectivity

@@ -15,9 +15,7 @@ from msgspec.structs import replace
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, Request
-from ....fs.messages.locks import (
-    SetLock,
-)
+from ....fs.messages.locks import SetLock
 from ....fs.messages.meta import (
     Create,
     Link,

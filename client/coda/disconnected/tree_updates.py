@@ -15,13 +15,7 @@ from msgspec.structs import replace
 
 from ....fs.errors import TideError
 from ....fs.messages.base import Message, Request
-from ....fs.messages.meta import (
-    CreateUnnamed,
-    Layout,
-    Node,
-    Removed,
-    RenameDone,
-)
+from ....fs.messages.meta import CreateUnnamed, Layout, Node, Removed, RenameDone
 from ...servers.metaserver import MetaClient
 from ...servers.session import opened_inode, opens
 from .connectivity import Connectivity
