@@ -65,11 +65,12 @@ def test_nothing_is_lost_in_the_migration(seed, monkeypatch):
 REPLAY = """
 import sys
 from tidefs.fs.codec import unpack
-from tidefs.metaserver.state.entries import Entry
+from tidefs.metaserver.state import entries
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.tables import chunks
 chunks.CHUNKS_DROPPED_MAX = 3
+Entry = getattr(entries, "LogEntry", None) or entries.Entry  # its name in release 0.2
 state = State(MemoryKeyValue())
 for fields in unpack(sys.stdin.buffer.read()):
     state.apply(Entry(*fields))
