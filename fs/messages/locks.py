@@ -55,6 +55,10 @@ class SetLock(Change[LockAnswer]):
     When the lock is granted, it replaces what the same owner holds there (fcntl(2)). Without
     ``wait`` a conflict is WOULD_BLOCK. DEADLOCK: see LockKind. ``owner`` is a number that the
     client assigns to the holder; ``pid`` is for output.
+
+    NO_LOCKS: a limit is reached. STALE_HANDLE: the inode was deleted, with its locks. INVALID: the
+    range is empty or ends after LOCK_END, a WHOLE or APPEND lock does not span the whole file, or
+    an APPEND lock is not exclusive.
     """
 
     inode: int
