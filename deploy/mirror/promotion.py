@@ -262,7 +262,7 @@ class _Promotion:
             if one.cluster != self._site.cluster or one.root not in names:
                 remote[one.name] = one
             elif one.place is not None:
-                await restore.attach(names[one.root], one.place)
+                await restore.replace_referral(names[one.root], one.place)
         if remote:
             await restore.link_all([*remote.values()])
 

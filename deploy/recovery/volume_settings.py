@@ -163,6 +163,28 @@ class SettingsRestore:
                     await self._call(MountVolume(self._volumes[name].root, *entry))
         return not self._is_partial
 
+    async def replace_referral(self, name: str, place: VolumePath) -> None:
+        """Give a volume the path of a referral that led to it from another cluster.
+
+        A volume that has another path stays there, because programs may use that path.
+        """
+        volume = self._volumes[name]
+        if not volume.parent:
+            await self.attach(name, place)
+            return
+        outcome = f"the referral to volume {name} is not restored"
+        with self._if_path_exists(outcome, place):
+            above, _, entry = place.path.rpartition("/")
+            parent = await self._inode(VolumePath(place.volume, above))
+            if (volume.parent, volume.entry) == (parent, unquote_to_bytes(entry)):
+                return
+            # The empty directory must go, or programs would take it for the volume.
+            async with self._vacated(place):
+                self._is_partial = True
+            remedy = f"tidefs volume mount SOURCE {name} {shlex.quote(await self._path(place))}"
+            cause = "the volume is in this cluster, and has another path"
+            echo(on_one_line(f"{outcome}: {cause}. To move it, run `{remedy}`"))
+
     async def link_all(self, referrals: list[SavedReferral]) -> None:
         """Restore referrals. That changes the directories above them, but not their mtimes."""
         volumes, linked = (await self._call(ListVolumes())).volumes, {}

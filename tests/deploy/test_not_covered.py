@@ -200,11 +200,13 @@ def test_a_mirror_names_the_referrals_and_a_promotion_links_them(home, member, m
     assert (volume(copy, "leaves").path, volume(copy, "leaves.link-1").path) == ("", "/leaves")
 
 
-def test_a_referral_that_cannot_be_restored_is_named_with_its_command(home, make_cluster):
+def test_a_referral_to_an_attached_volume_of_the_target_is_named(home, make_cluster):
     copy = make_cluster("copy")
     admin.create_volume(home.directory, "inner", path="/inner")
     link(home, "own", copy, "--at", "/inner/own")
     try:
+        with tidefs.connect(home.directory) as fs:
+            fs.put("/inner/own/file", b"own")
         call("mirror", "run", home.directory, copy.directory, "--volume", "inner")
     finally:
         unlink(home, "own")
@@ -212,10 +214,31 @@ def test_a_referral_that_cannot_be_restored_is_named_with_its_command(home, make
     assert done.returncode == Exit.PARTIAL
     with tidefs.connect(copy.directory) as fs:
         assert not fs.exists("/inner/own")
+        assert fs.read_bytes("/own/file") == b"own"
+        words = shlex.split(re.search("`tidefs volume mount SOURCE (.*)`", done.stderr)[1])
+        call("volume", "mount", copy.directory, *words)
+        assert fs.read_bytes("/inner/own/file") == b"own"
+
+
+def test_a_referral_that_cannot_be_restored_is_named_with_its_command(home, member, make_cluster):
+    """Its directory was created after the last round."""
+    copy = make_cluster("copy")
+    admin.create_volume(home.directory, "outer", path="/outer")
+    call("mirror", "run", home.directory, copy.directory, "--volume", "outer")
+    with tidefs.connect(home.directory) as fs:
+        fs.mkdir("/outer/new")
+        link(home, "recent", member, "--at", "/outer/new/recent")
+        try:
+            fs.put("/outer/new/recent/file", b"recent")
+            done = call("mirror", "promote", copy.directory, "--force", check=False)
+        finally:
+            unlink(home, "recent")
+    assert done.returncode == Exit.PARTIAL, done.stderr
     words = shlex.split(re.search("`tidefs volume link HOME (.*)`", done.stderr)[1])
-    call("volume", "link", home.directory, *words)
-    assert volume(home, words[0]).path == "/inner/own"
-    unlink(home, words[0])
+    with tidefs.connect(copy.directory) as fs:
+        fs.mkdir("/outer/new")
+        call("volume", "link", copy.directory, *words)
+        assert fs.read_bytes("/outer/new/recent/file") == b"recent"
 
 
 @pytest.mark.mount
