@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.client.vfs.mount_xattrs import STATS_XATTR
+from tidefs.fs.limits import KERNEL_UNCACHED_LOOKUPS_MIN
 from tidefs.tests.mount.kernel_cache_suite import (
     in_threads,
     mounts,
@@ -49,8 +50,10 @@ def test_cached_entries_need_no_requests(mounts):
     (one / "folder" / "file").write_bytes(b"1")
     for mount in mounts:
         path = mount / "folder" / "file"
-        path.stat()
-        path.stat()
+        # The fixture has changed the root directory, in which the other mount may have had cached
+        # names. That mount then lets the kernel cache them again only after some lookups.
+        for _ in range(KERNEL_UNCACHED_LOOKUPS_MIN + 2):
+            path.stat()
         before = asked(mount)
         for _ in range(100):
             path.stat()
