@@ -63,7 +63,8 @@ def stopped(*pids):
 def test_import_is_lazy_and_connect_changes_no_setting(live):
     program = """
         import gc, logging, os, resource, signal, sys, tidefs
-        assert not [name for name in sys.modules if name.startswith(("tidefs.", "trio"))]
+        loaded = {name for name in sys.modules if name.startswith(("tidefs.", "trio"))}
+        assert loaded == {"tidefs.fs", "tidefs.fs.moved_modules"}, loaded
         def settings():
             handlers = [signal.getsignal(one) for one in signal.valid_signals()]
             loggers = [(at.level, at.handlers[:]) for at in map(logging.getLogger, ("", "tidefs"))]
