@@ -4,9 +4,11 @@ import os
 
 import pytest
 import trio
+from tidefs.client.servers.inflight import UnansweredError
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
+from tidefs.fs.rpc.connection import Mutation
 from tidefs.tests.client.disconnected.cut_link import ME, ROOT, Order, State, on_a_link
 
 PROMPT_S = 8
@@ -58,8 +60,9 @@ async def test_a_change_interrupted_by_suspend_is_applied_once(autojump_clock, c
             mount.wire.exchange = exchange
             if is_done:
                 await exchange(request, payload, session=session)
+            mutation = Mutation(mount.wire.meta.session, 0, 1)
             mount.wire.meta.lose_session()
-            raise TideError(Code.SESSION_EXPIRED, "it may have been executed or not")
+            raise UnansweredError(TideError(Code.SESSION_EXPIRED, "no reply"), mutation)
 
         for change in (
             lambda: mount.mkdir(ROOT, b"directory", 0o755, ME),
