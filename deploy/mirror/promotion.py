@@ -246,10 +246,17 @@ class _Promotion:
         referrals, active = await self._referrals(promoted), await self._active()
         names = {one.name for one in promoted}
         restore = SettingsRestore(self._site, active)
-        await self._link(restore, [one for one in referrals if _volume_above(one) in names], active)
-        # No round has copied the directories above the others, so a missing one is no failure.
-        others = [one for one in referrals if _volume_above(one) in active.keys() - names]
-        await self._link(SettingsRestore(self._site, active), others, active)
+        referrals = [one for one in referrals if _volume_above(one) in active]
+        # No round has copied the directories of the other volumes, so a missing one is no failure.
+        excused = [
+            one
+            for one in referrals
+            if one.place is not None
+            and one.place.volume not in names
+            and await restore.lacks_directory_above(one.place)
+        ]
+        await self._link(restore, [one for one in referrals if one not in excused], active)
+        await self._link(SettingsRestore(self._site, active), excused, active)
         is_whole = await restore.apply(saved)
         return is_whole and not any(one.state.lacks_path for one in _mirrors(promoted))
 

@@ -218,6 +218,16 @@ class SettingsRestore:
                 )
             echo(on_one_line(f"the referral {name} {outcome}"))
 
+    async def lacks_directory_above(self, place: VolumePath) -> bool:
+        """Whether nothing can be attached at ``place``."""
+        try:
+            await self._inode(VolumePath(place.volume, place.path.rpartition("/")[0]))
+        except TideError as error:
+            if error.code not in NO_SUCH_PATH:
+                raise
+            return True
+        return False
+
     async def _path(self, place: VolumePath | None) -> str:
         """The path from the root of the file system, or a placeholder."""
         volume = place and self._volumes.get(place.volume)

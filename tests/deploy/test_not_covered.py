@@ -24,6 +24,7 @@ from tidefs.tests.deploy.dashboard.browsing import chromium, expect, tab
 from tidefs.tests.deploy.dashboard.running import Dashboard
 from tidefs.tests.deploy.mirror.pairs import command
 from tidefs.tests.deploy.several_clusters import link, migrate, unlink
+from tidefs.tests.waiting import wait_until
 
 PATH = "/a/<b>x"
 """Of the referral ``linked``."""
@@ -218,6 +219,34 @@ def test_a_referral_to_an_attached_volume_of_the_target_is_named(home, make_clus
         words = shlex.split(re.search("`tidefs volume mount SOURCE (.*)`", done.stderr)[1])
         call("volume", "mount", copy.directory, *words)
         assert fs.read_bytes("/inner/own/file") == b"own"
+
+
+@pytest.mark.parametrize(("name", "path"), [("same", "/same"), ("other", "/elsewhere")])
+def test_a_volume_of_the_target_needs_the_path_of_its_referral(home, make_cluster, name, path):
+    """The referral has replaced a mirrored volume, below a volume that is not promoted."""
+    copy = make_cluster("copy")
+    rounds = "mirror", "run", home.directory, copy.directory, "--volume", f"{name}-stays"
+    admin.create_volume(home.directory, f"{name}-stays")
+    admin.create_volume(home.directory, name)
+    call(*rounds, "--volume", name)
+    call("volume", "remove", home.directory, name, "--force")
+    wait_until(lambda: all(one.name != name for one in admin.list_volumes(home.directory)))
+    admin.create_volume(copy.directory, "own", path=path)
+    link(home, name, copy, "--member-volume", "own", create=False)
+    try:
+        with tidefs.connect(home.directory) as fs:
+            fs.put(f"/{name}/file", b"own")
+        call(*rounds)
+    finally:
+        unlink(home, name)
+    done = call("mirror", "promote", copy.directory, "--force", check=False)
+    remedies = re.findall("`tidefs volume mount SOURCE (.*)`", done.stderr)
+    expected = (Exit.OK, 0) if path == f"/{name}" else (Exit.PARTIAL, 1)
+    assert (done.returncode, len(remedies)) == expected, done.stderr
+    for words in remedies:
+        call("volume", "mount", copy.directory, *shlex.split(words))
+    with tidefs.connect(copy.directory) as fs:
+        assert fs.read_bytes(f"/{name}/file") == b"own"
 
 
 def test_a_referral_that_cannot_be_restored_is_named_with_its_command(home, member, make_cluster):
