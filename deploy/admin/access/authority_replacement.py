@@ -102,7 +102,8 @@ def _remedy(*, force: bool) -> str:
     if force:
         return "does not respond"
     return (
-        "does not respond: start its servers or a mount there, or repeat this command with --force"
+        "does not respond: start its servers or a mount there; if they run, `tidefs status` shows"
+        " whether its key is refused; or repeat this command with --force"
     )
 
 
