@@ -122,6 +122,10 @@ class _Facts:
             if type(key) is Name:
                 name = Name(ours.get(key.directory, key.directory), CONFLICT.sub("", key.name))
                 steps = [one for one in self.steps if name in one.subjects or name == one.name]
+                if type(after.get(key)) is int:  # a conflict copy, of a write under any link
+                    steps += [
+                        one for one in self.steps if one.writes and one.inode == INITIAL.get(name)
+                    ]
             elif type(key) is Mode:
                 is_new = key not in before or key not in after
                 steps = [] if is_new else [one for one in self.steps if key.inode in one.subjects]
