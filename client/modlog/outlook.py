@@ -40,12 +40,16 @@ class Outlook:
         return next((change for change in later if change.changes_contents), None)
 
     def entry_of(
-        self, record: Record, places: Callable[[frozenset[EntryKey]], Places]
+        self,
+        record: Record,
+        places: Callable[[frozenset[EntryKey]], Places],
+        without: Iterable[EntryKey],
     ) -> EntryKey | None:
-        """An entry that the file of a change had at its time. ``places``: see ``Facts``. It shows
-        the effects of the later changes, also of those that are lost."""
+        """An entry that the file of a change had at its time, and that is not in ``without``.
+        ``places``: see ``Facts``. It shows the effects of the later changes, also of those that
+        are lost."""
         inode = record.after[0].inode
-        given: set[EntryKey] = set()
+        given = set(without)
         for later in self._all_after(record, inode):
             is_replaced = later.after[0].inode != inode
             taken = later.target if is_replaced else later.source

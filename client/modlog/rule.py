@@ -91,6 +91,9 @@ class Rule:
         self._uncreated: set[int] = set()
         self._unlinked: dict[int, TideError] = {}
         """The files that lack a name: a link is lost, or a conflict copy has only one of them."""
+        self._void_links: dict[int, set[EntryKey]] = {}
+        """By file, the names of its links that are lost for another cause than a conflict. A
+        conflict copy must not take one, or the link of a crashed process would take effect."""
         self._limited: set[int] = set()
         """The inodes that must not get more readers."""
         self._refusals: Counter[Record] = Counter()
@@ -470,7 +473,8 @@ class Rule:
 
     def _entry_of(self, record: Record, facts: Facts) -> EntryKey | None:
         before = record.subjects[0]
-        entry = self._outlook.entry_of(record, facts.places)
+        void = self._void_links.get(before.inode, ())
+        entry = self._outlook.entry_of(record, facts.places, void)
         if entry is None:
             return None
         entry = self.merged.get(entry[0], entry[0]), entry[1]
@@ -557,6 +561,8 @@ class Rule:
             self._uncreated.add(inode)
         if isinstance(record.request, Link):
             self._unlinked[inode] = error
+            if record.loss is not None and record.target is not None:
+                self._void_links.setdefault(inode, set()).add(record.target)
         if record.changes_acl:  # a later chmod would enable the entries that it was to remove
             self._limited.add(self._number(record.after[0]))
             is_unfit = True

@@ -173,6 +173,8 @@ async def test_a_seeded_defect_is_found(autojump_clock, monkeypatch, defect):
         case_of("chmod d 755; write d/c", "mv d/c a; rm a"),
         case_of("rmdir e; write d/c; write a", "mv d/c a; mv a e/a"),
         case_of("ln a n; rm a", locked=(0,)),
+        case_of("ln a n; write a", "mv d/c a", locked=(0,)),
+        case_of("ln a n; write n", "mv d/c a", locked=(0,)),
         case_of("write d/c", "chmod d 755"),
         case_of("write d/c; chmod d 755", locked=(0,)),
     ],
