@@ -325,7 +325,7 @@ class Rule:
         else:
             request = replace(request, name=name)
         inode = self._number(record.after[0])
-        send = Send((request,), inode, name, self._copy_notices(record, inode, target, name))
+        send = Send((request,), inode, name, self._copy_notices(record, inode, target, name, facts))
         is_opened = self._is_opened(directory) or self._has_escaped(record, record.after[0], facts)
         if not is_opened and (revised := self._may_inherit(record)):
             is_opened = facts.xattr(revised, acl.DEFAULT) is not None
@@ -351,12 +351,22 @@ class Rule:
         return next(free for free in names if facts.entry(parent, free) is None)
 
     def _copy_notices(
-        self, record: Record, inode: int, entry: EntryKey, name: bytes
+        self, record: Record, inode: int, entry: EntryKey, name: bytes, facts: Facts
     ) -> tuple[LostChange, ...]:
-        """None is needed for a name that the log frees again, such as that of a temporary file."""
+        """The conflict copies that stay if an inode gets ``name`` in place of ``entry``. A copy
+        does not stay if the log frees its entry again, as that of a temporary file."""
+        notices = self._passed_over(entry, name, facts)
         if name == entry[1] or self._outlook.next_use(record, entry):
+            return notices
+        return (*notices, _copy_notice(inode, entry, name))
+
+    def _passed_over(self, entry: EntryKey, name: bytes, facts: Facts) -> tuple[LostChange, ...]:
+        """The notice of an unlisted copy, if its entry passes to another name on the servers. The
+        later changes of the entry then act on that name, so none takes the copy away."""
+        copy = self._on_servers(entry)
+        if entry not in self._unlisted or copy[1] == name or facts.entry(*copy) is None:
             return ()
-        return (_copy_notice(inode, entry, name),)
+        return (self._unlisted[entry],)
 
     def _concealed(self, record: Record, send: Send) -> Send:
         """Make an inode private that enters a directory with more readers than its author saw."""
@@ -458,10 +468,11 @@ class Rule:
         if has_escaped(ours, entry[0], self._enclosures.after[record], facts):
             mode &= ~OTHERS
         request = Create(entry[0], name, Kind.FILE, mode, ours.uid, ours.gid, 0, True, False)
+        notices = self._copy_notices(record, ours.inode, entry, name, facts)
         if is_free:
             cause = "another client has removed or renamed it; this is the local version"
-            return MakeCopy(request, entry, (_notice(ours.inode, Outcome.COPIED, cause, entry),))
-        return MakeCopy(request, entry, self._copy_notices(record, ours.inode, entry, name))
+            notices = (*notices, _notice(ours.inode, Outcome.COPIED, cause, entry))
+        return MakeCopy(request, entry, notices)
 
     def _only_empties(self, record: Record) -> bool:
         """Whether a change empties a file that is at most appended to afterwards, as logrotate(8)

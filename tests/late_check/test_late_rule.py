@@ -175,6 +175,8 @@ async def test_a_seeded_defect_is_found(autojump_clock, monkeypatch, defect):
         case_of("ln a n; rm a", locked=(0,)),
         case_of("ln a n; write a", "mv d/c a", locked=(0,)),
         case_of("ln a n; write n", "mv d/c a", locked=(0,)),
+        case_of("mv a n; write a; mv a n", "ln a n"),
+        case_of("mv a n; write n; mv n a", "ln a n; write a"),
         case_of("write d/c", "chmod d 755"),
         case_of("write d/c; chmod d 755", locked=(0,)),
     ],
