@@ -132,7 +132,8 @@ def test_unreachable_servers(guest, servers, wait_until):
     guest.root("systemctl start srv-files.mount shared")
     assert "./lost-hand/large" in guest.ann(f"tidefs mount {SOURCE} hand")
     status = guest.root(f"tidefs status {SOURCE} || true")
-    assert "./lost-files/large" in status
+    # The client of an fstab entry saves the change, or leaves a note if it is killed first.
+    assert re.search(r"/srv/files has 1 lost change \(.*/lost-files/large", status)
     assert "./lost-shared/large" in status
 
 
