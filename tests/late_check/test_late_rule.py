@@ -27,7 +27,9 @@ def case_of(local, remote="", **faults):
 REWRITE_AFTER_A_LOST_MOVE = case_of("write d/c; mv d/c a; write a", "mv d/c a; chmod a 600")
 
 
-@pytest.mark.xfail(strict=True, reason="the rewrite goes to salvage")
+@pytest.mark.xfail(
+    strict=True, raises=pytest.RaisesGroup(AssertionError), reason="the rewrite goes to salvage"
+)
 async def test_a_rewrite_after_a_lost_move_becomes_a_conflict_copy(autojump_clock):
     await check(REWRITE_AFTER_A_LOST_MOVE)
 
