@@ -114,6 +114,12 @@ async def test_a_late_call_follows_the_applied_transactions(
     assert all(int(tree[one][1], 8) & 0o004 for one in (public, public.partition("/")[0]))
 
 
+async def test_a_directory_that_is_removed_between_two_transactions_is_recreated(autojump_clock):
+    local, remote = ("chmod d 755", "write d/c"), ("chmod d 755", "rm d")
+    (tree, listed), _ = await run(Case(local, remote, "late remote", 1, is_stepwise=True))
+    assert (tree["d/c"][0], listed) == (["local1"], ["update/remove"] * 2)
+
+
 @pytest.mark.parametrize("local", ["chmod d 755", "mv d/e n"])
 async def test_a_late_write_in_a_large_directory_stays_private(autojump_clock, monkeypatch, local):
     monkeypatch.setattr(privacy, "GUARDED_MAX", 1)

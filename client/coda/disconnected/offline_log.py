@@ -123,7 +123,7 @@ class OfflineLog:
 
     def __init__(self, kv: KeyValue, *, optimises: bool = True) -> None:
         self.trails = Trails()
-        self.tree = tree = Tree(kv, self.touches)
+        self.tree = tree = Tree(kv, self.trails)
         self.sets = FileSets(tree, lambda dentry: bool(self.trails.at(dentry)))
         self.deletions = Deletions(tree, self.base)
         self.unread = UnreadVersions(tree)

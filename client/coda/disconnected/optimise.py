@@ -85,11 +85,14 @@ class Trails:
         self._of: dict[int, Trail] = {}
         self._at: dict[EntryKey, list[int]] = {}
 
-    def __contains__(self, inode: int) -> bool:
+    def __contains__(self, inode: object) -> bool:
         return inode in self._of
 
     def __iter__(self) -> Iterator[int]:
         return iter(self._of)
+
+    def __len__(self) -> int:
+        return len(self._of)
 
     def of(self, inode: int) -> Trail:
         """The changes of an inode."""

@@ -47,7 +47,7 @@ class JournalImage:
         end = max((frame.end for frame in chain(content)), default=START)
         self.is_damaged = not content.startswith(FIRST_LINE) or bool(content[end:].strip(b"\0"))
         self._pairs = MemoryKeyValue(written_from(content, 0, b""))
-        self.tree = Tree(self._pairs, lambda inode: False)  # no reply updates it
+        self.tree = Tree(self._pairs)  # no reply updates it
         self.changes: list[LoggedChange] = self._records(records.LOGGED, LoggedChange)
         self.conflicts: list[Conflict] = self._records(records.CONFLICT, Conflict)
 

@@ -15,7 +15,7 @@ differ from the cache equals the version difference, no other entry has changed.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -62,15 +62,17 @@ class Wanted(NamedTuple):
 class Tree:
     """The cached part of the namespace."""
 
-    def __init__(self, kv: KeyValue, has_local_changes: Callable[[int], bool]) -> None:
+    def __init__(self, kv: KeyValue, changed: Collection[int] = ()) -> None:
+        """``changed``: a live view of the inodes that have unsent changes."""
         self.kv = kv
+        self._changed = changed
         self.mounted: int = ROOT
         """The directory at the mount point. Like the root, it needs no name."""
         self.state = State(kv)
         self.tables = self.state.tables
         self.tables.totals.version = records.STATE_VERSION
         self.tables.totals.next_inode = INODES_END
-        self.has_local_changes = has_local_changes
+        self.has_local_changes = changed.__contains__
         """Whether an inode has unsent changes, which make the servers' replies about it stale."""
         self.opened: dict[int, int] = {}
         """The open count of each file, which `servers.py` maintains."""
@@ -353,7 +355,8 @@ class Tree:
 
     def _adopt(self, known: Inode | None, attributes: Attributes) -> None:
         self._seen.pop(attributes.inode, None)
-        if attributes.kind is not Kind.DIRECTORY or attributes.inode not in self.volume_roots():
+        is_directory = attributes.kind is Kind.DIRECTORY
+        if not (is_directory and (self._changed or attributes.inode in self.volume_roots())):
             self.kv.delete(keys.numbered(records.FORMER_ENTRY, attributes.inode))
         if known is not None:
             if known.data_version > LOCAL_VERSIONS:
@@ -590,14 +593,24 @@ class Tree:
             self.kv.delete(keys.paired(keys.LISTING, directory, dentry.cookie))
         self.check_name(inode)
 
-    def _retain_open_path(self, directory: int, name: bytes, inode: int) -> None:
-        """Record the entry that a directory is about to lose, if it leads to an open file."""
+    def _retain_path(self, directory: int, name: bytes, inode: int) -> None:
+        """Record the entry that a directory is about to lose, if it may lead to an open file or to
+        an unsent change. The planner needs the entry to recreate the directory. Any unsent change
+        counts, because a search of the log for each removed directory would take quadratic time."""
         known = self.inode(inode)
-        if known is not None and known.kind is Kind.DIRECTORY and inode in self._open_paths():
+        is_directory = known is not None and known.kind is Kind.DIRECTORY
+        if is_directory and (self._changed or inode in self._open_paths()):
             self.set_former_entry(inode, directory, name)
 
+    def _may_lead_to_changes(self, inode: int) -> bool:
+        """Whether the log may still need a directory that ``_retain_path`` has recorded."""
+        if not self._changed or self.kv.get(keys.numbered(records.FORMER_ENTRY, inode)) is None:
+            return False
+        known = self.inode(inode)
+        return known is not None and known.kind is Kind.DIRECTORY
+
     def _removed_elsewhere(self, directory: int, name: bytes, inode: int) -> None:
-        self._retain_open_path(directory, name, inode)
+        self._retain_path(directory, name, inode)
         self._leave(directory, name, inode)
         known = self.inode(inode)
         if known and known.links and (known.kind is Kind.FILE or inode in self.volume_roots()):
@@ -610,7 +623,7 @@ class Tree:
 
     def _lost_name(self, directory: int, name: bytes, inode: int) -> None:
         """Remove an entry that was deleted at an unknown version of its directory."""
-        self._retain_open_path(directory, name, inode)
+        self._retain_path(directory, name, inode)
         self._leave(directory, name, inode)
         if self.is_complete(directory):
             self.begin_names(directory)
@@ -677,7 +690,7 @@ class Tree:
         """Evict at most ``count`` inodes that have no entry. Return how many were evicted."""
         dropped = 0
         orphans = (key for key, _ in self.kv.scan(keys.ORPHAN))
-        needless = (key for key in orphans if keys.last_number(key) not in self.undo.inodes)
+        needless = (key for key in orphans if not self._is_retained(keys.last_number(key)))
         batch = list(islice(needless, count))
         in_use = self._open_paths() if batch else set()
         for key in batch:
@@ -691,6 +704,9 @@ class Tree:
                 self._forget(number)
                 dropped += 1
         return dropped
+
+    def _is_retained(self, inode: int) -> bool:
+        return inode in self.undo.inodes or self._may_lead_to_changes(inode)
 
     def _forget(self, number: int) -> None:
         """Delete all records of an inode, including the entries of a directory."""

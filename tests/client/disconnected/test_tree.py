@@ -53,9 +53,9 @@ class Servers:
 class Client:
     """Caches the replies to its own requests. Up to ``late`` replies are delayed and reordered."""
 
-    def __init__(self, servers, late=0, seed=0):
+    def __init__(self, servers, late=0, seed=0, changed=()):
         self.servers = servers
-        self.tree = Tree(MemoryKeyValue(), lambda inode: False)
+        self.tree = Tree(MemoryKeyValue(), changed)
         self.replies = Replies(self.tree)
         self.random = random.Random(seed)
         self.late = late
@@ -195,6 +195,34 @@ def test_entries_considered_current_match_the_servers(seed, late):
     while client.tree.drop_nameless(100):
         pass
     check_reachable(client.tree)
+
+
+@pytest.mark.parametrize("news", ["listing", "attributes", "listing, then its last change is sent"])
+def test_an_unsent_change_retains_the_path_that_another_client_removes(news):
+    servers, changed = Servers(), set()
+    client = Client(servers, changed=changed)
+    tree = client.tree
+    client.ask(meta.GetAttributes(ROOT))
+    outer = client.ask(meta.MakeDirectory(ROOT, b"a", 0o755, 0, 0)).attributes.inode
+    inner = client.ask(meta.MakeDirectory(outer, b"b", 0o755, 0, 0)).attributes.inode
+    create = meta.Create(inner, b"c", Kind.FILE, 0o644, 0, 0, 0, True, False)
+    changed.add(file := client.ask(create).attributes.inode)
+    servers.change(meta.Unlink(inner, b"c"))
+    servers.change(meta.RemoveDirectory(outer, b"b"))
+    servers.change(meta.RemoveDirectory(ROOT, b"a"))
+    if news == "attributes":
+        client.ask(Confirm([inner, outer]))
+    else:
+        client.list(ROOT)
+    if news.endswith("sent"):
+        tree.adopt(tree.inode(outer).attributes())
+    while tree.drop_nameless(1):
+        pass
+    assert (tree.names(ROOT), tree.path(file)) == ([], "/a/b/c")
+    changed.clear()
+    while tree.drop_nameless(1):
+        pass
+    assert [tree.inode(one) for one in (outer, inner, file)] == [None] * 3
 
 
 def test_an_outdated_reply_removes_no_name():
