@@ -205,8 +205,7 @@ def test_an_unsent_change_retains_the_path_that_another_client_removes(news):
     client.ask(meta.GetAttributes(ROOT))
     outer = client.ask(meta.MakeDirectory(ROOT, b"a", 0o755, 0, 0)).attributes.inode
     inner = client.ask(meta.MakeDirectory(outer, b"b", 0o755, 0, 0)).attributes.inode
-    create = meta.Create(inner, b"c", Kind.FILE, 0o644, 0, 0, 0, True, False)
-    changed.add(file := client.ask(create).attributes.inode)
+    changed.add(file := client.ask(create(b"c", inner)).attributes.inode)
     servers.change(meta.Unlink(inner, b"c"))
     servers.change(meta.RemoveDirectory(outer, b"b"))
     servers.change(meta.RemoveDirectory(ROOT, b"a"))
@@ -223,6 +222,46 @@ def test_an_unsent_change_retains_the_path_that_another_client_removes(news):
     while tree.drop_nameless(1):
         pass
     assert [tree.inode(one) for one in (outer, inner, file)] == [None] * 3
+
+
+def create(name, parent=ROOT):
+    return meta.Create(parent, name, Kind.FILE, 0o644, 0, 0, 0, True, False)
+
+
+@pytest.mark.parametrize(
+    "own", [create(b"c"), meta.Unlink(ROOT, b"a"), meta.Rename(ROOT, b"b", ROOT, b"a", 0)]
+)
+@pytest.mark.parametrize(
+    ("others", "newer"),
+    [
+        ([], [meta.GetAttributes(ROOT)]),
+        ([], [meta.Lookup(ROOT, b"d")]),
+        (
+            [meta.Rename(ROOT, b"e", ROOT, b"a", 0), meta.Rename(ROOT, b"f", ROOT, b"c", 0)],
+            [meta.Lookup(ROOT, b"a"), meta.Lookup(ROOT, b"c")],
+        ),
+        (
+            [meta.Rename(ROOT, b"e", ROOT, b"a", 0), meta.Rename(ROOT, b"f", ROOT, b"c", 0)],
+            [meta.ReadDirectory(ROOT, 0, 100), create(b"g"), None, meta.GetAttributes(ROOT)],
+        ),
+    ],
+)
+def test_an_own_change_shows_although_a_newer_reply_overtakes_it(own, others, newer):
+    """None: another client changes the directory once more."""
+    servers = Servers()
+    client = Client(servers)
+    for name in (b"a", b"b", b"e", b"f"):
+        servers.change(create(name))
+    client.list(ROOT)
+    reply = servers.change(own)
+    for request in (create(b"d"), *others):
+        servers.change(request)
+    for request in newer:
+        client.ask(request) if request else servers.change(create(b"h"))
+    client.replies.learn(own, reply)
+    names, resolve = (b"a", b"b", b"c"), servers.state.tables.names.resolve
+    assert [client.tree.find(ROOT, one) for one in names] == [resolve(ROOT, one) for one in names]
+    assert differences(client.tree, servers.state) == []
 
 
 def test_an_outdated_reply_removes_no_name():
