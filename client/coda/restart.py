@@ -171,6 +171,8 @@ def _check_hoard(disk: Disk, local: Local) -> None:
 async def _resume(ports: Ports, local: Local, containers: Containers, work: LoggedWork) -> None:
     """Resume from the state that an earlier mount has left."""
     journal = local.journal
+    # Read before the leftovers enter the log. A mount that logs a change has applied all replies.
+    local.connectivity.lacks_last_replies = not local.log
     # No program runs yet, so none waits for a lock or edits a conflict copy.
     emulator = Emulator(journal, local.log, ports.clock, ports.disk, lambda _: None, lambda _: None)
     left = Leftovers(

@@ -54,12 +54,23 @@ class Connectivity:
     """The state and the measurements that determine it. All times are monotonic."""
 
     def __init__(self, now_ns: int, state: State = State.CONNECTED) -> None:
+        self.lacks_last_replies = False
+        """Whether the earlier mount may have been killed while it was connected, so that the local
+        tree can lack its last changes (`tree_updates.py`). It ends with the first state."""
         self.start(now_ns, state)
 
     @property
     def emulates(self) -> bool:
         """Whether the emulator serves requests."""
         return self.state is not State.CONNECTED
+
+    @property
+    def compares_first(self) -> bool:
+        """Whether a cached inode is compared with the servers before it is used. With
+        ``lacks_last_replies``, a write would otherwise conflict with this machine's last close."""
+        if self.state is not State.REINTEGRATING:
+            return False
+        return self.lacks_last_replies or not self.phase.may_be_stale
 
     def start(self, now_ns: int, state: State) -> None:
         """Begin in a state, without an order or measurements."""
@@ -145,7 +156,7 @@ class Connectivity:
             self.round_trip_ms = 0.0  # the next link may be a different one
         elif self.state is State.DISCONNECTED:
             self._back_ns = now_ns
-        self.state, self.since_ns = state, now_ns
+        self.state, self.since_ns, self.lacks_last_replies = state, now_ns, False
 
     def _is_silent(self, now_ns: int) -> bool:
         fixed_ms = SILENT_WEAK_MS if self.state is State.WEAK else SILENT_MS

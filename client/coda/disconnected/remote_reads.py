@@ -66,8 +66,7 @@ class RemoteReads:
 
     def doubtful(self, request: Request[Any]) -> set[int]:
         """The inodes that must be compared with the servers before a request is answered."""
-        phase = self._connectivity.phase
-        if phase.may_be_stale or not phase.state.emulates:
+        if not self._connectivity.compares_first:
             return set()
         if not isinstance(request, (*READ, Confirm)):
             return set()

@@ -4,10 +4,12 @@ import random
 
 import pytest
 import trio
+from tidefs.client.coda.disconnected.tree_updates import LEARN_MS
 from tidefs.client.coda.restart import open_cache
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
+from tidefs.fs.messages.meta import Publish
 from tidefs.fs.ports import Ports
 from tidefs.tests.client.conftest import TrioClock
 from tidefs.tests.client.reintegration.conftest import laptops
@@ -142,6 +144,42 @@ async def test_writes_survive_a_kill_without_a_close(autojump_clock):
         assert await anna.tree() == {"/old": b"new bytes", "/new": b"a log that stays open"}
         await anna.come_back()
         assert anna.conflicts() == []
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+async def test_a_write_after_a_kill_follows_the_last_close(autojump_clock, is_answered):
+    """The servers have applied the close, and the next mount has other changes to send."""
+    async with laptops("anna") as (anna,):
+        await anna.put("/file", b"")
+        unsent = await anna.user.create((b"unsent",), 0o644)
+        await trio.sleep(LEARN_MS / 1000 + 1)
+        await unsent.write(0, b"synced")
+        await unsent.fsync()
+        exchange, applied = anna.remote.exchange, trio.Event()
+
+        async def withholding(request, *more, **named):
+            answer = await exchange(request, *more, **named)
+            if isinstance(request, Publish) and not is_answered:
+                applied.set()
+                await trio.sleep_forever()
+            return answer
+
+        async def close():
+            await anna.put("/file", b"closed")
+            applied.set()
+
+        anna.remote.exchange = withholding
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(close)
+            await applied.wait()
+            nursery.cancel_scope.cancel()
+        anna.kill()
+        await anna.start()
+        anna.reintegration.is_suspended = True  # as if the other changes took long
+        await anna.put("/file", b"C")
+        anna.reintegration.is_suspended = False
+        await anna.come_back()
+        assert (await anna.get("/file"), anna.conflicts()) == (b"Closed", [])
 
 
 @pytest.mark.parametrize("how", ["removed", "replaced"])
