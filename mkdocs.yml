@@ -21,68 +21,68 @@ markdown_extensions:
           format: !!python/name:pymdownx.superfences.fence_code_format
 nav:
   - Contents: index.md
-  - tutorial.md
+  - guide/tutorial.md
   - "Use files":
-      - guides/install.md
-      - guides/mount.md
-      - guides/mount-at-boot.md
-      - guides/python.md
-      - guides/databases.md
-      - guides/trash.md
-      - guides/salvage.md
-      - guides/snapshots.md
-      - guides/clone.md
-      - guides/watch.md
-      - guides/samba.md
-      - guides/nfs-ganesha.md
-      - guides/disk-cache.md
-      - guides/work-offline.md
+      - recipes/install.md
+      - recipes/mount.md
+      - recipes/mount-at-boot.md
+      - recipes/python.md
+      - recipes/databases.md
+      - recipes/trash.md
+      - recipes/salvage.md
+      - recipes/snapshots.md
+      - recipes/clone.md
+      - recipes/watch.md
+      - recipes/samba.md
+      - recipes/nfs-ganesha.md
+      - recipes/disk-cache.md
+      - recipes/work-offline.md
   - "Set up a cluster":
-      - guides/sizing.md
-      - guides/start-cluster.md
-      - guides/several-machines.md
-      - guides/secure-cluster.md
-      - guides/configuration-files.md
-      - guides/kubernetes.md
-      - guides/volumes.md
+      - recipes/sizing.md
+      - recipes/start-cluster.md
+      - recipes/several-machines.md
+      - recipes/secure-cluster.md
+      - recipes/configuration-files.md
+      - recipes/kubernetes.md
+      - recipes/volumes.md
   - "Watch and maintain":
-      - guides/check-health.md
-      - guides/dashboard.md
-      - guides/monitor.md
-      - guides/find-load.md
-      - guides/semantics.md
-      - guides/stress.md
-      - guides/crash-test.md
-      - guides/benchmark.md
-      - guides/locks-and-clients.md
-      - guides/back-up.md
-      - guides/mirror.md
-      - guides/several-clusters.md
-      - guides/maintenance.md
-      - guides/upgrade.md
+      - recipes/check-health.md
+      - recipes/dashboard.md
+      - recipes/monitor.md
+      - recipes/find-load.md
+      - recipes/semantics.md
+      - recipes/stress.md
+      - recipes/crash-test.md
+      - recipes/benchmark.md
+      - recipes/locks-and-clients.md
+      - recipes/back-up.md
+      - recipes/mirror.md
+      - recipes/several-clusters.md
+      - recipes/maintenance.md
+      - recipes/upgrade.md
   - "Change and repair the cluster":
-      - guides/disks.md
-      - guides/servers.md
-      - guides/replica-count.md
-      - guides/change-address.md
-      - guides/replace-authority.md
-      - guides/full-disk.md
-      - guides/recover.md
+      - recipes/disks.md
+      - recipes/servers.md
+      - recipes/replica-count.md
+      - recipes/change-address.md
+      - recipes/replace-authority.md
+      - recipes/full-disk.md
+      - recipes/recover.md
   - "Reference: behaviour":
-      - reference/guarantees.md
-      - reference/modes.md
-      - reference/offline.md
-      - reference/transfers.md
-      - reference/locks.md
-      - reference/posix.md
-      - reference/kernels.md
-      - reference/outages.md
-      - reference/exceptions.md
-      - reference/inotify.md
-      - reference/volumes.md
-      - reference/snapshots.md
-      - reference/change-feed.md
-      - reference/trash.md
+      - spec/guarantees.md
+      - spec/modes.md
+      - spec/offline.md
+      - spec/transfers.md
+      - spec/locks.md
+      - spec/posix.md
+      - spec/kernels.md
+      - spec/outages.md
+      - spec/exceptions.md
+      - spec/inotify.md
+      - spec/volumes.md
+      - spec/snapshots.md
+      - spec/change-feed.md
+      - spec/trash.md
   - "Reference: interfaces":
       - reference/python-api.md
       - reference/fsspec.md
@@ -97,12 +97,12 @@ nav:
       - reference/exit-codes.md
       - reference/experiments.md
       - reference/stress-results.md
-      - reference/local-disk.md
+      - spec/local-disk.md
       - reference/flight-recorder.md
-      - reference/access-control.md
+      - spec/access-control.md
       - reference/releases.md
-      - reference/protocol.md
-      - reference/formats.md
+      - spec/protocol.md
+      - spec/formats.md
       - performance.md
       - verification.md
   - "Design":

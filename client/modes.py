@@ -3,7 +3,7 @@
 Each mode is one row. The caches and the vfs test its fields rather than its name, but some fields
 select separate code: ``write_back`` uses `client/modlog/`, ``sessions`` uses `client/wholefile/`,
 and ``disconnects`` (mode ``coda``) uses `client/coda/`. A mode with new behaviour therefore needs
-new code as well as a row. `docs/reference/modes.md` describes the guarantees of each mode.
+new code as well as a row. `docs/spec/modes.md` describes the guarantees of each mode.
 """
 
 from enum import Enum

@@ -6,7 +6,7 @@ part of the protocol; a disagreement costs matches, never correctness.
 
 A fingerprint is XXH3-128 with a seed that the client chooses for each transfer. Segments with equal
 fingerprints are taken to be equal. XXH3 is not a cryptographic hash: see
-docs/reference/access-control.md.
+docs/spec/access-control.md.
 """
 
 import struct

@@ -1,4 +1,4 @@
-"""The table of requests in ``docs/reference/access-control.md``, and a caller for each column.
+"""The table of requests in ``docs/spec/access-control.md``, and a caller for each column.
 
 TLS is omitted: the connection supplies the peer's principal directly.
 """
@@ -13,7 +13,7 @@ from tidefs.fs.ports.network import UNAUTHENTICATED, Principal
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.metaserver.state import entries
 
-DOCS = Path(__file__).parents[1] / "docs" / "reference" / "access-control.md"
+DOCS = Path(__file__).parents[1] / "docs" / "spec" / "access-control.md"
 HEADING = "| request | stranger | other volume | read-only | one user | trusted | chunkserver |"
 LIMITED = {
     "other volume": access.Access(2, "elsewhere"),

@@ -2,7 +2,7 @@
 
 The file begins with the header (identity, version, checksums). The data follows at ``DATA_START``,
 each byte at its own offset; ranges that were never written are holes. The format is specified in
-``docs/reference/formats.md``.
+``docs/spec/formats.md``.
 """
 
 import struct

@@ -67,7 +67,7 @@ def lost_guarantees(driver: MountedDriver, options: MountOptions) -> str:
     if not isinstance(driver, KernelDriver):
         lost.append(
             "with the pyfuse3 driver, flock and fcntl locks are local to this mount, so a database"
-            " that other mounts use can be corrupted (docs/reference/posix.md)"
+            " that other mounts use can be corrupted (docs/spec/posix.md)"
         )
     elif driver.limits and not options.read_only:
         lost.append(driver.limits)
@@ -77,7 +77,7 @@ def lost_guarantees(driver: MountedDriver, options: MountOptions) -> str:
         stores = "" if options.read_only else f"{stores} stores up to 1 MiB apart, and "
         lost.append(
             f"after Linux 7.3, {stores}a read during another mount's truncation can return zeros"
-            " (docs/reference/kernels.md)"
+            " (docs/spec/kernels.md)"
         )
     return "; ".join(lost)
 

@@ -160,7 +160,7 @@ class KernelDriver:
             split = "other machines can see a write to an O_RDWR file in two parts, and "
         return (
             f"before Linux 6.6, {split}files that are open for appending"
-            " have no shared mappings (docs/reference/kernels.md)"
+            " have no shared mappings (docs/spec/kernels.md)"
         )
 
     @property

@@ -1,7 +1,7 @@
 """A device that writes one line to the access log for each request that passes through it.
 
 Only the fields that the tables name are shown. They name no file data and no value of an extended
-attribute. docs/guides/find-load.md describes the format.
+attribute. docs/recipes/find-load.md describes the format.
 """
 
 import errno

@@ -1,7 +1,7 @@
 """Finds this user's caches, and reports which of them hold unsent work or conflicts.
 
 A cache is read without a lock and without changing anything. It may be in use, damaged, or from an
-earlier release (docs/reference/formats.md has its layout).
+earlier release (docs/spec/formats.md has its layout).
 """
 
 import os

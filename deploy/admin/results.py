@@ -265,7 +265,7 @@ class Lock:
     ``kind``: flock, fcntl, or append (the append lock for O_APPEND). ``mode``: shared or exclusive.
     ``end`` is exclusive; None: the lock extends to any future end of the file. ``state``: held or
     waiting. ``pid`` is the process on ``host`` that requested the lock. ``token`` is the fencing
-    token for writes (docs/reference/locks.md). It is 0 while the request waits; ``position`` is
+    token for writes (docs/spec/locks.md). It is 0 while the request waits; ``position`` is
     then the position in the file's wait queue, counted from 1. ``silent``: its session is silent,
     so a conflicting request revokes the lock. ``protected``: so far, a reader does not.
     """

@@ -177,7 +177,7 @@ def restore(
     Give either DIR or --config.
 
     All files return to their state in the backup, if the backup still pinned its chunks (see
-    docs/guides/recover.md). The command fails if it reaches a running metaserver of the
+    docs/recipes/recover.md). The command fails if it reaches a running metaserver of the
     cluster. If the command is interrupted, run it again.
     """
     options = recovering.RestoreOptions(new_authority, yes)

@@ -164,7 +164,7 @@ def take_over_in_background(
     "--mode",
     type=ModeChoice(),
     help="The consistency mode, which determines when changes become visible to other mounts (see"
-    f" docs/reference/modes.md). Default: the mode of the volume, or {DEFAULT_MODE}.",
+    f" docs/spec/modes.md). Default: the mode of the volume, or {DEFAULT_MODE}.",
 )
 @click.option(
     "--volume",

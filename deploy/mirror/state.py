@@ -1,4 +1,4 @@
-"""What a target records about each mirrored volume, and its lock (docs/reference/formats.md)."""
+"""What a target records about each mirrored volume, and its lock (docs/spec/formats.md)."""
 
 import os
 import re

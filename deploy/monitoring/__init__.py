@@ -1,1 +1,1 @@
-"""Alert rules for Prometheus, their tests, and a Grafana dashboard: see docs/guides/monitor.md."""
+"""Alert rules for Prometheus, their tests, and a Grafana dashboard: see docs/recipes/monitor.md."""

@@ -1,4 +1,4 @@
-# Alert rules for TideFS (docs/guides/monitor.md). Each cluster must be one scrape job.
+# Alert rules for TideFS (docs/recipes/monitor.md). Each cluster must be one scrape job.
 # Only the leader reports the cluster, so those rules drop `instance`, which a failover changes.
 groups:
   - name: tidefs

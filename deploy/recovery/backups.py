@@ -119,7 +119,7 @@ def create(target: Target, path: Path) -> Backup:
         if all(pin.run != run for pin in backup.tables.pins.live):
             echo(
                 "this backup does not pin its chunks, so a restore may lose files that change"
-                " later: see docs/guides/back-up.md"
+                " later: see docs/recipes/back-up.md"
             )
         return backup._replace(path=path)
 

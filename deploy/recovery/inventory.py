@@ -14,7 +14,7 @@ from ..console import count
 
 
 class Inventory(Struct):
-    """What is below a directory. docs/reference/formats.md defines the digests."""
+    """What is below a directory. docs/spec/formats.md defines the digests."""
 
     entries: int
     size_bytes: int

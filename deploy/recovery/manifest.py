@@ -1,4 +1,4 @@
-"""The manifest of a file backup: what a backup program cannot save (docs/reference/formats.md).
+"""The manifest of a file backup: what a backup program cannot save (docs/spec/formats.md).
 
 Paths and the names of extended attributes are percent-encoded, because they need not be UTF-8.
 """

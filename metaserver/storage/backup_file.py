@@ -1,5 +1,5 @@
 """The file of a backup: all records of a state, compressed and checksummed
-(``docs/reference/formats.md``).
+(``docs/spec/formats.md``).
 
 Writing and reading need memory for one frame.
 """

@@ -2,7 +2,7 @@
 
 Each increment has the keys that were written since the previous one, with their last values. So its
 cost is proportional to the changes, like a minor compaction in Bigtable (Chang et al. 2006, section
-5.4). See ``docs/reference/formats.md``.
+5.4). See ``docs/spec/formats.md``.
 """
 
 import struct

@@ -1,6 +1,6 @@
 """The format of the log on disk: packs, reads and searches for segment headers and records.
 
-A segment is a header, then consecutive records, then zeros. See ``docs/reference/formats.md``.
+A segment is a header, then consecutive records, then zeros. See ``docs/spec/formats.md``.
 Numbers are little-endian and unsigned.
 """
 

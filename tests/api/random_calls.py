@@ -13,7 +13,7 @@ ROOT_USER = (0, 0, [])
 USERS = [ROOT_USER, (1001, 1001, [2000]), (1001, 1001, [2000]), (1002, 1002, []), (1003, 2000, [])]
 ODD_NAMES = ["a", "b", "", "", "", ".", "..", "..", "é" * 128]
 MODES = [0o777] * 4 + [0o1777, 0o1777, 0o2777, 0o6777, 0o2775, 0o755, 0o770, 0o700, 0o666, 0o744]
-"""Set-group-id comes with group execute: otherwise FUSE differs (`docs/reference/posix.md`)."""
+"""Set-group-id comes with group execute: otherwise FUSE differs (`docs/spec/posix.md`)."""
 ACLS = [
     a_list(USER_OBJ=7, USER=(7, 1002), GROUP_OBJ=5, MASK=7, OTHER=0),
     a_list(USER_OBJ=7, GROUP_OBJ=0, GROUP=(7, 2000), MASK=5, OTHER=7),

@@ -11,7 +11,7 @@ from tidefs.tests.tidy.packages import ROOT
 
 pytestmark = pytest.mark.full
 
-PAGE = (ROOT / "docs/guides/python.md").read_text()
+PAGE = (ROOT / "docs/recipes/python.md").read_text()
 EXAMPLES = dict(re.findall(r"^## (Use [^\n]*).*?^```python\n(.*?)^```$", PAGE, re.M | re.S))
 ON_WORKERS = f"""
 import sys

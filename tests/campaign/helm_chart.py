@@ -2,7 +2,7 @@
 
 DIRECTORY has helm, kubectl, kube-apiserver and etcd. Everything runs in network namespaces that the
 script creates. The part `variants` validates the chart; `operations` runs its containers as
-processes through the procedures of docs/guides/kubernetes.md.
+processes through the procedures of docs/recipes/kubernetes.md.
 """
 
 import argparse

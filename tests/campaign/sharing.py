@@ -45,7 +45,7 @@ GIT_TURNS = 40
 GIT_AT_ONCE = 30
 PUSH_TRIES_MAX = 200
 STALE_S = {"nfs": 3.5}
-"""Mode nfs caches the attributes of recently changed files for 3 s (docs/reference/modes.md). Git
+"""Mode nfs caches the attributes of recently changed files for 3 s (docs/spec/modes.md). Git
 reads the files that appear changed, so the status is clean after that time. The other modes never
 return stale attributes."""
 

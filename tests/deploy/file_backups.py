@@ -10,7 +10,7 @@ from tidefs.tests.tidy.packages import ROOT
 
 
 def of_manual(heading):
-    page = (ROOT / "docs/guides/back-up.md").read_text()
+    page = (ROOT / "docs/recipes/back-up.md").read_text()
     return re.search(rf"### {heading}\n.*?```sh\n(.*?)```", page, re.S)[1].splitlines()
 
 

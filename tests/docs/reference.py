@@ -70,7 +70,7 @@ FURTHER_LIMITS = {
     ),
     "TRASH_INODES_MAX": (
         "The number of files in the trash of all volumes above which the leader"
-        " [purges files early](../guides/trash.md).",
+        " [purges files early](../recipes/trash.md).",
         trash_purger.INODES_MAX,
     ),
     "DISKS_MAX": ("The maximum number of disks of one chunkserver.", disks.DISKS_MAX),
@@ -105,7 +105,8 @@ def mount_options() -> Iterator[str]:
     yield (
         "Give these options to `tidefs mount -o`, to `mount -t tidefs -o`, or in `/etc/fstab`,\n"
         "separated by commas. A value that contains a comma needs double quotes. See also\n"
-        "[how to mount](../guides/mount.md), the [consistency modes](modes.md), and the default\n"
+        "[how to mount](../recipes/mount.md), the [consistency modes](../spec/modes.md),"
+        " and the default\n"
         "[sizes of the caches](limits.md#mounts). A size is written as `512MiB`, and a duration\n"
         'as `30s`. "Root only" means that the option works only if root mounts the file system.'
     )
@@ -173,7 +174,7 @@ def _meaning(declaration: Declaration) -> str:
 def metrics() -> Iterator[str]:
     yield "# Metrics"
     yield (
-        "The [monitoring guide](../guides/monitor.md) explains how to collect these metrics.\n"
+        "The [monitoring guide](../recipes/monitor.md) explains how to collect these metrics.\n"
         'Sizes "for one replica" count the data once, and "raw" sizes count every replica.\n'
         "A counter restarts at 0 when its process restarts. The buckets of histograms range from\n"
         "100 µs to 10 s. Names never change between releases, although `promtool check metrics`\n"
@@ -198,10 +199,10 @@ def health_checks() -> Iterator[str]:
     yield "# Health checks"
     yield (
         "`tidefs status` prints a *finding* for each problem that one of these checks detects.\n"
-        "The [guide](../guides/check-health.md) explains the severities: error, warning and\n"
+        "The [guide](../recipes/check-health.md) explains the severities: error, warning and\n"
         "notice. A warning that a server is down, behind or unreachable, or that its replicas\n"
         "are missing, becomes a notice while that server is in\n"
-        "[maintenance](../guides/maintenance.md)."
+        "[maintenance](../recipes/maintenance.md)."
     )
     yield (
         "The names of the checks do not change between releases. The leader also exports its\n"

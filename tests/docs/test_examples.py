@@ -14,7 +14,7 @@ from tidefs.tests.tidy.packages import ROOT
 
 pytestmark = pytest.mark.mount
 
-TUTORIAL = ROOT / "docs" / "tutorial.md"
+TUTORIAL = ROOT / "docs" / "guide" / "tutorial.md"
 BLOCK = re.compile(
     r"^(<!-- The output depends on timing. -->\n)?```console\n(.*?)^```$", re.M | re.S
 )

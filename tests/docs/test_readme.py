@@ -173,5 +173,5 @@ def test_no_command_of_the_readme_escapes():
 @pytest.mark.full
 @pytest.mark.mount
 def test_the_install_guide(user):
-    outputs = user.type(commands_of((ROOT / "docs/guides/install.md").read_text()))
+    outputs = user.type(commands_of((ROOT / "docs/recipes/install.md").read_text()))
     assert outputs["tidefs --version"] == f"tidefs {__version__}\n"

@@ -57,7 +57,7 @@ def require_packages():
 
 def blocks(guide: str, language: str) -> list[str]:
     """The code blocks of a guide that are in one language."""
-    text = (ROOT / "docs" / "guides" / guide).read_text()
+    text = (ROOT / "docs" / "recipes" / guide).read_text()
     return re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
 
 

@@ -1,4 +1,4 @@
-"""The commands and the configuration of docs/guides/nfs-ganesha.md, with Ganesha and libnfs."""
+"""The commands and the configuration of docs/recipes/nfs-ganesha.md, with Ganesha and libnfs."""
 
 import ctypes
 import errno

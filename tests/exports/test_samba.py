@@ -1,4 +1,4 @@
-"""The commands and the configuration of docs/guides/samba.md, with Samba and real clients."""
+"""The commands and the configuration of docs/recipes/samba.md, with Samba and real clients."""
 
 import fcntl
 import os

@@ -41,7 +41,7 @@ def test_litmus_tests(guest, servers):
 @pytest.mark.timeout(3_600)
 def test_random_programs(guest, servers):
     differences = {}
-    with same_time(guest):  # timestamps compare only then: docs/reference/local-disk.md
+    with same_time(guest):  # timestamps compare only then: docs/spec/local-disk.md
         for mode in MODES:
             said = guest.ann(f"mkdir -p m; tidefs mount {SOURCE} m --mode {mode}")
             assert ("before Linux 6.6" in said) == (guest.kernel == "6.1")

@@ -12,7 +12,7 @@ from tidefs.tests.guest.machine import as_ann, python
 
 pytestmark = pytest.mark.timeout(1_200)
 
-MANUAL = (TREE / "docs/guides/mount-at-boot.md").read_text()
+MANUAL = (TREE / "docs/recipes/mount-at-boot.md").read_text()
 REMOTE_FSTAB, LOCAL_FSTAB = re.findall(r"```text\n(.*?)```", MANUAL, re.DOTALL)
 SERVICE, LOCAL_ORDER = re.findall(r"```ini\n(.*?)```", MANUAL, re.DOTALL)
 SLOW_UPLINK = "tc qdisc add dev eth0 root tbf rate 1500kbit burst 32k latency 100ms"

@@ -9,7 +9,7 @@ from tidefs.tests.tidy.packages import ROOT
 
 RULES = (SHIPPED / "alerts.yml").read_text()
 ALERTS = set(re.findall(r"- alert: (\w+)", RULES))
-DOCS = (ROOT / "docs" / "guides" / "monitor.md").read_text()
+DOCS = (ROOT / "docs" / "recipes" / "monitor.md").read_text()
 
 
 @needs_prometheus

@@ -50,7 +50,7 @@ PYFUSE3_CANNOT = {
     "interrupts": "a signal does not end a request that waits for the servers",
     "cut off": "the pyfuse3 loop ends with an exception",
 }
-"""The features that the pyfuse3 driver does not support, as listed in docs/reference/posix.md.
+"""The features that the pyfuse3 driver does not support, as listed in docs/spec/posix.md.
 Tests of these features are marked ``@needs(...)`` and skipped on that driver. There is no other
 reason to skip a driver test."""
 

@@ -106,7 +106,7 @@ def test_appends_by_several_mounts_are_read_at_once(mounts):
 def test_stale_data_is_not_read(mounts, wait_until):
     """This also holds for a file that is already open, and when the mtime is unchanged.
 
-    splice(2) may return stale pages until the kernel has dropped them (docs/reference/modes.md).
+    splice(2) may return stale pages until the kernel has dropped them (docs/spec/modes.md).
     """
     (mounts[0] / "file").write_bytes(bytes(50_000))
     readers = [os.open(mount / "file", os.O_RDONLY) for mount in mounts]

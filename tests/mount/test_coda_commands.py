@@ -71,7 +71,7 @@ def office(laptop, standing):
 
 
 def test_the_loop_of_the_guide_follows_a_remote_log(laptop, office, tmp_path, wait_until):
-    guide = (Path(__file__).parents[2] / "docs/guides/watch.md").read_text()
+    guide = (Path(__file__).parents[2] / "docs/recipes/watch.md").read_text()
     loop = guide.partition("### Follow a log")[2].partition("```sh\n")[2].partition("```")[0]
     script, shown = loop.replace("mnt/app.log", str(laptop.file)), tmp_path / "shown"
     lines = "".join(f"line {number}\n" for number in range(20))

@@ -1,4 +1,4 @@
-"""Every row of the conflict table in docs/reference/offline.md, in both orders, on real mounts.
+"""Every row of the conflict table in docs/spec/offline.md, in both orders, on real mounts.
 
 All rows share one disconnection, each case in its own directory. Two mounts in mode ``coda`` go
 offline, change their files and reconnect in sequence. A ``strict`` mount verifies the result.

@@ -1,4 +1,4 @@
-"""Each combination that ``docs/guides/databases.md`` calls safe, with the real program.
+"""Each combination that ``docs/recipes/databases.md`` calls safe, with the real program.
 
 Two processes commit concurrently. Then a writer is killed within a transaction, and later a writer
 together with its client. Every commit must survive, and no part of another transaction.
@@ -32,7 +32,7 @@ PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
 def safe_in_the_guide():
     """The databases that are safe, by mode and number of machines."""
     found = {}
-    guide = (ROOT / "docs/guides/databases.md").read_text()
+    guide = (ROOT / "docs/recipes/databases.md").read_text()
     for name, *cells in re.findall(r"^\| (.+) \| (.+) \| (.+) \|$", guide, re.MULTILINE):
         for machines, cell in enumerate(cells, 1):
             for mode in re.findall(r"`(\w+)`", cell):

@@ -32,7 +32,7 @@ pytestmark = pytest.mark.mount
 
 
 def test_the_limitations_of_pyfuse3_are_documented() -> None:
-    text = (Path(__file__).parents[2] / "docs/reference/posix.md").read_text()
+    text = (Path(__file__).parents[2] / "docs/spec/posix.md").read_text()
     for consequence in PYFUSE3_CANNOT.values():
         assert f"| {consequence} |" in text
 

@@ -134,7 +134,7 @@ async def test_overtaken_read_ahead_gives_neither_zeros_nor_an_error(
 @pytest.mark.xfail(
     strict=True,
     raises=pytest.RaisesGroup(AssertionError),
-    reason="an error of a READ of one page would reach the caller (docs/reference/posix.md)",
+    reason="an error of a READ of one page would reach the caller (docs/spec/posix.md)",
 )
 async def test_an_overtaken_read_of_one_page_gives_no_zeros(scene: Scene) -> None:
     await scene.truncate_during_next_read(100, 0)

@@ -1,4 +1,4 @@
-"""The guarantees of docs/reference/guarantees.md, on real mounts of real clusters."""
+"""The guarantees of docs/spec/guarantees.md, on real mounts of real clusters."""
 
 import os
 import random

@@ -94,7 +94,7 @@ class Rounds:
 @pytest.fixture
 def cluster(make_cluster):
     """A leader that dies with the mount does not see its connection close. The next one would
-    protect SQLite's locks from the witness (`docs/reference/locks.md`)."""
+    protect SQLite's locks from the witness (`docs/spec/locks.md`)."""
     return make_cluster(metaservers=3, chunkservers=3, replicas=3, lock_protection="0s", **SETTINGS)
 
 

@@ -17,7 +17,7 @@ pytestmark = [
     pytest.mark.requires("root", "networks", "tun"),
 ]
 
-GUIDE = (ROOT / "docs/guides/salvage.md").read_text()
+GUIDE = (ROOT / "docs/recipes/salvage.md").read_text()
 NOTIFY = """-oon_conflict=sh -c 'printf "%s\\n" "$@" >>$XDG_RUNTIME_DIR/notified' notify"""
 LAPTOP = """
 import json, os, sys

@@ -65,7 +65,7 @@ def wait_for_work(programs, wait_until):
 
 
 def replace_servers(names, release, programs, wait_until):
-    """Steps 2 and 3 of docs/guides/upgrade.md."""
+    """Steps 2 and 3 of docs/recipes/upgrade.md."""
 
     def same():
         said = release.call("cluster", "status", release.directory, "--verify", check=False)

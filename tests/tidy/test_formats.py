@@ -1,4 +1,4 @@
-"""docs/reference/formats.md lists every key prefix, for readers who do not have the code."""
+"""docs/spec/formats.md lists every key prefix, for readers who do not have the code."""
 
 import re
 
@@ -16,7 +16,7 @@ def defined_in(module) -> set[bytes]:
 
 def documented_under(heading: str) -> set[bytes]:
     """The prefixes that begin the table rows of a section, as characters or in hexadecimal."""
-    page = (ROOT / "docs/reference/formats.md").read_text()
+    page = (ROOT / "docs/spec/formats.md").read_text()
     section = page.partition(f"\n### {heading}\n")[2].partition("\n#")[0]
     cells = re.findall(r"^\| `(\w|0x\w\w)` ", section, re.MULTILINE)
     return {bytes.fromhex(cell[2:]) if cell[1:] else cell.encode() for cell in cells}

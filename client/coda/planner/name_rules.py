@@ -1,4 +1,4 @@
-"""The rules for changes of directory entries. `docs/reference/offline.md` has their outcomes.
+"""The rules for changes of directory entries. `docs/spec/offline.md` has their outcomes.
 
 A *save* gives the name of a file to a new file, in one change or in several. It has the outcomes
 of a write in place, so the rule that frees a name leaves the verdict to the rule that gives it.

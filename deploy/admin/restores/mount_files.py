@@ -121,7 +121,7 @@ class MountFiles:
         except FileExistsError:
             if os.fsencode(path.name) != TRASH_NAME or status_of(self, path) is not None:
                 raise
-            path.chmod(0o700)  # creates the real directory (docs/reference/trash.md)
+            path.chmod(0o700)  # creates the real directory (docs/spec/trash.md)
 
     def create_copy(self, path: Path, source: Path, like: Status, *, durable: bool) -> None:
         if stat.S_ISLNK(like.st_mode):

@@ -1,4 +1,4 @@
-"""File locks with fencing tokens. They are the locks of mounts (`docs/reference/locks.md`)."""
+"""File locks with fencing tokens. They are the locks of mounts (`docs/spec/locks.md`)."""
 
 from __future__ import annotations
 

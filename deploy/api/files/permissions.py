@@ -2,7 +2,7 @@
 
 The user is the effective user of this process at the time of the call. User 0 has all capabilities,
 and other users have none. These checks protect against mistakes; only the servers can restrain a
-hostile program (`docs/reference/access-control.md`).
+hostile program (`docs/spec/access-control.md`).
 """
 
 import os

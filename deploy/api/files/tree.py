@@ -110,7 +110,7 @@ class Tree:
         return place
 
     def mode_at(self, place: ResolvedPath) -> str:
-        """The name of the consistency mode in effect (`docs/reference/modes.md`)."""
+        """The name of the consistency mode in effect (`docs/spec/modes.md`)."""
         return self._forced_mode or _mode_set_at(place) or self._root_mode
 
     async def close(self) -> None:

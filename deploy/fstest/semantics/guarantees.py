@@ -1,6 +1,6 @@
 """The guarantees of each mode by topic, from which the expected outcomes follow. Pure.
 
-The sentences appear verbatim in docs/reference/, which a test checks. ``afs`` provides session
+The sentences appear verbatim in docs/spec/, which a test checks. ``afs`` provides session
 semantics (Howard et al. 1988), as does ``coda`` while connected (Kistler & Satyanarayanan 1992).
 ``strict`` provides linearizability (Herlihy & Wing 1990), which is stronger than sequential
 consistency (Lamport 1979).

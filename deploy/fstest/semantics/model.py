@@ -51,7 +51,7 @@ class Outcome(NamedTuple):
 
 
 class Guarantee(NamedTuple):
-    """The outcomes that a mode allows, and the sentence of docs/reference/ that specifies
+    """The outcomes that a mode allows, and the sentence of docs/spec/ that specifies
     them."""
 
     allowed: frozenset[str]

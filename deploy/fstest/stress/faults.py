@@ -270,7 +270,7 @@ class ServerChoices:
         return Injection(fault, Part.CHUNKSERVERS, effect)
 
     async def _fill(self, role: str, rng: random.Random) -> Injection | None:
-        """One full disk causes no ENOSPC (docs/guides/full-disk.md)."""
+        """One full disk causes no ENOSPC (docs/recipes/full-disk.md)."""
         if (victim := await self._victim(role, rng)) is None:
             return None
         server, name = victim

@@ -30,7 +30,7 @@ LOAD_MIN_S = 10.0
 """No further round begins if less time is left."""
 STUCK_S = 150.0
 """How long a workload may go without a result while no fault is active. The servers may let a write
-wait for space for 2 minutes (docs/guides/full-disk.md)."""
+wait for space for 2 minutes (docs/recipes/full-disk.md)."""
 TREE_MAX_S = 600.0
 """The time for comparing or removing the files of a round."""
 REMOVAL_AFTER_INTERRUPT_S = 60.0

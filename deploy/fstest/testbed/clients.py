@@ -138,7 +138,7 @@ def unwritable_root(reason: str) -> Failure:
 
 async def reconnect_fully(mount: MountClient) -> None:
     """Wait until the mount has sent its offline log and is connected. After lost replies it stays
-    weakly connected for a while, and its listings can then be stale (docs/reference/offline.md)."""
+    weakly connected for a while, and its listings can then be stale (docs/spec/offline.md)."""
     await mount.call(OrderConnection(Order.NONE.value))
     while (await send_all(mount, report=lambda text: None)).state != State.CONNECTED.value:  # noqa: ASYNC110
         await trio.sleep(POLL_S)

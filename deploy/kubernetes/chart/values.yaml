@@ -1,4 +1,4 @@
-# The manual is docs/guides/kubernetes.md.
+# The manual is docs/recipes/kubernetes.md.
 
 image:
   # Required: the image that you have built from deploy/kubernetes/Dockerfile.

@@ -137,9 +137,7 @@ def test_every_mode_has_its_row():
 @pytest.mark.parametrize("mode", MODES)
 def test_guarantees_appear_in_the_documentation(mode):
     names = ("guarantees", "modes", "offline", "locks", "posix")
-    pages = [(ROOT / f"docs/reference/{name}.md").read_text() for name in names]
+    pages = [(ROOT / f"docs/spec/{name}.md").read_text() for name in names]
     text = re.sub(r"\s+", " ", " ".join(pages).replace("**", ""))
     missing = [words for words in SENTENCES[mode].values() if words not in text]
-    assert not missing, (
-        "docs/reference/ and deploy/fstest/semantics/guarantees.py say different things"
-    )
+    assert not missing, "docs/spec/ and deploy/fstest/semantics/guarantees.py say different things"

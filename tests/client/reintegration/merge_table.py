@@ -1,4 +1,4 @@
-"""The table of conflicts in docs/reference/offline.md as data, and the player of its cases."""
+"""The table of conflicts in docs/spec/offline.md as data, and the player of its cases."""
 
 from typing import NamedTuple
 

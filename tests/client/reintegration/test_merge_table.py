@@ -1,4 +1,4 @@
-"""Every row of the table of conflicts in docs/reference/offline.md, in both orders.
+"""Every row of the table of conflicts in docs/spec/offline.md, in both orders.
 
 Two machines with the same files disconnect, change the files, and reconnect one after the other.
 """
@@ -43,7 +43,7 @@ async def test_a_row(autojump_clock, two, case, order):
 
 
 def test_the_documentation_has_the_same_table():
-    text = Path(__file__).parents[3].joinpath("docs/reference/offline.md").read_text()
+    text = Path(__file__).parents[3].joinpath("docs/spec/offline.md").read_text()
     section = text.partition("\n## Conflicts\n")[2].partition("\n## ")[0]
     rows = [line for line in section.splitlines() if line.startswith("| ")]
     shown = [f"| {' | '.join(row[:4])} |" for row in ROWS]

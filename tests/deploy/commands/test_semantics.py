@@ -28,7 +28,7 @@ pytestmark = pytest.mark.timeout(400)
 
 CLEAN_UP = "unmounting, and removing the test files ..."
 OFFLINE = [name for name, test in CATALOGUE.items() if test.uses("disconnect")]
-GUIDE = ROOT / "docs/guides/semantics.md"
+GUIDE = ROOT / "docs/recipes/semantics.md"
 QUICK = ["own-write", "read-after-close", "last-close", "store-buffering", "locked-update"]
 
 

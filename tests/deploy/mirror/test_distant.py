@@ -42,7 +42,7 @@ class Sites:
         return said
 
     def follow(self, heading, edit=str):
-        page = (ROOT / "docs/guides/mirror.md").read_text()
+        page = (ROOT / "docs/recipes/mirror.md").read_text()
         section = page.split(f"## {heading}\n")[1].split("\n## ")[0]
         for host, line in re.findall(r"^(\w+)\$ (.*)", section, re.M):
             self.shell(host, edit(line))

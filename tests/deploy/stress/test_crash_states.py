@@ -193,7 +193,7 @@ def test_an_ordinary_user_tests_on_an_existing_cluster():
 
 @mounts
 def test_the_example_of_the_guide_prints_what_the_guide_shows(tmp_path, monkeypatch):
-    guide = (Path(tidefs.__file__).parent / "docs/guides/crash-test.md").read_text()
+    guide = (Path(tidefs.__file__).parent / "docs/recipes/crash-test.md").read_text()
     script, line, shown = re.findall(r"```\w+\n(.*?)```", guide, re.DOTALL)[:3]
     subprocess.run(["sh", "-c", script], cwd=tmp_path, check=True)
     monkeypatch.setenv("TMPDIR", str(tmp_path))

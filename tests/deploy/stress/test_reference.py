@@ -69,7 +69,7 @@ def test_timestamps_are_compared_by_their_relations():
 
 
 def test_the_manual_lists_each_omission():
-    page = " ".join((ROOT / "docs/reference/local-disk.md").read_text().split())
+    page = " ".join((ROOT / "docs/spec/local-disk.md").read_text().split())
     assert [one.name for one in Omission if one.value not in page] == []
 
 

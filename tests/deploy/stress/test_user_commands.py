@@ -31,7 +31,7 @@ def with_faults(fault=FAULT, repair=REPAIR):
 
 
 def crash_test_of_the_guide(directory, method, *options):
-    guide = (Path(tidefs.__file__).parent / "docs/guides/stress.md").read_text()
+    guide = (Path(tidefs.__file__).parent / "docs/recipes/stress.md").read_text()
     program, line, *_ = re.findall(r"```sh\n(.*?)```", guide.split("## Crash-test")[1], re.DOTALL)
     subprocess.run(["sh", "-c", program], cwd=directory, check=True)
     return stress(directory, *shlex.split(line.replace("in-place", method))[2:], *options)

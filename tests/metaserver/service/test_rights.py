@@ -1,4 +1,4 @@
-"""Access control of a metaserver: each row of the table in ``docs/reference/access-control.md``.
+"""Access control of a metaserver: each row of the table in ``docs/spec/access-control.md``.
 
 The caller of each column sends every message of the protocol. The tests use no TLS: the connection
 supplies the identity of the peer.

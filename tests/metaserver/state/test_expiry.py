@@ -1,4 +1,4 @@
-"""The "Expiry" table of docs/reference/protocol.md.
+"""The "Expiry" table of docs/spec/protocol.md.
 
 A live session loses nothing, even with wrong clocks. ``test_session_tables`` and
 ``test_chunk_tables`` cover what is held without a time limit: leases, reservations and open files.

@@ -75,7 +75,7 @@ _REPORTED_S: WeakKeyDictionary[FileSystem, dict[int, float]] = WeakKeyDictionary
 
 class Reports:
     """Since when a descriptor may have an error to report: since its last fsync(2), or else since
-    the last one of the file on this mount (docs/reference/guarantees.md, "Errors")."""
+    the last one of the file on this mount (docs/spec/guarantees.md, "Errors")."""
 
     def __init__(
         self, vfs: FileSystem, inode: int, file: str, first_s: float | None = None

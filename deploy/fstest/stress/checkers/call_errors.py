@@ -1,4 +1,4 @@
-"""Which errors of calls a fault explains (docs/reference/guarantees.md, "Errors"). Pure."""
+"""Which errors of calls a fault explains (docs/spec/guarantees.md, "Errors"). Pure."""
 
 import errno
 from collections.abc import Sequence
@@ -79,7 +79,7 @@ class CallErrors:
         return error == errno.EIO and self._fails(fault, call)
 
     def _fails(self, outage: Fault, call: Call) -> bool:
-        """All changes of a process fail once it has lost a lock (docs/reference/locks.md)."""
+        """All changes of a process fail once it has lost a lock (docs/spec/locks.md)."""
         mount = self._mount.name
         is_fenced = any(file in self._first_use_s for file in outage.lost_locks(mount))
         return is_fenced or outage.fails_calls(mount, call.file, call.began_s)

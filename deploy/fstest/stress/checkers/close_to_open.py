@@ -21,7 +21,7 @@ from .linearizability import PERHAPS, Operation
 from .register import OK, Read, Write
 
 TTL_MIN_S, TTL_MAX_S = 3.0, 60.0
-"""The bounds of the time to live of names and attributes: see ``docs/reference/modes.md``."""
+"""The bounds of the time to live of names and attributes: see ``docs/spec/modes.md``."""
 CLOCK_ERROR = 0.02
 """The relative error allowed for a duration, depending on the clock that measures it."""
 
@@ -85,7 +85,7 @@ class CloseToOpenHistory:
 
     def truncate(self, prefix: str, called: float, returned: float) -> None:
         """Record a truncation, on any mount, of the file with registers of this prefix. Concurrent
-        writes may have been sent twice: ``docs/reference/modes.md``, mode nfs."""
+        writes may have been sent twice: ``docs/spec/modes.md``, mode nfs."""
         self._truncations.append((prefix, called, returned))
 
     def publish(self, mount: int, prefix: str, called: float, returned: float) -> None:

@@ -42,7 +42,7 @@ class Delivery:
         return self.leaves_s <= ended_s and began_s <= self.arrived_s
 
     def assess(self, faults: Iterable[Fault]) -> None:
-        """Set ``is_doubtful``. No fault undoes a synced change (docs/reference/guarantees.md)."""
+        """Set ``is_doubtful``. No fault undoes a synced change (docs/spec/guarantees.md)."""
         self.is_doubtful = not (self.is_complete or self.is_void) or (
             not self.syncs_data and any(map(self._is_exposed_to, faults))
         )

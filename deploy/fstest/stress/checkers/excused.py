@@ -7,75 +7,75 @@ from .excuses import Excuse
 LOST_CHANGE = Excuse(
     "lost-change",
     "a fault undoes, tears or delays a change that was not yet committed or synced",
-    "reference/guarantees.md#file-data",
+    "spec/guarantees.md#file-data",
 )
 LOST_LOCK = Excuse(
     "lost-lock",
     "a mount loses a lock, and its uncommitted writes under the lock, to another client",
-    "reference/locks.md#failures",
+    "spec/locks.md#failures",
 )
 OFFLINE = Excuse(
     "offline-mount",
     "a coda mount that is not connected reads old data, and its changes arrive late or conflict",
-    "reference/offline.md#calls-on-an-offline-mount",
+    "spec/offline.md#calls-on-an-offline-mount",
 )
 UNLOCKED_EDIT = Excuse(
     "unlocked-edit",
     "an edit without a lock misses a version that arrives between its read and its write",
-    "reference/modes.md#mode-afs",
+    "spec/modes.md#mode-afs",
 )
 KILLED = Excuse(
     "killed-client",
     "calls fail, and inotify events are missing, while the client is dead",
-    "reference/guarantees.md#write-back",
+    "spec/guarantees.md#write-back",
 )
 EXPIRED = Excuse(
     "expired-session",
     "a call fails with EIO after an outage with a conflict or a lost lock in its own file",
-    "reference/guarantees.md#errors",
+    "spec/guarantees.md#errors",
 )
 FULL_DISK = Excuse(
     "full-disks",
     "a change is refused while the disks of all chunkservers are full",
-    "guides/full-disk.md#a-chunkservers-disk",
+    "recipes/full-disk.md#a-chunkservers-disk",
 )
 LATE_ERROR = Excuse(
     "late-error",
     "a write, fsync or close reports that a fault has lost an earlier change",
-    "reference/guarantees.md#errors",
+    "spec/guarantees.md#errors",
 )
 NOT_CACHED = Excuse(
     "not-cached",
     "a call fails with ENONET while a coda mount is disconnected",
-    "reference/offline.md#calls-on-an-offline-mount",
+    "spec/offline.md#calls-on-an-offline-mount",
 )
 FAILED_READ = Excuse(
     "failed-sqlite-read",
     "SQLite reports damage because a read has failed with EIO, and the database is intact",
-    "reference/locks.md#failures",
+    "spec/locks.md#failures",
 )
 FAILED_PROGRAM = Excuse(
     "failed-program",
     "a program or a snapshot command fails during a fault that can cause errors",
-    "reference/guarantees.md#errors",
+    "spec/guarantees.md#errors",
 )
 REMOVED_FILE = Excuse(
     "removed-file",
     "a call fails with ESTALE while another mount removes the file",
-    "reference/posix.md#differences-from-a-local-disk",
+    "spec/posix.md#differences-from-a-local-disk",
 )
 OLD_SIZE = Excuse(
     "old-size-in-kernel",
     "a mapping of an open file lacks a part that another mount added, until stat(2)",
-    "reference/posix.md#limits-of-linux",
+    "spec/posix.md#limits-of-linux",
 )
 HELD_QUOTA = Excuse(
     "held-quota",
     "a removed file or an interrupted upload counts against a quota during a fault",
-    "reference/volumes.md#quotas",
+    "spec/volumes.md#quotas",
 )
 PURGED = Excuse(
     "purged-trash",
     "a file that was deleted before a disk filled up is not in the trash",
-    "guides/full-disk.md#a-chunkservers-disk",
+    "recipes/full-disk.md#a-chunkservers-disk",
 )

@@ -1,6 +1,6 @@
 """Which faults can lose a change that its caller believes to have made. Pure.
 
-The rules are those of "File data" and "Write-back" in ``docs/reference/guarantees.md``.
+The rules are those of "File data" and "Write-back" in ``docs/spec/guarantees.md``.
 """
 
 from collections.abc import Callable, Sequence

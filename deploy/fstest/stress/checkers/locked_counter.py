@@ -1,7 +1,7 @@
 """Checks the increments of a counter under an exclusive lock. Pure.
 
 A holder can lose its lock without noticing, so only the periods without a fault on the holder's
-mount count as held (docs/reference/locks.md).
+mount count as held (docs/spec/locks.md).
 """
 
 from collections.abc import Iterable

@@ -3,7 +3,7 @@
 A *document* is a file that one ordinary mount edits at any time, and the laptop only while it is
 disconnected. An edit reads a version, and then replaces, removes or renames it. The laptop's edits
 never replace anything unseen. The ordinary mount's edit can, if the laptop's edit arrives between
-its read and its write (docs/reference/modes.md).
+its read and its write (docs/spec/modes.md).
 """
 
 from collections.abc import Collection, Iterator, Mapping

@@ -12,7 +12,7 @@ JUSTIFIED = "EDQUOT comes only when a quota is used up"
 RELEASE_S = 0.5
 """The kernel releases a closed file in the background, and an open file retains its space."""
 REPORT_S = 3.0
-"""How long a mount may take to report a close (docs/reference/volumes.md, "Deleting")."""
+"""How long a mount may take to report a close (docs/spec/volumes.md, "Deleting")."""
 STEPS_MAX = 11
 
 

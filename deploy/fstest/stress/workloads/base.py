@@ -122,7 +122,7 @@ def once_caches_expire(plan: Plan, verify: Callable[[], None]) -> None:
 def after_late_error(workload: Workload, worker: Worker, action: Callable[[], None]) -> None:
     """Call ``action`` after the load, and again if it fails as a fault of the round allows. The
     first write after an open reports a loss that no caller has received, once
-    (docs/reference/guarantees.md, "Errors")."""
+    (docs/spec/guarantees.md, "Errors")."""
     try:
         action()
     except InterruptedByFaultError as error:

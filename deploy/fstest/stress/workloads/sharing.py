@@ -70,7 +70,7 @@ class SharedFiles:
 
         In ``coda``, a change through a descriptor is exposed to every fault since the open: after a
         conflict, the open file and its locks belong to the conflict copy
-        (docs/reference/offline.md).
+        (docs/spec/offline.md).
         """
         change = Change(worker.mount, now_s(), file=name)
         if handle is not None:
@@ -127,7 +127,7 @@ class SharedFiles:
             sync_directory(worker.directory)
 
     def conflict_copies(self, worker: Worker, name: str) -> list[str]:
-        """The names of a file's conflict copies (docs/reference/offline.md)."""
+        """The names of a file's conflict copies (docs/spec/offline.md)."""
         path = Path(name)
         with worker.operation("list the directory"):
             names = [entry.name for entry in worker.directory.iterdir()]

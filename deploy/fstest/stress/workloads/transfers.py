@@ -1,7 +1,7 @@
 """All mounts transfer amounts between the accounts of one SQLite database.
 
 The database has a rollback journal. WAL mode needs shared memory, and so works on only one machine
-(docs/guides/databases.md).
+(docs/recipes/databases.md).
 """
 
 import errno

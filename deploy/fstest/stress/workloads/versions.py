@@ -1,6 +1,6 @@
 """What a file may contain after a fault has lost some of its changes. Pure.
 
-Writes are lost individually, as on a local disk (docs/reference/guarantees.md, "Write-back"), so
+Writes are lost individually, as on a local disk (docs/spec/guarantees.md, "Write-back"), so
 each byte can come from a different version. A version counts as zeros beyond its end, because the
 new size of a file can survive without the new data.
 """

@@ -1,6 +1,6 @@
 """The effects of a change that a mount applies after an outage. Pure.
 
-They are those of "Lost changes" in ``docs/reference/outages.md``. A change has its usual effect
+They are those of "Lost changes" in ``docs/spec/outages.md``. A change has its usual effect
 unless the mount has reported its file or name, or another mount has changed that meanwhile.
 """
 

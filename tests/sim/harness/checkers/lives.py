@@ -1,7 +1,7 @@
 """Checks that a client that died has lost only a suffix of its changes. Pure.
 
 A write-back mount sends its changes to the servers in order, soon after it makes them. When it
-dies, its synced changes survive, and a prefix of the others (``docs/reference/guarantees.md``). Its
+dies, its synced changes survive, and a prefix of the others (``docs/spec/guarantees.md``). Its
 run therefore has a cut-off point: every operation that returned before that point is applied, and
 none that began after it. With one such point for each run that ended in death, the history must be
 linearizable.

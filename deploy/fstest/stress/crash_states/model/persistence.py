@@ -1,6 +1,6 @@
 """The rules by which the edits of a run survive a crash. Pure.
 
-The rules of a mode are those of `docs/reference/guarantees.md` for a crash of the client. Time is
+The rules of a mode are those of `docs/spec/guarantees.md` for a crash of the client. Time is
 not modelled: a change stays uncertain until a call makes it certain.
 """
 

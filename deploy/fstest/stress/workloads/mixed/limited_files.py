@@ -33,7 +33,7 @@ RELEASE_MAX_S = 30
 RETRY_S = 0.5
 DRAIN_MAX_S = 60
 REST_FACTOR = 2
-"""A refusal can block its mount's worker for 3 s (docs/reference/volumes.md). No mount writes for
+"""A refusal can block its mount's worker for 3 s (docs/spec/volumes.md). No mount writes for
 this multiple of that time, so that the other parts of the workload proceed."""
 
 
@@ -59,7 +59,7 @@ class LimitedFiles:
 
     def end_pause(self, actor: Actor) -> None:
         """Remove the file that has paused the mount's offline log, as
-        docs/guides/work-offline.md advises."""
+        docs/recipes/work-offline.md advises."""
         actor.poll(now_s())
         for charge in [*self._live[actor]]:
             if f"/{LIMITED}/{charge.name}:" in actor.paused:

@@ -1,7 +1,7 @@
 """The calls of a program. Each public method of ``Calls`` is one, and returns what is compared.
 
 ``Omission`` lists all that the workload leaves out. Each entry is a difference that the kernel
-causes (docs/reference/posix.md and locks.md), or a call for which local disks have no single
+causes (docs/spec/posix.md and locks.md), or a call for which local disks have no single
 result.
 """
 
@@ -21,7 +21,7 @@ from .descriptions import Times, describe_data, describe_inode, describe_tree, d
 
 
 class Omission(Enum):
-    """The value is the rule, as in docs/reference/local-disk.md."""
+    """The value is the rule, as in docs/spec/local-disk.md."""
 
     ATIME = "atime is not compared, because the kernel does not report cached reads"
     SPACE = "Block counts, the positions of holes, and the size and link count of a directory vary among local file systems"  # noqa: E501
