@@ -9,7 +9,7 @@ import sys
 
 from .fs.moved_modules import MovedModules as _MovedModules
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 TYPE_CHECKING = False  # type checkers take this name for true; importing `typing` takes time
 if TYPE_CHECKING:

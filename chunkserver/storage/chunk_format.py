@@ -103,8 +103,8 @@ class Header(NamedTuple):
     unsynced. ``suspect``: the machine crashed while blocks were unsynced, and no new version has
     been granted since. ``lost``: the newest earlier version with such a crash, or 0.
 
-    ``end`` has a slot apart from the other fields, which release 0.5 does not read. Its checksum
-    covers those fields, so that a header is invalid unless both parts were written.
+    ``end`` has a slot apart from the other fields, which the files of release 0.5 lack. Its
+    checksum covers those fields, so that a header is invalid unless both parts were written.
     """
 
     handle: ChunkHandle

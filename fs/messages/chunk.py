@@ -464,7 +464,7 @@ class Register(Request[Registered]):
     generation: Since2[int | None] = None
     """See `chunkserver/generation.py`. None: the release has no generations."""
     stores_ends: Since2[bool] = False
-    """Whether the release stores and copies synced ends."""
+    """Always true. Without it, a leader of release 0.6 opens no tails."""
 
 
 class ChunkReport(Message):

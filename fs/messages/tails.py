@@ -36,7 +36,7 @@ class OpenTail(Change[TailOpened]):
     and these ``servers``. It replaces a tail of the same session, whose size must be logged.
 
     WOULD_BLOCK: the writer must go on logging each size. The grant has ended, the chunk has another
-    writer, a quota or a limit is near, or a chunkserver cannot store synced ends.
+    writer, or a quota or a limit is near. Only a leader of release 0.6 uses ``servers``.
     """
 
     inode: int

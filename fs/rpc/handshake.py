@@ -12,11 +12,9 @@ from ..limits import CREDITS_PER_CONNECTION, PROTOCOL_VERSION_MAX, PROTOCOL_VERS
 from ..messages.hello import ANY_CLUSTER, CLIENT, ROLES, Hello, Welcome
 
 TOO_OLD = (
-    "Release 0.4 and earlier cannot work with release 0.6 or later: upgrade through release 0.5, or"
+    "Release 0.5 and earlier cannot work with release 0.7 or later: upgrade through release 0.6, or"
     " stop all servers and mounts for the upgrade"
 )
-OFFERED_UP_TO_0_4 = 1
-"""Releases 0.4 and 0.5 both speak protocol version 2, but only 0.4 also offers this version."""
 
 SHOWN_MAX = 200
 _REPR = Repr()
@@ -49,7 +47,7 @@ def welcome(identity: Identity, hello: Hello) -> Welcome:
         raise TideError(
             Code.WRONG_ROLE, f"{shown(hello.role)} is not a role (there are {', '.join(ROLES)})"
         )
-    if hello.version_min <= OFFERED_UP_TO_0_4:
+    if hello.version_max < PROTOCOL_VERSION_MIN:
         raise TideError(Code.WRONG_PROTOCOL, f"the {hello.role} is too old. {TOO_OLD}")
     version = min(hello.version_max, PROTOCOL_VERSION_MAX)
     if version < max(hello.version_min, PROTOCOL_VERSION_MIN):

@@ -17,7 +17,7 @@ time.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Iterable, Iterator
 from dataclasses import dataclass
 
 import trio
@@ -161,9 +161,6 @@ class ChunkManager:
             self._clock.now_ns(),
             request.labels,
         )
-        registered = self.servers.get(address.server)
-        assert registered is not None
-        registered.stores_ends = request.stores_ends
         if before is not None:
             before.close("it registered on another connection")
         log.info("chunkserver %016x on %s is up", address.server, address.host)
@@ -380,13 +377,6 @@ class ChunkManager:
         for chunk in request.chunks:
             if self._state.chunk(chunk.handle) is None:
                 self._check_reserved(session, request.inode, chunk)
-
-    def check_stores_ends(self, chain: Sequence[int]) -> None:
-        """Raise WOULD_BLOCK unless the servers of a grant, and all that could get a copy of its
-        chunk, are known to store synced ends."""
-        up = self.servers.up()
-        if not (all(one.stores_ends for one in up) and all(map(self.servers.is_up, chain))):
-            raise TideError(Code.WOULD_BLOCK, "a chunkserver is down, or older than release 0.6")
 
     def _check_reserved(self, session: int, inode: int, chunk: NewChunk) -> None:
         """Check the reservation of a new chunk. Without one, the chunk may be deleted at any

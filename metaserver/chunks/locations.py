@@ -43,7 +43,6 @@ class Chunkserver:
         self.total_bytes = 0
         self.free_bytes = 0
         self.lacks_inodes = False
-        self.stores_ends = False
         self.disks: Sequence[DiskStatus] = ()
         """The disks as last reported; empty if the server has never had a second disk."""
         self.has_reported_disks = False

@@ -8,7 +8,6 @@ batches, one per iteration of the event loop, so that other tasks are not delaye
 
 import contextlib
 import logging
-import math
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -37,7 +36,6 @@ from ...fs.messages.chunk import (
 from ...fs.rpc.peer import Peer
 from ..replication.driver import Driver
 from ..state.tables.chunks import NO_CUT
-from ..state.tables.tails import TailRecord
 from .handle_sets import HandleSet
 from .locations import Chunkservers, Replica
 
@@ -118,15 +116,7 @@ class VersionOutcome(NamedTuple):
 class Replicas:
     """Operations on the replicas of chunks, across all chunkservers."""
 
-    def __init__(
-        self,
-        servers: Chunkservers,
-        connections: ChunkserverConnections,
-        open_tail: Callable[[int], TailRecord | None],
-    ) -> None:
-        self._open_tail = open_tail
-        self._obstructs, self.obstructing_tails = trio.open_memory_channel[TailRecord](math.inf)
-        """The tails that have prevented a copy. The leader closes them."""
+    def __init__(self, servers: Chunkservers, connections: ChunkserverConnections) -> None:
         self._servers = servers
         self._connections = connections
         self._unanswered: dict[int, int] = {}
@@ -211,12 +201,6 @@ class Replicas:
     ) -> list[int]:
         """Copy a locked chunk at a version that its sources have. Return the targets that
         succeeded."""
-        if (tail := self._open_tail(handle)) is not None:
-            # The copy may become the only replica that has the size.
-            earlier = {one.server for one in self._servers.all() if not one.stores_ends}
-            if not earlier.isdisjoint(targets):
-                self._obstructs.send_nowait(tail)
-                targets = [one for one in targets if one not in earlier]
         request = CopyChunk(handle, version, self._servers.addresses(sources))
         copied: list[int] = []
         outcomes = await self._connections.call_all(targets, request, COPY_TIMEOUT_MS)

@@ -30,14 +30,12 @@ class SnapshotSync:
         return [server for server in servers if self._floors.get(server, 0) < floor]
 
     async def perform(self) -> None:
-        """Sync the snapshots that exist now. Raises UNAVAILABLE if a chunkserver does not answer.
-
-        A chunkserver of release 0.5 lacks the request, and syncs only periodically."""
+        """Sync the snapshots that exist now. UNAVAILABLE: a chunkserver does not answer."""
         await self._chunks.wait_settled()
         floor, connections = self._state.tables.history.floor, self._chunks.connections
         outcomes = await connections.call_all(self._behind(), SyncAllChunks(), SYNC_TIMEOUT_MS)
         for server, outcome in outcomes.items():
-            if isinstance(outcome, TideError) and outcome.code is not Code.UNKNOWN_METHOD:
+            if isinstance(outcome, TideError):
                 detail = f"chunkserver {server:016x} has not synced the snapshot: {outcome}"
                 raise TideError(Code.UNAVAILABLE, detail)
             self._floors[server] = max(floor, self._floors.get(server, 0))

@@ -27,7 +27,6 @@ from ..state.machine import State
 from ..state.records import FIRST_ALIAS, ChunkRecord
 from ..state.tables.chunks import FAULT, NO_CUT
 from ..state.tables.recovery import FOR_SPACE
-from ..state.tables.tails import TailRecord
 from .locations import Chunkservers, Replica
 from .placement import place
 from .replicas import ChunkserverConnections, Replicas, VersionOutcome, name_of
@@ -70,7 +69,7 @@ class Grants:
         self._state = state
         self._driver = driver
         self._servers = servers
-        self.replicas = Replicas(servers, connections, self._open_tail)
+        self.replicas = Replicas(servers, connections)
         self._reservations = reservations
         self._versions = versions
         self._randomness = randomness
@@ -414,10 +413,6 @@ class Grants:
         chunk = self._state.chunk(handle)
         if chunk is not None and chunk.cut == NO_CUT and self._state.has_end_of_file(handle):
             await self._driver.perform(CutTail(handle))
-
-    def _open_tail(self, handle: int) -> TailRecord | None:
-        chunk = self._state.chunk(handle)
-        return None if chunk is None else self._state.tables.tails.open.get(chunk.inode)
 
     async def search(self, handle: int) -> bool:
         """Query all servers for a chunk that none has reported. Return whether the result is

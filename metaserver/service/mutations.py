@@ -29,7 +29,6 @@ from ...fs.messages.meta import (
 )
 from ...fs.messages.modlog import CREATING_CHANGES, Reintegrate, Reintegrated
 from ...fs.messages.snapshots import SetSchedule
-from ...fs.messages.tails import OpenTail
 from ...fs.messages.volumes import RemoveVolume, SetVolume
 from ...fs.rpc.peer import Mutation
 from ..chunks.chunk_manager import ChunkManager
@@ -271,8 +270,6 @@ class Mutations:
             ):
                 raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS) from None
             raise
-        if type(request) is OpenTail:
-            self._chunks.check_stores_ends(request.servers)
         check_files(self._state, request)
 
     def _makes_space(self, error: TideError) -> bool:

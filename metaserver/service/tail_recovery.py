@@ -27,8 +27,6 @@ from ..state.tables.tails import TailRecord
 RETRY_S = 1.0
 BEFORE_BUDGETS_S = 2.0
 """How long the end of a session with quota budgets waits for its recoveries."""
-BEFORE_COPY_S = 2.0
-"""How long a copy waits for a live writer to close its tail."""
 
 log = logging.getLogger(__name__)
 
@@ -67,22 +65,8 @@ class TailRecovery:
         """Make the attempts, until cancelled."""
         self.after_session_end()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._clear_copies)
             async for attempt in self._queued:
                 nursery.start_soon(self._attempt, attempt)
-
-    async def _clear_copies(self) -> None:
-        async with trio.open_nursery() as nursery:
-            async for tail in self._chunks.grants.replicas.obstructing_tails:
-                nursery.start_soon(self._close_for_copy, tail)
-
-    async def _close_for_copy(self, tail: TailRecord) -> None:
-        """Close a tail, so that a chunkserver of release 0.5 can get its chunk. The writer may be
-        unable to answer the recall, because its next write needs that very replica."""
-        with trio.move_on_after(BEFORE_COPY_S):
-            await self.attempt([tail])
-            return
-        self._enqueue(_Attempt(tail, recalls=False, gives_up=False))
 
     async def attempt(self, tails: Iterable[TailRecord]) -> None:
         """Wait until each of these tails is closed, stuck or lost. A tail that is lost already

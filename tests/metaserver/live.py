@@ -169,9 +169,7 @@ class FakeChunkserver:
         self.peer = await connect(
             self.server.ports(), self.server.address, hello, self._handle, self.server.nursery
         )
-        request = chunk.Register(
-            self.place, 1, 20 * GIB, self.free_bytes, self.labels, stores_ends=True
-        )
+        request = chunk.Register(self.place, 1, 20 * GIB, self.free_bytes, self.labels)
         await self.peer.call(request)
         if report:
             await self.report()

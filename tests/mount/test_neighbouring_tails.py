@@ -1,4 +1,4 @@
-"""Open tails (`docs/design/synced-appends.md`) beside mounts and chunkservers of release 0.5."""
+"""Open tails (`docs/design/synced-appends.md`) beside mounts and chunkservers of the last release."""
 
 import json
 import os
@@ -18,7 +18,7 @@ from tidefs.tests.mount.synced_files import (
     writing,
 )
 from tidefs.tests.mount.synced_writer import record
-from tidefs.tests.released.source import unpack
+from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
 
@@ -36,8 +36,8 @@ def this(make_cluster):
 
 @pytest.fixture
 def earlier(this):
-    """The same cluster, with the commands of release 0.5."""
-    return LiveCluster(this.directory, unpack("0.5"))
+    """The same cluster, with the commands of the last release."""
+    return LiveCluster(this.directory, unpack(LAST_RELEASE))
 
 
 class Logger:
@@ -73,7 +73,7 @@ def logging_to(log, mount):
             os.close(descriptor)
 
 
-# --- a mount of release 0.5
+# --- a mount of the last release
 
 
 def read(log, mount):
@@ -81,7 +81,7 @@ def read(log, mount):
 
 
 def append(log, mount):
-    log.append(mount, b"from release 0.5\n")
+    log.append(mount, b"from the last release\n")
 
 
 def truncate(log, mount):
@@ -144,7 +144,7 @@ def test_a_killed_earlier_mount_loses_nothing(this, earlier):
             file.check(reader)
 
 
-# --- a chunkserver of release 0.5
+# --- a chunkserver of the last release
 
 
 def add_earlier_chunkserver(this, earlier):
@@ -153,7 +153,7 @@ def add_earlier_chunkserver(this, earlier):
 
 
 def test_a_killed_writer_loses_nothing_beside_an_earlier_chunkserver(this, earlier):
-    """Only the replica of the earlier release survives, so the metaservers must have the size."""
+    """Only the replica of the earlier release survives."""
     add_earlier_chunkserver(this, earlier)
     this.call("cluster", "set", this.directory, "--replicas", 3)
     mount, pids = this.mount(), this.pids()

@@ -17,10 +17,11 @@ RELEASES = {
     "0.3": "81a080b9",
     "0.4": "2a7ae816",
     "0.5": "11a1efc6",
+    "0.6": "e4339f67",
 }
 """The commit of each earlier release, the oldest first (docs/reference/releases.md)."""
-FIRST_RELEASE, LAST_RELEASE = "0.1", "0.5"
-REFUSED_RELEASE = "0.4"
+FIRST_RELEASE, LAST_RELEASE = "0.1", "0.6"
+REFUSED_RELEASE = "0.5"
 """The newest release whose processes this one refuses."""
 PRODUCT = ("__init__.py", "admin.py", "chunkserver", "client", "deploy", "fs", "metaserver")
 

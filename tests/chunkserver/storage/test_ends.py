@@ -1,4 +1,4 @@
-"""Synced ends in one store: their lifetime, their slot in the chunk file, and release 0.5."""
+"""Synced ends in one store: their lifetime, their slot in the chunk file, and a rollback."""
 
 import ast
 import os
@@ -30,7 +30,7 @@ from tidefs.tests.chunkserver.store_bench import (
     sync_with_end,
     write,
 )
-from tidefs.tests.released.source import unpack
+from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.sim.harness import determinism
 
 DATA = b"a" * 1000
@@ -166,7 +166,7 @@ async def test_a_damaged_end_is_reported(offset):
 
 
 TRUNCATE_IN_RELEASE = """
-import sys, trio
+import os, sys, trio
 from tidefs.chunkserver.storage.store import Settings, Store
 from tidefs.fs.ports.disk_real import RealDisk
 
@@ -175,7 +175,7 @@ class Clock:
 
 async def main():
     store = Store(RealDisk(sys.argv[1]), Clock(), Settings(77, None, 5 << 20), sys.exit)
-    assert not hasattr(store, "synced_end")
+    assert os.environ["PYTHONPATH"] in sys.modules["tidefs"].__file__
     async with trio.open_nursery() as nursery:
         await nursery.start(store.run)
         print([bytes(await store.read(handle, 0, 2000)) for handle in (5, 6, 7)])
@@ -187,7 +187,7 @@ trio.run(main)
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
-async def test_release_0_5_recovers_all_data_and_leaves_no_wrong_end(tmp_path, how):
+async def test_the_last_release_recovers_all_data_and_leaves_no_wrong_end(tmp_path, how):
     bench = Bench()
     bench.disk = RealDisk(str(tmp_path))
     bench.disk.kill = lambda: None
@@ -203,7 +203,7 @@ async def test_release_0_5_recovers_all_data_and_leaves_no_wrong_end(tmp_path, h
         await store.journal.wait_synced(needed)
     done = await trio.run_process(
         [sys.executable, "-c", TRUNCATE_IN_RELEASE, tmp_path],
-        env={**os.environ, "PYTHONPATH": str(unpack("0.5"))},
+        env={**os.environ, "PYTHONPATH": str(unpack(LAST_RELEASE))},
         cwd=tmp_path,
         capture_stdout=True,
     )

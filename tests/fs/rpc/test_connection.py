@@ -41,11 +41,11 @@ def test_a_client_that_does_not_know_the_cluster_yet():
 @pytest.mark.parametrize(
     ("hello", "code", "words"),
     [
-        (Hello(2, 2, "lake", "client", 0), Code.WRONG_CLUSTER, "'lake', this chunkserver to 'sea'"),
-        (Hello(4, 9, "sea", "client", 0), Code.WRONG_PROTOCOL, "speaks protocol versions 4 to 9"),
-        (Hello(1, 1, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade through release 0.5"),
-        (Hello(1, 2, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade through release 0.5"),
-        (Hello(2, 2, "sea", "pirate", 0), Code.WRONG_ROLE, "'pirate' is not a role"),
+        (Hello(3, 4, "lake", "client", 0), Code.WRONG_CLUSTER, "'lake', this chunkserver to 'sea'"),
+        (Hello(5, 9, "sea", "client", 0), Code.WRONG_PROTOCOL, "speaks protocol versions 5 to 9"),
+        (Hello(1, 2, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade through release 0.6"),
+        (Hello(2, 2, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade through release 0.6"),
+        (Hello(3, 4, "sea", "pirate", 0), Code.WRONG_ROLE, "'pirate' is not a role"),
     ],
 )
 def test_mismatches_are_refused_with_a_reason(hello, code, words):

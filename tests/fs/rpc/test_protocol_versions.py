@@ -78,7 +78,7 @@ def kinds():
     ]
 
 
-@pytest.mark.parametrize(("offered", "chosen"), [((2, 2), 2), ((2, 3), 3), ((3, 9), 3)])
+@pytest.mark.parametrize(("offered", "chosen"), [((2, 3), 3), ((3, 4), 4), ((4, 9), 4)])
 def test_the_newest_common_version_is_chosen(offered, chosen):
     assert Ends(Hello(*offered, "sea", "client", 0)).flow().client.remote.version == chosen
 

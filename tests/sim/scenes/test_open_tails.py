@@ -5,14 +5,12 @@ from functools import partial
 
 import pytest
 import trio
-from tidefs.chunkserver import registration
 from tidefs.client.file_io import writer
 from tidefs.client.modlog import flusher, schedule
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import GIB, KIB, MIB, PARKED_LEASE_MS
-from tidefs.fs.messages.chunk import Register
 from tidefs.fs.messages.snapshots import CreateSnapshot
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
 from tidefs.tests.tiers import full
@@ -209,20 +207,6 @@ def test_the_recovery_precedes_the_end_of_the_budgets():
         stage.kill("c0")
         while budgets.sessions():
             await stage.seen()
-        assert logger.logged_size == len(logger.data)
-
-    replicated(scene)
-
-
-def test_no_tail_is_opened_beside_a_chunkserver_of_an_earlier_release(monkeypatch):
-    def earlier(*arguments, **named):
-        return Register(*arguments, **named | {"stores_ends": False})
-
-    monkeypatch.setattr(registration, "Register", earlier)
-
-    async def scene(stage):
-        logger = await open_log(stage, await mounted(stage))
-        await logger.sync(4)
         assert logger.logged_size == len(logger.data)
 
     replicated(scene)
