@@ -18,7 +18,8 @@ from ..fs.messages.locks import SetLock
 from ..fs.messages.referrals import Contact, Location
 
 FORMAT = 2
-"""Release 0.5 writes format 1, which has the same fields, for a mount without member clusters."""
+"""A process refuses every other format. Release 0.5 sends 1, except for a mount that has followed a
+referral, whose record is as usable as one of release 0.6."""
 
 Ranges = list[tuple[int, int]]
 """Byte ranges, each with its start and its end."""

@@ -98,7 +98,7 @@ class Status(msgspec.Struct, frozen=True):
     member_trouble: str = ""
     """Why member clusters cannot be used, with the remedies."""
     is_unmounted: bool = False
-    """Whether the process has stopped serving the kernel. Release 0.5 does not say."""
+    """Whether the process has stopped serving the kernel."""
 
 
 class StatusFile:

@@ -33,7 +33,7 @@ async def files_of(leader: LeaderClient, known: Mapping[int, int]) -> dict[int, 
     try:
         await run_all([partial(read, handle) for handle in found])
     except TideError as error:
-        if error.code not in (Code.UNKNOWN_METHOD, Code.WRONG_ROLE):
+        if error.code is not Code.WRONG_ROLE:
             raise
     return found
 

@@ -36,7 +36,7 @@ async def lineage_of(site: Site, root: int) -> Lineage:
 
 
 async def record_lineage(source: View, original: Copy, successor: View) -> None:
-    """A metaserver of release 0.5 would list the attribute, and so gets none."""
+    """Record the ancestors of a volume in its successor, if that cluster has roles."""
     if successor.site.has_roles:
         earlier = (await lineage_of(source.site, source.root)).ancestors
         later = sorted(original.lineage - {original.identity, *earlier})

@@ -51,8 +51,7 @@ async def marks_of(site: Site, volume: Volume) -> list[bytes]:
 
 
 async def mark(copy: View, marks: list[bytes]) -> None:
-    """Give a copy exactly these marks. A metaserver of release 0.5 would list them, and has no
-    check for them."""
+    """Give a copy exactly these marks. A cluster without roles has no check for them."""
     for name in _COMMANDS if copy.site.has_roles else ():
         if name in marks:
             await copy.site.call(SetXattr(copy.root, name, b"1", 0))

@@ -99,7 +99,7 @@ class Enrolled(Message):
     read_only: bool = False
     servers: list[tuple[str, int]] = msgspec.field(default_factory=list)
     uid: Since2[int | None] = None
-    """None: the server has sent neither this field nor the following ones."""
+    """None: this field and the following ones are unknown."""
     groups: Since2[tuple[int, ...]] = ()
     until_s: Since2[int] = 0
 

@@ -115,7 +115,7 @@ class ChunkFiles(Message):
 @method(0x0807)
 class ListChunkFiles(Request[ChunkFiles]):
     """List the files, also in snapshots and in the trash, that have or share a chunk. ``after``:
-    empty at first. UNKNOWN_METHOD: the leader's release shares no chunks."""
+    empty at first."""
 
     handle: int
     after: bytes = b""

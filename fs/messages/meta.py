@@ -133,8 +133,7 @@ class Space(Message):
     grows_soon: bool = False
     """The space of deleted files is about to be freed."""
     quota_free_bytes: Since2[int] = -1
-    """What the volume's quota leaves, even if the disks are full. -1: it has none, or the leader's
-    release shares no data."""
+    """What the volume's quota leaves, even if the disks are full. -1: it has none."""
 
 
 class SessionOpened(Message):

@@ -60,7 +60,7 @@ class ActivityRow(Message):
 
 class Activity(Message):
     """The load since a measurement began, ``elapsed_us`` ago. Two replies can be subtracted if they
-    have the same ``measurement``. ``unreported`` is empty; release 0.5 requires the field."""
+    have the same ``measurement``. ``unreported`` is empty; release 0.6 requires the field."""
 
     measurement: bytes
     elapsed_us: int

@@ -223,7 +223,7 @@ class Blockers(Message):
 @method(0x0D08)
 class FreezeVolume(Request[Blockers]):
     """Make the source vote. ``force`` ignores blockers. May be repeated. ``counts_all_uses``: the
-    uses from READING on are blockers too; release 0.5 cannot decode them.
+    uses from READING on are blockers too.
 
     IN_USE: this cluster cannot reach the home. INVALID: the move is not open, or another volume
     is mounted in this one.

@@ -27,7 +27,7 @@ with tidefs.connect(source, root=root) as fs:
 """
 
 
-@pytest.mark.parametrize("release", ["0.3", "0.4", "0.5"])
+@pytest.mark.parametrize("release", ["0.3", "0.4", "0.5", "0.6"])
 def test_the_objects_of_an_earlier_release_load(release, embedded, fsspec_instances):
     old, root = LiveCluster(embedded.directory, unpack(release)), "/top"
     old.up("--chunkservers", 1)

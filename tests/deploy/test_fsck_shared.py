@@ -6,10 +6,9 @@ from tidefs import admin
 from tidefs.chunkserver.storage.chunk_format import DATA_START, unpack_header
 from tidefs.deploy.exits import Exit
 from tidefs.fs.chunk_blocks import BLOCK_BYTES, block_sum
-from tidefs.tests.conftest import LiveCluster, call
+from tidefs.tests.conftest import call
 from tidefs.tests.deploy.fsck_steps import flip, fsck, restart
 from tidefs.tests.deploy.recovery_steps import lose
-from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -108,14 +107,3 @@ def test_each_file_of_a_rewritten_base_is_named(make_cluster, stage):
     assert all("newer than the recovered" in one["reason"] for one in report["findings"])
     call("backup", "accept", cluster.directory, "--yes")
     assert fsck(cluster)[0] == Exit.OK
-
-
-def test_the_file_is_named_with_a_leader_of_the_last_release(stage):
-    cluster = LiveCluster(stage / "cluster", unpack(LAST_RELEASE))
-    cluster.up("--chunkservers", 1)
-    with tidefs.connect(cluster.directory) as fs:
-        fs.put("/file", DATA)
-    restart(cluster)
-    damage_all(replicas(cluster))
-    code, report = fsck(LiveCluster(cluster.directory), "--read")
-    assert (code, [one["thing"][-9:] for one in report["findings"]]) == (1, [" of /file"])

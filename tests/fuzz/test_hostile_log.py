@@ -133,7 +133,9 @@ def test_the_newest_version_stays_consistent(access, seed, tmp_path):
 
 @pytest.mark.parametrize("seed", range(deep(1)))
 @pytest.mark.parametrize("access", ["unlimited", "user"])
-@pytest.mark.parametrize(("version", "number"), [(2, "0.2"), (3, "0.3"), (4, "0.4"), (5, "0.5")])
+@pytest.mark.parametrize(
+    ("version", "number"), [(version, f"0.{version}") for version in range(2, 7)]
+)
 def test_an_earlier_version_is_applied_as_by_its_release(version, number, access, seed, tmp_path):
     log = Log(access, version, seed)
     log.append_hostile()

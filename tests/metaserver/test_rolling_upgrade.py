@@ -17,7 +17,7 @@ from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
-LAST_VERSION = 5
+LAST_VERSION = 6
 """The cluster version of the last release."""
 RUN = "from tidefs.metaserver import server; server.metaserver()"
 

@@ -143,6 +143,7 @@ def resolve(desk, kinds):
         ("0.2", None, "0.2"),
         ("0.3", None, "0.3"),
         ("0.4", None, "0.4"),
+        ("0.5", None, "0.5"),
         (LAST_RELEASE, None, LAST_RELEASE),
         (None, LAST_RELEASE, None),
     ],
@@ -187,7 +188,8 @@ def test_data_that_release_0_3_has_quarantined_is_restored(stage):
 
 
 @pytest.mark.parametrize(
-    ("writer", "servers"), [("0.3", "0.3"), ("0.4", "0.3"), ("0.4", "0.4"), ("0.5", "0.5")]
+    ("writer", "servers"),
+    [("0.3", "0.3"), ("0.4", "0.3"), ("0.4", "0.4"), ("0.5", "0.5"), ("0.6", "0.6")],
 )
 def test_a_batch_whose_reply_an_earlier_release_did_not_record_applies_once(stage, writer, servers):
     """Release 0.4 sends change by change to servers of 0.3, and otherwise in transactions."""

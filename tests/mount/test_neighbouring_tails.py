@@ -1,4 +1,4 @@
-"""Open tails (`docs/design/synced-appends.md`) beside mounts and chunkservers of the last release."""
+"""Open tails (`docs/design/synced-appends.md`) beside processes of the last release."""
 
 import json
 import os

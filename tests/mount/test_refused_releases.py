@@ -39,8 +39,8 @@ def test_old_clients_are_refused(release, stage):
     check_refused(old, "mount", addresses(new), stage / "other")
     check_refused(old, "status", addresses(new))
     takeover = old.call("mount", "--takeover", addresses(new), point, check=False)
-    assert takeover.returncode == Exit.MISSING_PREREQUISITE
-    assert "later release" in takeover.stderr
+    assert takeover.returncode
+    assert ("later release" if release == "0.3" else TOO_OLD) in " ".join(takeover.stderr.split())
     (point / "file").write_text("still mounted")
     assert point.is_mount()
 
@@ -70,8 +70,9 @@ def test_old_processes_can_be_stopped_for_the_upgrade(release, stage):
     assert (new.mount() / "file").read_text() == "kept"
 
 
-def test_servers_of_release_0_3_are_refused(stage):
-    old, new = of("0.3", stage), of(None, stage)
+@pytest.mark.parametrize("release", ["0.3", REFUSED_RELEASE])
+def test_old_servers_are_refused(release, stage):
+    old, new = of(release, stage), of(None, stage)
     old.up("--chunkservers", 1)
     point = old.mount("mnt", "--mode", "coda")
     (stage / "other").mkdir()
@@ -83,20 +84,26 @@ def test_servers_of_release_0_3_are_refused(stage):
     check_refused(new, "cluster", "recover", new.directory, "--yes")
 
 
-@pytest.mark.parametrize(
-    ("release", "steps"), [("0.2", []), ("0.3", ["0.4", LAST_RELEASE]), ("0.4", [LAST_RELEASE])]
-)
-def test_an_old_mount_is_taken_over_only_through_each_release(release, steps, stage):
-    """Servers of 0.4 accept all these mounts."""
-    of("0.4", stage).up("--chunkservers", 1)
-    point, new = of(release, stage).mount(), of(None, stage)
-    takeover = "mount", "--takeover", new.directory, point
+def test_an_old_mount_is_taken_over_only_through_the_last_release(stage):
+    """Servers of the last release accept all these mounts."""
+    old, last, new = (of(one, stage) for one in (REFUSED_RELEASE, LAST_RELEASE, None))
+    last.up("--chunkservers", 1)
+    point = old.mount()
+    takeover = "mount", "--takeover", last.directory, point
     with (point / "file").open("w") as file:
-        done = new.call(*takeover, check=False)
-        assert (done.returncode, release in done.stderr) == (Exit.MISSING_PREREQUISITE, True)
-        if steps:
-            assert f"each release up to {LAST_RELEASE} first" in done.stderr
-            for step in (*steps, None):
-                of(step, stage).call(*takeover)
+        for successor in (new, old):
+            done = successor.call(*takeover, check=False)
+            assert done.returncode == Exit.MISSING_PREREQUISITE
+            assert "each release in between first" in done.stderr
+            last.call(*takeover)
+            successor.call(*takeover)
         file.write("still open")
     assert (point / "file").read_text() == "still open"
+
+
+def test_a_mount_without_a_takeover_must_be_remounted(stage):
+    of("0.2", stage).up("--chunkservers", 1)
+    point, new = of("0.2", stage).mount(), of(None, stage)
+    done = new.call("mount", "--takeover", new.directory, point, check=False)
+    assert (done.returncode, "0.2" in done.stderr) == (Exit.MISSING_PREREQUISITE, True)
+    (point / "file").write_text("still mounted")

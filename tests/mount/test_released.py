@@ -3,6 +3,9 @@
 ``tests/released/COMMIT.tar.xz`` contains a cluster directory as that commit left it, and
 ``expected.json``, which describes the files on its mount. Archives are added when a format changes,
 and are never edited.
+
+From release 0.6 on, ``cloned`` and ``cloned-again`` share chunks with a snapshot, and ``journal``
+has an open tail: its writer was killed, and the servers stopped before they recovered its size.
 """
 
 import hashlib
@@ -13,6 +16,7 @@ import stat
 import tarfile
 import time
 from pathlib import Path
+from unittest.mock import ANY
 from urllib.parse import quote
 
 import pytest
@@ -27,6 +31,7 @@ pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]  # the stored fil
 ARCHIVES = Path(__file__).parents[1] / "released"
 WITH_BACKUP = [one for one in RELEASES if one not in ("0.1", "0.2")]
 """The archives that have a metadata backup and a quota."""
+JOURNAL_IN_BACKUP_BYTES = 20_000
 
 SHIFTED_CLOCK = """
 import time
@@ -108,7 +113,22 @@ def test_a_directory_of_an_earlier_release_opens_intact(release, stage, wait_unt
     assert found.read_bytes() == b"new" * 10_000
     run("trash", "restore", mount / "日本" / "added")
     assert (mount / "日本" / "added").read_bytes() == b"new" * 10_000
+    if "cloned" in expected["files"]:
+        check_clones_and_journal(mount, expected)
     run("fsck", cluster.directory, "--read")
+
+
+def check_clones_and_journal(mount, expected):
+    """Both stay writable, and a write to a shared chunk changes only its own file."""
+    for path in (mount / "cloned/b/f70000", mount / "journal"):
+        before = path.read_bytes()
+        with path.open("ab", buffering=0) as file:
+            file.write(b"appended")
+            os.fsync(file.fileno())
+        assert path.read_bytes() == before + b"appended"
+    sharing = {"cloned-again/f70000": expected["files"]["cloned-again/f70000"]["sha256"]}
+    sharing |= expected["hidden"]
+    assert digests(mount, sharing) == sharing
 
 
 @pytest.mark.parametrize("release", WITH_BACKUP)
@@ -119,9 +139,21 @@ def test_a_metadata_backup_of_an_earlier_release_is_restored(release, stage):
     cluster.call("backup", "restore", stage / "metadata.backup", cluster.directory, "--yes")
     cluster.up()
     mount = cluster.mount()
+    if "journal" in expected["files"]:
+        expected["files"]["journal"] |= journal_at_backup(release, stage / "unrestored")
     check_files(mount, expected)
     check_quota(cluster, mount)
     run("fsck", cluster.directory, "--read")
+
+
+def journal_at_backup(release, stage):
+    """How ``journal`` differs in the backup, which precedes the appends of its killed writer."""
+    stage.mkdir()
+    cluster, _ = stored(release, stage)
+    cluster.up()
+    with cluster.mount().joinpath("journal").open("rb") as file:
+        digest = hashlib.sha256(file.read(JOURNAL_IN_BACKUP_BYTES)).hexdigest()
+    return {"size": JOURNAL_IN_BACKUP_BYTES, "sha256": digest, "mtime_ns": ANY}
 
 
 def check_files(mount, expected):

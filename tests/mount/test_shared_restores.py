@@ -19,6 +19,7 @@ from tidefs.fs.limits import CHUNK_BYTES, MIB
 from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.deploy.full_disks import chunk_files, fill_chunkservers
+from tidefs.tests.released.held_back import held_back
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]
@@ -193,15 +194,18 @@ def test_a_mount_states_where_copies_share(make_cluster, driver):
     assert stated == [driver == "kernel", False]
 
 
-@pytest.mark.parametrize("old", ["mount", "servers"])
-def test_a_restore_copies_with_the_last_release(stage, old):
+@pytest.mark.parametrize("old", ["mount", "servers", "cluster version"])
+def test_a_restore_works_with_earlier_releases(stage, old):
     current, last = (LiveCluster(stage / "cluster", one) for one in (None, unpack(LAST_RELEASE)))
-    (last if old == "servers" else current).up("--chunkservers", 1)
+    if old == "cluster version":
+        held_back("0.5", current.directory)
+    else:
+        (last if old == "servers" else current).up("--chunkservers", 1)
     point = (last if old == "mount" else current).mount()
     write(point / "file", 0, DATA)
     current.call("snapshot", "create", point, "s")
     (point / "file").unlink()
-    assert not MOUNT.can_share(point / ".snapshots/s/file", point)
+    assert MOUNT.can_share(point / ".snapshots/s/file", point) == (old != "cluster version")
     current.call("snapshot", "restore", point, "s")
     with admin.connect(current.directory) as library:
         library.restore_snapshot("/", "s", entry="file", to="/copy")

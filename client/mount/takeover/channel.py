@@ -55,8 +55,7 @@ class Offer(Struct, tag="offer"):
     notify_socket: str
     access: int | None = None
     """The access number of the mount's identity."""
-    members: list[MemberRecord] | None = None
-    """None: the mount runs release 0.4 or earlier."""
+    members: list[MemberRecord] = []
 
 
 class Proceed(Struct, tag="proceed"):
@@ -190,6 +189,12 @@ def _decode(body: bytearray) -> tuple[_Envelope, Message]:
                 Code.NOT_SUPPORTED,
                 f"the other client is of a later release, with takeover format {envelope.format}:"
                 " use that release, or unmount and mount again",
+            )
+        if envelope.format < FORMAT:
+            raise TideError(
+                Code.NOT_SUPPORTED,
+                "a takeover between release 0.7 and release 0.5 or earlier is not possible: take"
+                " the mount over with each release in between first, or unmount and mount again",
             )
         return envelope, msgspec.msgpack.decode(envelope.message, type=Message)
     except msgspec.DecodeError as error:

@@ -244,12 +244,6 @@ async def contact(request: MountRequest, takeover: Takeover, closing: ExitStack)
     with _talking():
         offer, descriptors = await channel.receive(Offer)
     closing.callback(_close_all, descriptors)
-    if offer.members is None:
-        raise TideError(
-            Code.NOT_SUPPORTED,
-            "its client is of release 0.3 or 0.4, which this release cannot replace: take the mount"
-            f" over with each release up to 0.5 first, or {_REMOUNT}",
-        )
     successor = Successor(request, takeover, mount, sockets, channel, offer, descriptors)
     successor.check_machine()
     successor.check_access()
@@ -325,7 +319,7 @@ async def adopt(
     predecessor serves the mount."""
     request, offer, ports = successor.request, successor.offer, clients.ports_in("/")
     await successor.check_servers(ports, clients.identity)
-    await clients_takeover.inherit_members(clients, offer.members or [])
+    await clients_takeover.inherit_members(clients, offer.members)
     record = await successor.receive()
     await clients_takeover.inherit_members(clients, record.members)
     clients.counters.sessions.extend(record.sessions)

@@ -49,7 +49,7 @@ def _ask_process(stuck: StuckMountError) -> dict[str, Any]:
         try:
             return _statistics_of(mount)
         except TideError:
-            reason = "its process does not answer, or runs an earlier release"
+            reason = "its process does not answer"
     raise Failure(Exit.UNREACHABLE, f"{stuck.detail}. The statistics are unknown: {reason}")
 
 

@@ -46,9 +46,9 @@ def frame(message, number=FORMAT, descriptors=()):
     return struct.pack(">I", len(body)) + body
 
 
-async def test_the_frames_of_format_1_stay_readable(ends):
+async def test_the_frames_of_format_2_stay_readable(ends):
     raw, channel = ends
-    raw.sendall(bytes.fromhex(Path(__file__).with_name("takeover_format_1.hex").read_text()))
+    raw.sendall(bytes.fromhex(Path(__file__).with_name("takeover_format_2.hex").read_text()))
     assert (await channel.receive(Offer))[0].cache_locks == {"a": (7, 7)}
     record = (await channel.receive(Paused))[0].record
     assert record.clients[0].vfs.locks.waits[0].ticket == 7
@@ -65,6 +65,7 @@ async def test_an_unknown_field_is_ignored(ends):
     ("sent", "said"),
     [
         (frame({"type": "other"}, FORMAT + 1), "later release"),
+        (frame(Proceed(True), FORMAT - 1), "0.5 or earlier"),
         (frame({"type": "proceed"}), "cannot be read"),
         (b"\0\0\0\2\xc1\xc1", "cannot be read"),
         (frame(Proceed(True), descriptors=["device"]), "did not arrive"),

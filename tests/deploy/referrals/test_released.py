@@ -18,6 +18,7 @@ from tidefs.tests.deploy.referrals.volume_v import (
     states,
     volume,
 )
+from tidefs.tests.released.held_back import held_back
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
@@ -38,7 +39,7 @@ def version_of(cluster):
 
 
 def test_a_volume_moves_to_cluster_version_5_and_back(sites, stage):
-    home, old = sites[0], start_released(stage / "old").directory
+    home, old = sites[0], held_back("0.5", stage / "old").directory
     call("backup", "run", home, "--", "sh", "-c", "cat >/dev/null", "{part}")
     wanted = everything(home)
     migrate(home, old, says="lacks cluster version 6, so it gives no warning")
@@ -49,11 +50,14 @@ def test_a_volume_moves_to_cluster_version_5_and_back(sites, stage):
     volume("reopen", old, "v.moved-1", code=1, says="--writable")
 
 
-def test_the_released_command_is_not_refused_by_a_reader(sites):
-    home, one, _ = sites
-    with files(home) as fs, fs.open("/d/file", "rb"):
-        call("volume", "migrate", home, "v", "--to", one, release=unpack(LAST_RELEASE))
-    assert states(home)["v"] == "referral"
+def test_a_volume_moves_to_the_last_release_and_back(sites, stage):
+    home, old = sites[0], start_released(stage / "old").directory
+    wanted = everything(home)
+    migrate(home, old)
+    assert everything(old) == wanted
+    assert (states(old), snapshots(old)) == ({"v": "active"}, [])
+    call("volume", "migrate", home, "v", "--to", home, release=unpack(LAST_RELEASE))
+    assert everything(home) == wanted
 
 
 @pytest.mark.parametrize("is_upgraded", [False, True])

@@ -26,6 +26,7 @@ from tidefs.fs.rpc.peer import Peer
 from tidefs.tests.api.urls import address_of
 from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.recovery_steps import chunk_files
+from tidefs.tests.released.held_back import held_back
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
@@ -174,9 +175,8 @@ def test_a_mount_of_the_last_release_reads_and_writes_a_clone(make_cluster, stag
         assert contents(fs, "/copy") == {**files, "0": b"new" + files["0"][3:]}
 
 
-def test_servers_of_the_last_release_refuse_a_clone_and_copy_a_snapshot(stage):
-    servers = LiveCluster(stage / "cluster", unpack(LAST_RELEASE))
-    servers.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
+def test_cluster_version_5_refuses_a_clone_and_copies_a_snapshot(stage):
+    servers = held_back("0.5", stage / "cluster")
     put_files(servers, {"0": FILES["0"]})
     with admin.connect(servers.directory) as cluster:
         with pytest.raises(OSError, match="needs cluster version 6") as caught:
@@ -188,6 +188,20 @@ def test_servers_of_the_last_release_refuse_a_clone_and_copy_a_snapshot(stage):
     with tidefs.connect(servers.directory) as fs:
         assert sorted(fs.listdir("/")) == ["empty", "source"]
         assert contents(fs, "/empty") == {"0": FILES["0"]}
+
+
+def test_servers_of_the_last_release_clone_and_copy_a_snapshot(stage):
+    servers = LiveCluster(stage / "cluster", unpack(LAST_RELEASE))
+    servers.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
+    put_files(servers, {"0": FILES["0"]})
+    with admin.connect(servers.directory) as cluster:
+        cluster.clone("/source", "/copy")
+        cluster.create_volume("empty")
+        cluster.create_snapshot("/source", "one")
+        cluster.copy_snapshot("/source", "one", to_volume="empty")
+    with tidefs.connect(servers.directory) as fs:
+        assert sorted(fs.listdir("/")) == ["copy", "empty", "source"]
+        assert contents(fs, "/copy") == contents(fs, "/empty") == {"0": FILES["0"]}
 
 
 @pytest.mark.slow
