@@ -1,4 +1,4 @@
-"""The procedures of docs/recipes/several-machines.md, on machines that are network namespaces."""
+"""The procedures of docs/guide/cluster.md, on machines that are network namespaces."""
 
 import json
 import os

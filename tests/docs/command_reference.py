@@ -6,59 +6,107 @@ The page does not use the output of ``--help``, whose layout depends on the vers
 import inspect
 import re
 import textwrap
+from collections import Counter
 from collections.abc import Iterator
 
 import click
 from tidefs.client.options import help_text
 from tidefs.deploy.admin.leader.sources import HELP
 from tidefs.deploy.cli import COMMANDS, SECTIONS, tidefs
-from tidefs.tests.docs.markdown_text import code_block, inline, table
+from tidefs.deploy.files.file_command import URL_HELP
+from tidefs.tests.docs.markdown_text import code_block, inline
 
-SOURCE = f"SOURCE is {HELP}."
-SHORT_SOURCE = (
-    "SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated)."
+ARGUMENTS = (
+    f"SOURCE is {HELP}. Administrative commands also accept a mount point of the cluster.",
+    "MOUNT is the mount point of a mount in mode coda, or any path below it.",
+    URL_HELP,
+    "NAME|ID selects a server by name (meta-1, or HOST:meta-1 on another machine), host, id, or id"
+    " prefix of at least 4 digits.",
+    "CHUNKSERVER is the name, host, id or id prefix of a chunkserver. PATH is the absolute path of"
+    " the directory of the disk, on the machine of that chunkserver.",
 )
-MOUNT = "MOUNT is the mount point of a mount in mode coda, or any path below it."
-REPEATED = re.compile(
-    "|".join(r"\s+".join(map(re.escape, one.split())) for one in (SOURCE, SHORT_SOURCE, MOUNT))
+"""The help of many commands explains these arguments; the page explains each once."""
+WORDINGS = (
+    *ARGUMENTS,
+    f"SOURCE is {HELP}.",
+    "SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).",
+    *(
+        f"NAME|ID selects a {role} by name ({name}, or HOST:{name} on another machine), host, id,"
+        " or id prefix of at least 4 digits."
+        for role, name in (("metaserver", "meta-1"), ("chunkserver", "chunk-1"))
+    ),
 )
-"""The help of many commands repeats these sentences; the page explains each argument once."""
+REPEATED = re.compile("|".join(r"\s+".join(map(re.escape, text.split())) for text in WORDINGS))
+SHARED_COMMANDS_MIN = 3
+"""An option that has the same help in so many commands is described once."""
+
+Row = tuple[str, str]
 
 
 def commands() -> Iterator[str]:
+    context = click.Context(tidefs)
+    tree = [
+        entry
+        for name in COMMANDS
+        for entry in _with_subcommands(["tidefs", name], tidefs.get_command(context, name))
+    ]
+    uses = Counter(row for _, command in tree for row in _rows(command))
+    shared = [row for row, count in uses.items() if count >= SHARED_COMMANDS_MIN]
+    assert len(dict(shared)) == len(shared), "a usage line would not say which help applies"
     yield "# Commands"
     yield (
         "`tidefs COMMAND --help` shows the text of this page, and `tidefs --version` prints the"
         " release. See also the [exit codes](exit-codes.md)."
     )
-    yield inline(
-        f"{SOURCE} Administrative commands also accept a mount point of the cluster as SOURCE."
-        f" {MOUNT}"
+    yield "\n".join(
+        f"- **{title}:** " + ", ".join(f"[`{name}`](#tidefs-{name})" for name in section)
+        for title, section in SECTIONS.items()
     )
-    for title, section in SECTIONS.items():
-        rows = [(f"[`{name}`](#tidefs-{name})", line) for name, line in section.items()]
-        yield table((title, "purpose"), rows)
-    for name in COMMANDS:
-        yield from _command(["tidefs", name], tidefs.get_command(click.Context(tidefs), name))
+    yield "## Common arguments and options"
+    yield "\n".join(f"- {inline(text)}" for text in ARGUMENTS)
+    yield "A command has these options if its usage line names them:"
+    yield _list(shared)
+    for path, command in tree:
+        yield from _command(path, command, shared)
 
 
-def _command(path: list[str], command: click.Command) -> Iterator[str]:
-    options = [one for one in command.params if isinstance(one, click.Option) and not one.hidden]
-    usage = [*path, *(["[OPTIONS]"] if options else [])]
-    usage += [_argument(one) for one in command.params if isinstance(one, click.Argument)]
-    is_group = isinstance(command, click.Group)
-    yield f"{'#' * len(path)} {' '.join(path)}"
-    yield code_block(" ".join([*usage, *(["COMMAND"] if is_group else [])]))
-    yield from _paragraphs(command.help)
-    if options:
-        yield table(("option", "description"), [(_form(one), _help(one)) for one in options])
-    yield from _paragraphs(command.epilog)
-    if is_group:
+def _with_subcommands(
+    path: list[str], command: click.Command
+) -> Iterator[tuple[list[str], click.Command]]:
+    yield path, command
+    if isinstance(command, click.Group):
         context = click.Context(command)
         for name in command.list_commands(context):
-            subcommand = command.get_command(context, name)
-            if not subcommand.hidden:
-                yield from _command([*path, name], subcommand)
+            if not (subcommand := command.get_command(context, name)).hidden:
+                yield from _with_subcommands([*path, name], subcommand)
+
+
+def _options(command: click.Command) -> list[click.Option]:
+    return [item for item in command.params if isinstance(item, click.Option) and not item.hidden]
+
+
+def _rows(command: click.Command) -> list[Row]:
+    return [(_form(option), _help(option)) for option in _options(command)]
+
+
+def _list(rows: list[Row]) -> str:
+    return "\n".join(f"- {form}: {inline(text)}" for form, text in rows)
+
+
+def _command(path: list[str], command: click.Command, shared: list[Row]) -> Iterator[str]:
+    own = [row for row in _rows(command) if row not in shared]
+    usage = [*path, *(["[OPTIONS]"] if own else [])]
+    for option, row in zip(_options(command), _rows(command), strict=True):
+        if row in shared:
+            usage.append(option.opts[0] if option.required else f"[{option.opts[0]}]")
+    usage += [_argument(item) for item in command.params if isinstance(item, click.Argument)]
+    yield f"{'#' * len(path)} {' '.join(path)}"
+    if not isinstance(command, click.Group):
+        yield f"`{' '.join(usage)}`"
+    yield from _paragraphs(command.help)
+    if own:
+        yield _list(own)
+    yield from _paragraphs(command.epilog)
 
 
 def _paragraphs(text: str | None) -> Iterator[str]:

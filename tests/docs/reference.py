@@ -70,7 +70,7 @@ FURTHER_LIMITS = {
     ),
     "TRASH_INODES_MAX": (
         "The number of files in the trash of all volumes above which the leader"
-        " [purges files early](../recipes/trash.md).",
+        " [purges files early](../spec/trash.md#retention).",
         trash_purger.INODES_MAX,
     ),
     "DISKS_MAX": ("The maximum number of disks of one chunkserver.", disks.DISKS_MAX),
@@ -105,7 +105,7 @@ def mount_options() -> Iterator[str]:
     yield (
         "Give these options to `tidefs mount -o`, to `mount -t tidefs -o`, or in `/etc/fstab`,\n"
         "separated by commas. A value that contains a comma needs double quotes. See also\n"
-        "[how to mount](../recipes/mount.md), the [consistency modes](../spec/modes.md),"
+        "[how to mount](../guide/install.md#mount-a-file-system), the [consistency modes](../spec/modes.md),"
         " and the default\n"
         "[sizes of the caches](limits.md#mounts). A size is written as `512MiB`, and a duration\n"
         'as `30s`. "Root only" means that the option works only if root mounts the file system.'
@@ -199,7 +199,7 @@ def health_checks() -> Iterator[str]:
     yield "# Health checks"
     yield (
         "`tidefs status` prints a *finding* for each problem that one of these checks detects.\n"
-        "The [guide](../recipes/check-health.md) explains the severities: error, warning and\n"
+        "The [guide](../guide/operate.md#check-the-health) explains the severities: error, warning and\n"
         "notice. A warning that a server is down, behind or unreachable, or that its replicas\n"
         "are missing, becomes a notice while that server is in\n"
         "[maintenance](../recipes/maintenance.md)."

@@ -1,13 +1,17 @@
 """The documentation names what exists: files, directories, classes, and sections that links lead
 to."""
 
+import ast
+import os
 import re
+from errno import errorcode
 from functools import cache
 
 import pytest
 from tidefs.tests.docs.pages import anchors_of, prose_of, text_of
+from tidefs.tests.docs.transcripts import GUIDE, RUN_BY, SEVERAL_MACHINES, steps_of
 from tidefs.tests.tidy.packages import ROOT, packages
-from tidefs.tests.tidy.source import modules
+from tidefs.tests.tidy.source import modules, nodes, product
 
 PAGES = ["README.md", *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md"))]
 CODE = re.compile(r"`([^`\n]+)`")
@@ -75,7 +79,43 @@ def test_the_contents_list_every_page():
     assert set(PAGES) - listed == {"README.md", "docs/index.md"}
 
 
-def test_pages_that_the_source_names_exist():
-    files = [ROOT / name for name in modules()] + list(ROOT.glob("deploy/monitoring/*.yml"))
-    named = {page for path in files for page in re.findall(r"docs/[\w/-]+\.md", path.read_text())}
-    assert named - set(PAGES) == set()
+def test_pages_and_sections_that_the_source_names_exist():
+    """Excuses name their section without ``docs/``, which the report adds."""
+    files = [ROOT / name for name in modules()]
+    files += [*ROOT.glob("deploy/monitoring/*.yml"), *ROOT.glob("deploy/kubernetes/chart/**/*.*")]
+    reference = re.compile(r'(?:docs/|"(?=(?:guide|recipes|reference|spec)/))([\w/-]+\.md[#\w-]*)')
+    named = {link for path in files for link in reference.findall(path.read_text())}
+    named.discard("index.md#part")  # made up by the tests of the report
+    assert {link for link in named if not leads_somewhere("docs/index.md", link)} == set()
+
+
+@pytest.mark.parametrize(("pages", "words_max"), [(GUIDE, 18_000), (["README.md"], 900)])
+def test_the_guide_and_the_readme_stay_short(pages, words_max):
+    """Words are counted as by ``wc -w``. Rare cases belong in ``docs/spec/``."""
+    assert 0 < sum(len(text_of(page).split()) for page in pages) <= words_max
+
+
+@pytest.mark.parametrize("page", GUIDE)
+def test_each_command_of_the_guide_has_a_test(page):
+    for step in steps_of(page):
+        assert bool(step.host) == (SEVERAL_MACHINES in step.comments), step.command
+        for test in RUN_BY.findall(" ".join(step.comments)):
+            assert page.removeprefix("docs/") in text_of(test)
+
+
+def test_troubleshooting_quotes_real_messages():
+    """A quotation is the text of an errno, or each of its fixed parts is in a string of the
+    product. The page also names only health checks that exist."""
+    page = text_of("docs/guide/troubleshooting.md")
+    strings = "\0".join(
+        node.value
+        for name in product()
+        for node in nodes(name)
+        if isinstance(node, ast.Constant) and isinstance(node.value, str)
+    )
+    quoted = set(re.findall(r"^> (.*)", page, re.MULTILINE)) - set(map(os.strerror, errorcode))
+    parts = {part.strip() for message in quoted for part in message.split("…")}
+    assert quoted
+    assert {part for part in parts if part not in strings} == set()
+    checks = set(re.findall(r"`([A-Z]+_[A-Z_]+)`", page))
+    assert checks - set(CODE.findall(text_of("docs/reference/health-checks.md"))) == set()

@@ -23,7 +23,8 @@ README = (ROOT / "README.md").read_text()
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.M | re.S)
 OUTPUT = re.compile(r"^```text\n(.*?)^```$", re.M | re.S)
 STRESS_DURATION = "20s"
-ONLY_MENTIONED = {"make docs", "make test-full", "tidefs access enable", "tidefs bench"}
+CONFORMANCE = "tidefs semantics ./tide"
+ONLY_MENTIONED = {"make docs", "tidefs crash-test", "tidefs semantics CLUSTER"}
 """The commands that the README names, but does not ask the reader to type."""
 
 VISIT_AND_INTERRUPT = """if True:
@@ -137,7 +138,7 @@ def user(monkeypatch):
 def test_the_readme(who, request):
     reader = request.getfixturevalue(who)
     at_home = reader.files_at_home()
-    outputs = reader.type(commands_of(README))
+    outputs = reader.type([*commands_of(README), CONFORMANCE])
 
     def output_of(start):
         (output,) = (text for command, text in outputs.items() if command.startswith(start))
@@ -146,8 +147,8 @@ def test_the_readme(who, request):
     suggested = commands_in(output_of("make mount").split("Try next:")[1])
     assert suggested == [command for command in outputs if command in suggested]
     assert "README.md" in output_of("cp ")
-    assert re.search("sequential +close-to-open +session", outputs["tidefs semantics"])
-    complete = output_of("tidefs semantics ./tide")
+    assert re.search("sequential +close-to-open +session", output_of("tidefs semantics --report"))
+    complete = outputs[CONFORMANCE]
     tested = re.findall(r"^\d+/\d+ (\w+), ([\w-]+): ", complete, re.M)
     assert {*tested} == {(mode, name) for name, one in CATALOGUE.items() for mode in one.guarantees}
     assert complete.endswith("test files ...\n"), "the clean-up is complete"
@@ -173,5 +174,5 @@ def test_no_command_of_the_readme_escapes():
 @pytest.mark.full
 @pytest.mark.mount
 def test_the_install_guide(user):
-    outputs = user.type(commands_of((ROOT / "docs/recipes/install.md").read_text()))
+    outputs = user.type(commands_of((ROOT / "docs/guide/install.md").read_text()))
     assert outputs["tidefs --version"] == f"tidefs {__version__}\n"

@@ -53,7 +53,7 @@ def remove(setting: Setting) -> Check:
 
 
 def _remove_files(top: Path) -> list[str]:
-    """Return the directories that remain because of snapshots (docs/recipes/snapshots.md)."""
+    """Return the directories that remain because of snapshots (docs/spec/snapshots.md)."""
     try:
         if os.path.lexists(top):
             remove_tree(top)

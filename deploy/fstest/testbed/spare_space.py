@@ -1,6 +1,6 @@
 """The space that a test or benchmark can fill without causing an early purge of the trash.
 
-statfs(2) on TideFS counts the trash as free (docs/recipes/trash.md). Every machine may ask for the
+statfs(2) on TideFS counts the trash as free (docs/spec/trash.md). Every machine may ask for the
 size of the cluster's whole trash. The trash of one volume must be walked, which is done only if the
 size of the whole trash leaves too little of a quota.
 """

@@ -6,20 +6,20 @@ from tidefs.deploy.fstest.stress.checkers.excuses import Excuse
 LACK_OF_SPACE = Excuse(
     "no-space",
     "a call fails because a disk or its volume is full",
-    "reference/guarantees.md#errors",
+    "spec/guarantees.md#errors",
 )
 DAMAGED_REPLICA = Excuse(
     "damaged-replica",
     "a direct read of the replica with a flipped bit fails",
-    "reference/guarantees.md#file-data",
+    "spec/guarantees.md#file-data",
 )
 INTERRUPTED_SAVE = Excuse(
     "interrupted-save",
     "a crash or a failed call leaves the files of a save as they were at that step",
-    "reference/guarantees.md#write-back",
+    "spec/guarantees.md#write-back",
 )
 RETAINED_CHANGE = Excuse(
     "retained-change",
     "the data of a failed close, or of a crash, is listed as a conflict and stays in the cache",
-    "reference/offline.md#conflicts",
+    "spec/offline.md#conflicts",
 )

@@ -22,7 +22,7 @@ RETAINS = "a deleted or replaced file is in the trash"
 RESTORES = "a file in the trash can be restored"
 RECENT = 5
 FREE_MIN = 0.06
-"""Below 5 % of free space, the trash is purged early (docs/recipes/trash.md)."""
+"""Below 5 % of free space, the trash is purged early (docs/spec/trash.md)."""
 
 
 class Trash:
