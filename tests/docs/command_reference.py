@@ -20,6 +20,10 @@ ARGUMENTS = (
     f"SOURCE is {HELP}. Administrative commands also accept a mount point of the cluster.",
     "MOUNT is the mount point of a mount in mode coda, or any path below it.",
     URL_HELP,
+    "SOURCE and TARGET are cluster directories, or metaserver addresses (host:port,"
+    " comma-separated).",
+    "NUMBER is a conflict number from `tidefs conflicts list`.",
+    "VOLUME is a name from `tidefs volume list`.",
     "NAME|ID selects a server by name (meta-1, or HOST:meta-1 on another machine), host, id, or id"
     " prefix of at least 4 digits.",
     "CHUNKSERVER is the name, host, id or id prefix of a chunkserver. PATH is the absolute path of"
@@ -36,7 +40,9 @@ WORDINGS = (
         for role, name in (("metaserver", "meta-1"), ("chunkserver", "chunk-1"))
     ),
 )
-REPEATED = re.compile("|".join(r"\s+".join(map(re.escape, text.split())) for text in WORDINGS))
+_ANY_WORDING = "|".join(r"\s+".join(map(re.escape, text.split())) for text in WORDINGS)
+REPEATED = re.compile(rf"(?:{_ANY_WORDING})(?!\s+Default:)")
+"""A sentence stays if the default of its argument follows."""
 SHARED_COMMANDS_MIN = 3
 """An option that has the same help in so many commands is described once."""
 
@@ -98,7 +104,8 @@ def _command(path: list[str], command: click.Command, shared: list[Row]) -> Iter
     usage = [*path, *(["[OPTIONS]"] if own else [])]
     for option, row in zip(_options(command), _rows(command), strict=True):
         if row in shared:
-            usage.append(option.opts[0] if option.required else f"[{option.opts[0]}]")
+            form = " ".join([option.opts[0], *([option.metavar] if option.metavar else [])])
+            usage.append(form if option.required else f"[{form}]")
     usage += [_argument(item) for item in command.params if isinstance(item, click.Argument)]
     yield f"{'#' * len(path)} {' '.join(path)}"
     if not isinstance(command, click.Group):
