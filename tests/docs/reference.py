@@ -105,8 +105,8 @@ def mount_options() -> Iterator[str]:
     yield (
         "Give these options to `tidefs mount -o`, to `mount -t tidefs -o`, or in `/etc/fstab`,\n"
         "separated by commas. A value that contains a comma needs double quotes. See also\n"
-        "[how to mount](../guide/install.md#mount-a-file-system), the [consistency modes](../spec/modes.md),"
-        " and the default\n"
+        "[how to mount](../guide/install.md#mount-a-file-system),"
+        " the [consistency modes](../spec/modes.md), and the default\n"
         "[sizes of the caches](limits.md#mounts). A size is written as `512MiB`, and a duration\n"
         'as `30s`. "Root only" means that the option works only if root mounts the file system.'
     )
@@ -199,8 +199,8 @@ def health_checks() -> Iterator[str]:
     yield "# Health checks"
     yield (
         "`tidefs status` prints a *finding* for each problem that one of these checks detects.\n"
-        "The [guide](../guide/operate.md#check-the-health) explains the severities: error, warning and\n"
-        "notice. A warning that a server is down, behind or unreachable, or that its replicas\n"
+        "The [guide](../guide/operate.md#check-the-health) explains the severities.\n"
+        "A warning that a server is down, behind or unreachable, or that its replicas\n"
         "are missing, becomes a notice while that server is in\n"
         "[maintenance](../recipes/maintenance.md)."
     )
