@@ -153,7 +153,7 @@ def test_the_readme(who, request):
     assert {*tested} == {(mode, name) for name, one in CATALOGUE.items() for mode in one.guarantees}
     assert complete.endswith("test files ...\n"), "the clean-up is complete"
     assert "fault: " in output_of("tidefs stress")
-    for report in ("modes.html", "stress.html"):
+    for report in ("lesson.html", "stress.html"):
         assert "<svg" in (reader.clone / report).read_text()
     assert "TideFS" in output_of("tidefs dashboard")
     assert not_printed(README, "".join(outputs.values())) == []
