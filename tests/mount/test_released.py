@@ -24,13 +24,14 @@ from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.descriptions import shown
-from tidefs.tests.released.source import AS_DATA, LAST_RELEASE, RELEASES
+from tidefs.tests.released.source import AS_DATA, RELEASES
 
 pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]  # the stored files are root's
 
 ARCHIVES = Path(__file__).parents[1] / "released"
 WITH_BACKUP = [one for one in RELEASES if one not in ("0.1", "0.2")]
 """The archives that have a metadata backup and a quota."""
+LATEST = list(RELEASES)[-2:]
 JOURNAL_IN_BACKUP_BYTES = 20_000
 
 SHIFTED_CLOCK = """
@@ -45,7 +46,11 @@ def extract(release, directory):
     """Unpack the stored cluster of a release; returns its ``expected.json``."""
     with tarfile.open(ARCHIVES / f"{RELEASES[release]}.tar.xz") as packed:
         packed.extractall(directory, **AS_DATA)
-    return json.loads((directory / "expected.json").read_text())
+    expected = json.loads((directory / "expected.json").read_text())
+    for facts in expected["files"].values():
+        if "target" in facts:  # the archives count links for a symbolic link that leads to a file
+            facts["links"] = 0
+    return expected
 
 
 def clock_at(unix_s, directory):
@@ -79,8 +84,8 @@ def stored(release, stage):
 @pytest.mark.parametrize(
     "release",
     [
-        pytest.param(one, marks=pytest.mark.smoke) if one == LAST_RELEASE else one
-        for one in RELEASES
+        pytest.param(release, marks=pytest.mark.smoke if release in LATEST else ())
+        for release in RELEASES
     ],
 )
 def test_a_directory_of_an_earlier_release_opens_intact(release, stage, wait_until):
@@ -90,7 +95,7 @@ def test_a_directory_of_an_earlier_release_opens_intact(release, stage, wait_unt
     check_files(mount, expected)
     run("snapshot", "create", mount, "before")
     if release in WITH_BACKUP:
-        check_quota(cluster, mount)
+        check_quota(cluster, mount, expected)
     if "offline" in expected:
         check_offline_changes(cluster, mount, expected)
 
@@ -134,15 +139,15 @@ def check_clones_and_journal(mount, expected):
 @pytest.mark.parametrize("release", WITH_BACKUP)
 def test_a_metadata_backup_of_an_earlier_release_is_restored(release, stage):
     cluster, expected = stored(release, stage)
+    if "journal" in expected["files"]:
+        expected["files"]["journal"] |= journal_at_backup(release, stage / "unrestored")
     shutil.rmtree(cluster.directory / "meta-1" / "data")
     run("backup", "verify", stage / "metadata.backup")
     cluster.call("backup", "restore", stage / "metadata.backup", cluster.directory, "--yes")
     cluster.up()
     mount = cluster.mount()
-    if "journal" in expected["files"]:
-        expected["files"]["journal"] |= journal_at_backup(release, stage / "unrestored")
     check_files(mount, expected)
-    check_quota(cluster, mount)
+    check_quota(cluster, mount, expected)
     run("fsck", cluster.directory, "--read")
 
 
@@ -151,8 +156,10 @@ def journal_at_backup(release, stage):
     stage.mkdir()
     cluster, _ = stored(release, stage)
     cluster.up()
-    with cluster.mount().joinpath("journal").open("rb") as file:
-        digest = hashlib.sha256(file.read(JOURNAL_IN_BACKUP_BYTES)).hexdigest()
+    mount = cluster.mount()
+    digest = hashlib.sha256((mount / "journal").read_bytes()[:JOURNAL_IN_BACKUP_BYTES]).hexdigest()
+    run("umount", mount)
+    run("down", cluster.directory)  # the restored cluster has the same port
     return {"size": JOURNAL_IN_BACKUP_BYTES, "sha256": digest, "mtime_ns": ANY}
 
 
@@ -174,10 +181,11 @@ def check_offline_changes(cluster, mount, expected):
     run("umount", laptop)
 
 
-def check_quota(cluster, mount):
+def check_quota(cluster, mount, expected):
     listed = json.loads(run("quota", "list", cluster.directory, "root", "--json"))
     (quota,) = (one for one in listed["quotas"] if (one["kind"], one["id"]) == ("user", 1000))
-    assert (quota["bytes_max"], quota["inodes_max"], quota["inodes"]) == (50 << 20, 500, 1)
+    owned = sum(facts["uid"] == 1000 for facts in expected["files"].values())
+    assert (quota["bytes_max"], quota["inodes_max"], quota["inodes"]) == (50 << 20, 500, owned)
     with (mount / "a" / "f70000").open("r+b") as file, pytest.raises(OSError, match="quota"):
         os.posix_fallocate(file.fileno(), 0, 51 << 20)
 
