@@ -34,10 +34,10 @@ help:
 	@$(call say,make mount      mount $(value DIR) on $(value MNT) after setting up what is missing)
 	@$(call say,make umount     unmount $(value MNT))
 	@echo 'make test       the quick tier of tests (with real mounts where there is a /dev/fuse)'
-	@echo 'make test-ci    the CI tier: also each scene of the simulator, the servers and the client'
+	@echo 'make test-ci    the CI tier: all basic tests, and each scene of the simulator, the servers and the client'
 	@echo 'make test-full  the full tier: AREA=client runs one part of tests/, and RESUME=1 continues a run'
-	@echo 'make test-lowest      the quick tier with the lowest declared versions of Python and all packages'
-	@echo 'make test-newest      the quick tier with Python $(NEWEST_PYTHON)'
+	@echo 'make test-lowest      the basic tests with the lowest declared versions of Python and all packages'
+	@echo 'make test-newest      the basic tests with Python $(NEWEST_PYTHON)'
 	@echo 'make test-exhaustive  the complete enumerations, which take hours; also with AREA and RESUME'
 	@echo 'make test-readme      the commands of the README, in a copy of this tree'
 	@echo 'make test-guest reboots, suspend and older kernels, in an emulated Debian (root)'
@@ -75,6 +75,7 @@ PYTEST = $(BIN)/pytest --numprocesses $(WORKERS) --dist loadgroup --no-loadscope
 # `make check` runs the tests that only read the source and the manual.
 STATIC_TESTS := tests/tidy tests/docs/test_reference.py tests/docs/test_pages.py
 
+test: AREA ?= $(shell grep '^[a-z]' tests/quick.txt)
 test: $(READY_TO_TEST_QUICK)
 	$(PYTEST) --tier=quick $(STATIC_TESTS:%=--ignore=%)
 
@@ -85,10 +86,10 @@ test-ci: $(READY_TO_TEST)
 	    PYTHON=$(BIN)/python deploy/system-packages prometheus build/prometheus
 	$(PYTEST) --tier=ci $(STATIC_TESTS:%=--ignore=%) -o tmp_path_retention_policy=failed
 
-# Each of these has its own virtual environment.
+# Each of these has its own virtual environment. The scenes use no package that other tests lack.
 test-lowest test-newest: private BIN = build/$(@:test-%=%)/bin
 test-lowest test-newest: test-%: build/%/.ready
-	$(PYTEST) --tier=quick $(STATIC_TESTS:%=--ignore=%)
+	$(PYTEST) --tier=quick $(STATIC_TESTS:%=--ignore=%) --ignore=tests/sim/scenes
 
 test-readme: $(READY_TO_TEST)
 	$(BIN)/pytest 'tests/docs/test_readme.py::test_the_readme[root]'

@@ -314,9 +314,7 @@ def pytest_configure(config):
     if config.option.journal:
         if not is_worker:
             journal.open_for_run(Path(config.option.journal), resume=config.option.resume)
-        config.pluginmanager.register(
-            journal.Recorder(Path(config.option.journal), tiers.has_budget)
-        )
+        config.pluginmanager.register(journal.Recorder(Path(config.option.journal)))
     elif config.option.resume:
         raise pytest.UsageError("--resume needs --journal")
     if not is_worker:  # a worker of xdist inherits the isolation

@@ -13,7 +13,6 @@ class Result(msgspec.Struct):
 
     case: str
     seconds: float
-    has_budget: bool
 
 
 def read(path):
@@ -37,11 +36,10 @@ def case_of(item):
 
 
 class Recorder:
-    """Appends the results of this worker. ``has_budget``: a function of a case."""
+    """Appends the results of this worker."""
 
-    def __init__(self, path, has_budget):
+    def __init__(self, path):
         self._path = path
-        self._has_budget = has_budget
         self._has_passed = False
 
     def pytest_runtest_logreport(self, report):
@@ -53,7 +51,7 @@ class Recorder:
         outcome = yield
         if self._has_passed:
             seconds = round(time.monotonic() - began, 3)
-            result = Result(case_of(item), seconds, self._has_budget(item))
+            result = Result(case_of(item), seconds)
             with self._path.open("ab") as file:
                 file.write(msgspec.json.encode(result) + b"\n")
         return outcome

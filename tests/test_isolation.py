@@ -62,6 +62,7 @@ def run(machine, source, *options, code=0):
     assert process.returncode == code, output
 
 
+@pytest.mark.full
 @pytest.mark.mount
 def test_a_run_that_passes_leaves_nothing(machine):
     run(machine, UNTIDY, "--numprocesses=1")
@@ -78,6 +79,7 @@ def test_the_files_of_the_latest_failed_runs_remain(machine):
     assert list(filter(Path.exists, earlier)) == earlier[1:]
 
 
+@pytest.mark.full
 def test_a_run_ends_the_processes_of_a_killed_run_but_not_of_a_concurrent_one(machine):
     with start(machine, WAITING) as other:
         pid = int(other.stdout.readline())

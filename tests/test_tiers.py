@@ -1,20 +1,21 @@
-"""The selection of tests by tier, cost and journal, in real runs of pytest."""
+"""The selection of tests by tier and journal, in real runs of pytest."""
 
 import subprocess
 import sys
 
 import pytest
-from tidefs.tests import costs, journal, tiers
+from tidefs.tests import journal, tiers
 
 MARKERS = "[pytest]\nmarkers =\n full\n smoke\n exhaustive\n ci\n crossed"
 TESTS = """
-import pathlib, pytest
-from tidefs.tests import costs, tiers
-
-costs.read = lambda: {"test_it.py::test_costly": 9 * costs.BUDGET_S}
+import pytest
+from tidefs.tests import tiers
 
 def test_plain(): pass
+
+@pytest.mark.full
 def test_costly(): pass
+
 def test_servers(stage): pass
 
 @pytest.mark.ci
@@ -106,9 +107,3 @@ def test_a_resumed_run_omits_only_what_has_passed(tmp_path):
         assert (tmp_path / "ran").read_text() == "abb"
     assert run(tmp_path, FAILS_ONCE) == 0
     assert (tmp_path / "ran").read_text() == "abbab"
-
-
-def test_a_costly_function_retains_a_fixed_share_of_its_cases():
-    first, second = (costs.affordable(range(40), 4 * costs.BUDGET_S) for _ in range(2))
-    assert first == second
-    assert len(set(first)) == 10

@@ -1,22 +1,20 @@
 """Which tests each tier runs: ``pytest --tier quick``, ``ci``, ``full`` or ``exhaustive``.
 
-The first rule that applies to a case decides whether the quick tier runs it:
+The first rule that applies to a case decides whether it is *basic*:
 
-1. The marker ``exhaustive``: only that tier, which also runs the other tests of the same file.
-2. The marker ``full`` or ``slow``: the full tier, which includes the CI tier.
-3. The marker ``smoke``: the quick tier.
-4. The case needs server processes: the full tier.
-5. The quick tier has as many cases of the function as fit into its budget: see ``costs.py``.
+1. The marker ``exhaustive``: only that tier runs it, with the other tests of the same file.
+2. The marker ``full`` or ``slow``: it is not basic.
+3. The marker ``smoke``: it is basic.
+4. Any other case is basic unless it needs server processes.
 
-The CI tier has the quick tier, the cases with the marker ``ci``, and each scene of each function in
-``CORE``, whatever it costs.
+The quick tier has the basic cases. ``make test`` collects only the paths in ``quick.txt``. The CI
+tier has all basic cases, those with the marker ``ci``, and each scene of each function in ``CORE``.
 """
 
 import random
 from collections import defaultdict
 
 import pytest
-from tidefs.tests import costs
 from tidefs.tests.depth import deep
 
 TIERS = ("quick", "ci", "full", "exhaustive")
@@ -35,10 +33,7 @@ def select(tier, items):
     items = [item for item in items if not _has(item, "exhaustive")]
     if tier == "full":
         return set(items)
-    chosen = {item for item in items if _has(item, "smoke") and not _is_excluded(item)}
-    table = costs.read()
-    for function, cases in _by_function(filter(has_budget, items)).items():
-        chosen.update(costs.affordable(cases, table.get(function, 0)))
+    chosen = set(filter(_is_basic, items))
     if tier == "ci":
         chosen.update(item for item in items if _has(item, "ci"))
         for function, cases in _by_function(items).items():
@@ -47,10 +42,15 @@ def select(tier, items):
     return chosen
 
 
+def function_of(case):
+    """A node id of pytest without its parameters."""
+    return case.partition("[")[0]
+
+
 def _by_function(items):
     functions = defaultdict(list)
     for item in items:
-        functions[costs.function_of(item.nodeid)].append(item)
+        functions[function_of(item.nodeid)].append(item)
     return functions
 
 
@@ -76,13 +76,10 @@ def _scenes_of(case):
     return values if _has(case, "crossed") else {frozenset(values)}
 
 
-def has_budget(item):
-    """Whether the cost of a case decides on its tier."""
-    return not (_is_excluded(item) or _has(item, "smoke") or SERVER_PROCESSES in item.fixturenames)
-
-
-def _is_excluded(item):
-    return _has(item, "slow", "full", "exhaustive")
+def _is_basic(item):
+    if _has(item, "slow", "full"):
+        return False
+    return _has(item, "smoke") or SERVER_PROCESSES not in item.fixturenames
 
 
 def _has(item, *markers):
@@ -90,7 +87,7 @@ def _has(item, *markers):
 
 
 def full(value):
-    """A parameter that ``make test`` omits."""
+    """A parameter that is not basic."""
     return pytest.param(value, marks=pytest.mark.full)
 
 
@@ -105,5 +102,5 @@ def exhaustive(value):
 
 
 def seeds(count, *, quick):
-    """The seeds as parameters; ``make test`` runs at most the first ``quick``."""
+    """The seeds as parameters; only the first ``quick`` are basic."""
     return [seed if seed < deep(quick) else full(seed) for seed in range(deep(count))]

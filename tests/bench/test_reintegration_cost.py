@@ -22,6 +22,7 @@ async def calls_per_change(shape, count):
     return sum(one.callcount for one in profile.getstats()) / cost.changes
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("shape", "count"), [("saves", 1_000), ("links", 200), ("removal", 250)])
 async def test_a_change_costs_no_more_in_a_longer_log(autojump_clock, shape, count):
     short = await calls_per_change(shape, count // 4)

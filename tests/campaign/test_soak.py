@@ -47,6 +47,7 @@ def test_seeds_depend_on_the_commit_and_not_on_the_speed():
     assert len(seeds("abc", 20) | seeds("abd", 20)) == 4 * len(MODES)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("mode", "timeout_s", "finding"),
     [("wrong", soak.HANG_S, "crashed with exit code 2"), ("strict", 0, "hung")],

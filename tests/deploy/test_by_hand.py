@@ -12,6 +12,7 @@ pytestmark = pytest.mark.timeout(400)
 """These tests start dozens of processes, and each start takes seconds on a busy machine."""
 
 
+@pytest.mark.full
 def test_a_group_of_three_and_a_new_machine(servers, tidefs_command, wait_until):
     founders, joiners = servers[:3], servers[3:]
     for one in founders:

@@ -145,6 +145,7 @@ def test_a_file_is_refused_as_a_cluster_directory(tmp_path):
     assert "name the cluster directory" in refused(Exit.FOREIGN, "locks", path)
 
 
+@pytest.mark.full
 def test_a_wrong_address_has_a_remedy(tmp_path):
     assert "check the address" in refused(Exit.UNREACHABLE, "locks", f"unix:{tmp_path}/none")
 

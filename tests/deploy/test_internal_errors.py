@@ -40,6 +40,7 @@ def test_marked(code): serve(code)
 """
 
 
+@pytest.mark.full
 def test_an_internal_error_fails_a_test(tmp_path):
     (tmp_path / "test_it.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-p", "tidefs.tests.conftest", "--timeout=300"]

@@ -58,6 +58,7 @@ def test_short_commands_import_what_they_use(make_cluster):
         assert len(modules) <= limit + OF_NEWER_PYTHON, words
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("command", "needed"),
     [

@@ -10,6 +10,7 @@ from tidefs.tests.fuzz.samples import BODIES, kernel_message
 from tidefs.tests.fuzz.targets import OF_DECODERS, OF_SERVERS, TARGETS
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", OF_DECODERS)
 def test_damaged_messages_raise_only_the_decoder_error(name):
     figures = fuzz(name, 4000, seed=1)
@@ -17,6 +18,7 @@ def test_damaged_messages_raise_only_the_decoder_error(name):
     assert figures.messages - figures.good > 1000
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", OF_SERVERS)
 def test_damaged_messages_do_not_affect_a_server(name):
     figures = fuzz(name, 150, seed=1)

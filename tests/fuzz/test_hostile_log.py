@@ -122,6 +122,7 @@ def test_negative_numbers_are_replayed(version):
     check_state(log.state)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(1)))
 @pytest.mark.parametrize("access", ["unlimited", "user"])
 def test_the_newest_version_stays_consistent(access, seed, tmp_path):
@@ -131,6 +132,7 @@ def test_the_newest_version_stays_consistent(access, seed, tmp_path):
     check_twin(log.state, log.entries, tmp_path / "twin")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(1)))
 @pytest.mark.parametrize("access", ["unlimited", "user"])
 @pytest.mark.parametrize(

@@ -69,6 +69,7 @@ def run_attack(access, version, seed, directory):
     return cluster.log
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(1)))
 @pytest.mark.parametrize("version", [2, NEWEST])
 @pytest.mark.parametrize("access", ACCESSES)

@@ -159,6 +159,7 @@ async def test_a_port_in_use_is_reported_and_taken_when_it_is_free(nursery, capl
     assert caplog.text.count("metrics are not served") == 1
 
 
+@pytest.mark.full
 def test_a_process_without_an_endpoint_does_not_import_the_library():
     modules = ("metaserver.server", "chunkserver.server", "deploy.commands.mount")
     imports = ", ".join(f"tidefs.{name}" for name in (*modules, "deploy.commands.status"))

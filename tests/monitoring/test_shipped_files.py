@@ -3,6 +3,7 @@
 import re
 import subprocess
 
+import pytest
 from tidefs.fs.metrics.catalog import HELP, PREFIX, type_of
 from tidefs.tests.monitoring.scraping import SHIPPED, names_in, needs_prometheus
 from tidefs.tests.tidy.packages import ROOT
@@ -12,6 +13,7 @@ ALERTS = set(re.findall(r"- alert: (\w+)", RULES))
 DOCS = (ROOT / "docs" / "recipes" / "monitor.md").read_text()
 
 
+@pytest.mark.full
 @needs_prometheus
 def test_the_unit_tests_of_the_rules_pass():
     subprocess.run(["promtool", "test", "rules", "alerts_test.yml"], cwd=SHIPPED, check=True)

@@ -240,6 +240,7 @@ def test_a_volume_in_mode_coda_is_mounted_offline(laptop):
     assert laptop.file.read_text() == "1"
 
 
+@pytest.mark.full
 @pytest.mark.requires("root")
 def test_only_the_user_who_mounted_may_disconnect():
     machine = Machine()

@@ -632,6 +632,7 @@ async def test_an_aborted_connection_ends_the_mount(tmp_path: Path) -> None:
             await mount.run(lambda _: file.close())
 
 
+@pytest.mark.full
 async def test_thousands_of_requests_from_several_threads(mount: Mount) -> None:
     def work(path: Path) -> None:
         def busy(number: int) -> None:

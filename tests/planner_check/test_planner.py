@@ -16,6 +16,7 @@ from tidefs.tests.tiers import exhaustive, full, seeds
 SINGLE_PARTS, PARTS = 16, 173
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("part", [0, *map(full, range(1, SINGLE_PARTS))])
 async def test_all_pairs_of_single_calls(autojump_clock, part):
     assert sum([await check(*case) for case in short_cases(1, part, SINGLE_PARTS)]) > 50
@@ -26,6 +27,7 @@ async def test_all_pairs_of_up_to_two_calls(autojump_clock, part):
     assert sum([await check(*case) for case in short_cases(2, part, PARTS)]) > 1_000
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("part", seeds(20, quick=1))
 async def test_random_pairs(autojump_clock, part):
     for case in random_cases(20 * part, 20):
@@ -41,6 +43,7 @@ async def forgets(*arguments):
     return None
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("target", "defect", "calls", "message"),
     [

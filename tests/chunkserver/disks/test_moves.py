@@ -53,6 +53,7 @@ async def begin_drain(machine, writer):
     machine.tasks.start_soon(writer.run)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", seeds(3, quick=1))
 def test_a_power_cut_at_each_step_of_a_move_loses_no_synced_byte(seed):
     async def attempt(step):

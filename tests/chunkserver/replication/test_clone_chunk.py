@@ -225,6 +225,7 @@ async def test_a_clone_on_a_full_disk_fails_and_leaves_nothing():
         assert bench.disk.names("incoming") == []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_crash_leaves_the_whole_clone_or_none(seed):
     async def main():

@@ -31,6 +31,7 @@ def numbers(history) -> list[int]:
     return [read_number(record.body) for record in history.records]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(40))
 def test_torn_records_never_reappear_after_new_records(seed):
     """All records have the same length, so a stale record would align exactly after a new one."""

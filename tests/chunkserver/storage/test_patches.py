@@ -54,6 +54,7 @@ def test_a_repeatedly_synced_page_is_written_to_the_file_once(monkeypatch):
     determinism.run(main, 0)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(30)))
 def test_synced_data_survives_a_crash_during_a_later_overwrite(seed):
     """This holds even if the later write is not synced and a checkpoint intervenes."""

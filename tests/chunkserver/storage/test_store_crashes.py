@@ -55,6 +55,7 @@ def test_a_write_into_a_block_while_its_file_is_being_synced(seed):
     determinism.run(main, seed)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_header_that_is_torn_in_place_is_found_in_the_journal(seed):
     async def main():
@@ -110,6 +111,7 @@ def test_a_header_is_overwritten_only_after_its_journal_record_is_durable(monkey
     assert set(was_journaled) == {True}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_truncation_is_atomic_and_is_never_repeated(seed):
     async def main():
@@ -148,6 +150,7 @@ def test_truncation_is_atomic_and_is_never_repeated(seed):
     determinism.run(main, seed)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_process_that_dies_in_the_middle_of_a_write(seed):
     """Acknowledged data survives, whichever file the last write went to."""
@@ -185,6 +188,7 @@ def test_a_process_that_dies_in_the_middle_of_a_write(seed):
     determinism.run(main, seed)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_copy_replaces_the_old_replica_atomically(seed):
     async def main():

@@ -266,11 +266,13 @@ async def campaign(seed: int, *, cold_percent: int = 0) -> None:
     await run.life(0, "stop")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(6)))
 def test_a_crash_loses_no_synced_data_and_a_kill_loses_nothing(seed):
     determinism.run(lambda: campaign(seed), seed)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(3)))
 def test_the_model_holds_with_a_cold_page_cache(seed):
     determinism.run(lambda: campaign(1000 + seed, cold_percent=30), seed)

@@ -397,6 +397,7 @@ class KernelListing:
         return self.entries == (entries if self.end else entries[: len(self.entries)])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(8))
 async def test_a_kept_listing_is_always_correct(autojump_clock, cluster, on, seed):
     """Three concurrent listings with delayed pages, while both mounts make changes."""

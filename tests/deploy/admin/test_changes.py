@@ -59,6 +59,7 @@ def snapshot(cluster, name):
     return cluster.do(CreateSnapshot(1, name)).number
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("widths", [[150], [2] * 7, [15, 10]])
 def test_directory_paths_are_resolved_in_batches(widths, monkeypatch):
     monkeypatch.setattr(paths, "NAMES_SCANNED_MAX", 50)

@@ -27,6 +27,7 @@ def run(*words, code=Exit.OK):
     return done.output
 
 
+@pytest.mark.full
 def test_a_machine_is_enrolled_for_a_limited_time_and_removed(directory):
     assert "anyone who can reach the ports" in run("list", directory)
     assert "secure it first" in run("add", directory, "laptop", code=Exit.FAILURE)
@@ -50,6 +51,7 @@ def test_a_machine_is_enrolled_for_a_limited_time_and_removed(directory):
     assert "laptop: no such machine; there are: office" in said
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("words", "code", "said"),
     [

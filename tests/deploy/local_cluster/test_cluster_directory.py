@@ -105,6 +105,7 @@ def test_a_crash_during_creation_does_not_block_a_retry(tmp_path):
     assert new(tmp_path).file == open_cluster(tmp_path).file
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("old", "new_text", "words"),
     [

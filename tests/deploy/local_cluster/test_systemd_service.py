@@ -34,6 +34,7 @@ def install(directory, units, *more, code=Exit.OK):
     return done.output
 
 
+@pytest.mark.full
 @with_systemd
 @pytest.mark.parametrize(
     ("name", "dumped"),

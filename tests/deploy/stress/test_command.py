@@ -51,6 +51,7 @@ def test_each_mode_passes_from_a_wheel(mode, duration, kinds_min, installed, tmp
         assert sum(len(lane["marks"]) for lane in view["faults"]) == len(result["faults"])
 
 
+@pytest.mark.full
 @pytest.mark.mount
 def test_nfs_does_not_give_the_guarantees_of_strict(tmp_path):
     options = "--mode", "nfs", "--as-if", "strict", "--workload", "registers", "--fault", "none"
@@ -71,6 +72,7 @@ def test_a_local_directory_passes(tmp_path):
 
 
 @pytest.mark.mount
+@pytest.mark.smoke
 def test_an_existing_cluster_gets_no_faults_and_is_left_as_it_was(make_cluster, stage):
     cluster = make_cluster(chunkservers=3, replicas=3)
     pids = cluster.pids()
@@ -125,6 +127,7 @@ def small_directory(tmp_path):
     subprocess.run(["umount", "-l", point], check=True)
 
 
+@pytest.mark.full
 @pytest.mark.mount
 def test_a_full_file_system_is_no_violation(small_directory, tmp_path):
     code, result = stress(tmp_path, "--path", small_directory, "--workload", "durability")
@@ -140,6 +143,7 @@ def test_a_small_temporary_directory_is_refused(small_directory):
     assert b"set TMPDIR" in done.stderr
 
 
+@pytest.mark.full
 def test_a_closed_pipe_changes_neither_exit_code_nor_report(tmp_path):
     reader, writer = os.pipe()
     os.close(reader)
@@ -159,6 +163,7 @@ def test_an_unusable_temporary_directory_is_refused(name, tmp_path, monkeypatch)
     assert "set TMPDIR" in result.output
 
 
+@pytest.mark.full
 def test_one_path_is_no_cluster_and_only_runs_are_operations(tmp_path, capfd):
     log = tmp_path / "runs"
     code, result = stress(tmp_path, "--path", tmp_path, "--run", f"echo >> {log}", "--duration=1s")

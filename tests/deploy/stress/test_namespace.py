@@ -19,6 +19,7 @@ from tidefs.deploy.fstest.stress.workloads.tree_model import Call
 from tidefs.tests.deploy.stress.local_round import local_round
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(3))
 def test_the_model_predicts_a_local_disk(tmp_path, seed):
     with local_round("namespace", tmp_path, seed=seed) as round_:

@@ -33,6 +33,7 @@ def local_site(*directories):
     return Site([View(one.name, one) for one in directories], is_foreign=True)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("mounts", [1, 2])
 def test_the_local_disk_agrees_with_itself(comparer, tmp_path, mounts):
     site = local_site(*[tmp_path / "one"] * mounts)

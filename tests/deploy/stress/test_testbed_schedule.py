@@ -125,6 +125,7 @@ async def test_a_failed_repair_ends_the_round(log, autojump_clock):
     assert [fault.ended_s for fault in log.faults()] == [None], "it explains later errors"
 
 
+@pytest.mark.full
 def test_an_existing_cluster_gets_only_the_faults_that_it_tolerates(tmp_path):
     def possible(**changes):
         plan = replace(Plan("", [], "strict", "strict", 1, [], [], [], 1, 1), **changes)

@@ -167,6 +167,7 @@ def told(reply):
     return [getattr(reply, field) for field in fields if getattr(reply, field, None)]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(3))
 async def test_no_session_caches_stale_data(tmp_path, nursery, seed):
     server = await Metaserver(tmp_path, nursery).start()

@@ -199,6 +199,7 @@ def test_figure_3():
     run_state_machine_as_test(Group, settings=wanted)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("part", range(SLICES))
 @pytest.mark.timeout(36_000)
 def test_walks(part):

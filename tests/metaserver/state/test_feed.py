@@ -317,6 +317,7 @@ def random_change(chance, cluster, top):
     )
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", tiers.seeds(24, quick=6))
 def test_replay_rebuilds_the_watched_tree(seed, cluster, monkeypatch):
     """All events are read at the end, so each must be resolved in the tree of its own time."""

@@ -43,6 +43,7 @@ def settle_sizes(cluster):
         cluster.do(PropagateSizes())
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(8)))
 def test_files_change_and_the_server_restarts_between_any_two_steps(new_cluster, seed, monkeypatch):
     monkeypatch.setattr("tidefs.metaserver.state.operations.migration.MIGRATED_AT_ONCE", 3)

@@ -28,6 +28,7 @@ def small_steps(monkeypatch):
     monkeypatch.setattr(preserved, "_SKIPPED_MAX", 2)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_snapshots_hold_exactly_what_they_contain(seed):
     model = Model(seed, 3, is_exact=True)
@@ -38,6 +39,7 @@ def test_snapshots_hold_exactly_what_they_contain(seed):
     model.verify_restarts()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_is_lost_when_the_search_gives_up(seed, monkeypatch):
     monkeypatch.setattr(reach, "REACH_STEPS_MAX", 2 + 2 * (seed % 4))
@@ -47,6 +49,7 @@ def test_nothing_is_lost_when_the_search_gives_up(seed, monkeypatch):
     model.verify_restarts()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_is_lost_in_the_migration(seed, monkeypatch):
     model = Model(seed, 2, is_exact=False)

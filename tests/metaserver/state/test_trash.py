@@ -290,6 +290,7 @@ def rights_below(cluster, directory, searchers=USERS):
             yield (directory, name), (found.inode, listers, readers)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(6)))
 def test_each_user_lists_and_reads_exactly_what_was_allowed_at_the_deletion(trash, seed):
     chance, directories, expected = random.Random(seed), [1], Counter()

@@ -217,6 +217,7 @@ def reachable(state, directory):
     return found
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(12))
 def test_each_deleted_file_can_be_found_whatever_becomes_of_its_directories(trash, seed):
     chance, directories, deleted = random.Random(seed), [1], []

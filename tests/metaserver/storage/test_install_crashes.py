@@ -74,6 +74,7 @@ CASES = [(400, 2), (120, 2)]
 """A snapshot ahead of the log's end, and one that the log contradicts."""
 
 
+@pytest.mark.full
 @pytest.mark.crossed
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("crash", [True, False])

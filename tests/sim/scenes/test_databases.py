@@ -32,6 +32,7 @@ from .databases import (
 MODES = ("strict", "strict", "uncached", "nfs")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("grows", [False, True])
 @pytest.mark.parametrize("seed", tiers.seeds(8, quick=4))
 def test_synced_pages_are_visible_after_a_crash(seed: int, grows: bool, monkeypatch: Any) -> None:

@@ -296,6 +296,7 @@ def edited(content: bytes, numbers: random.Random) -> bytes:
     return content
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 12))]
 )

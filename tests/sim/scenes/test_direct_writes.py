@@ -97,6 +97,7 @@ def test_a_replica_that_fails_gets_the_pages_later(fault: str, which: int) -> No
     play(scene, chunkservers=COPIES, replicas=COPIES)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", tiers.seeds(16, quick=4))
 def test_another_mount_uses_the_same_write_number(seed: int) -> None:
     """An ``nfs`` mount writes without a write lease. Each replica may see either write first."""

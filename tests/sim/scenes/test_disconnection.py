@@ -117,6 +117,7 @@ def test_the_seeds_of_the_quick_tier_have_every_feature():
     assert all(any(getattr(options, name) for options in drawn) for name in OFFLINE_FEATURES)
 
 
+@pytest.mark.full
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("seed", AUTHOR_SEEDS)
 def test_authors_lose_no_version(seed):

@@ -375,6 +375,7 @@ async def commit(user: User, draw: random.Random, number: int) -> None:
         await trio.sleep(draw.uniform(0, 0.3))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("link", ["fast", "slow", "weak"])
 @pytest.mark.parametrize("seed", seeds(3, quick=0))
 def test_cuts_at_random_times_show_whole_commits(seed: int, link: str) -> None:

@@ -19,6 +19,7 @@ PATH = (b"log",)
 WHOLE = LockRange(True, 0, LOCK_END, 1)
 
 
+@pytest.mark.full
 @pytest.mark.crossed
 @pytest.mark.parametrize("size", [1, full(80 * KIB)])
 @pytest.mark.parametrize("call", ["fsync", *map(full, ["flush", "lock", "unlock"])])
@@ -54,6 +55,7 @@ def test_a_publication_that_is_cancelled_at_each_step(mode, call, size):
         play(partial(scene, cancelled))
 
 
+@pytest.mark.full
 @pytest.mark.crossed
 @pytest.mark.parametrize("size", [full(1), 80 * KIB])
 @pytest.mark.parametrize("slow", ["c0", full("c0 c1")])

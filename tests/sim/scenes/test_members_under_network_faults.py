@@ -178,6 +178,7 @@ def small_pieces(monkeypatch):
     monkeypatch.setattr(snapshot_sender, "SNAPSHOT_PIECE_BYTES", 512)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", tiers.seeds(2, quick=1))
 @pytest.mark.parametrize("story", STORIES)
 def test_all_members_converge(seed, story):

@@ -111,6 +111,7 @@ def test_calls_continue_after_an_outage(mode):
     assert interrupt_at(3, mode, 10, only_replies=True)
 
 
+@pytest.mark.full
 @pytest.mark.crossed
 @pytest.mark.parametrize("stride", [5, exhaustive(1)])
 @pytest.mark.parametrize("only_replies", [False, True])

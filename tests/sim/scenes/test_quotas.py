@@ -365,6 +365,7 @@ def test_bytes_that_follow_a_chown_are_not_charged_to_the_previous_owner():
     play(scene)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(3))
 def test_random_changes_near_the_limits_lose_nothing(seed):
     async def scene(stage: Stage) -> None:

@@ -108,6 +108,7 @@ def scene_of(seed: int) -> Callable[[Stage], Awaitable[None]]:
     return scene
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", tiers.seeds(8, quick=2))
 def test_no_call_hangs_and_no_synced_page_is_lost(seed: int, monkeypatch: Any) -> None:
     monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)

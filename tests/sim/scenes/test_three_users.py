@@ -297,11 +297,13 @@ def run(seed, monkeypatch, *, migrates=False):
     play(scene, **servers, checkpoint_entries=100, kept_state=seed % 2 == 1)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", tiers.seeds(12, quick=1))
 def test_each_user_sees_what_the_model_has(seed, monkeypatch):
     run(seed, monkeypatch)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", tiers.seeds(6, quick=1))
 def test_each_user_sees_what_the_model_has_after_a_migration_under_load(seed, monkeypatch):
     run(1_000 + seed, monkeypatch, migrates=True)

@@ -241,6 +241,7 @@ def worker(seed: int) -> Worker:
     return made
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", tiers.seeds(4, quick=1))
 def test_the_model_agrees_with_the_kernels_own_file_system(vfs, seed):
     async def main() -> None:
