@@ -1,7 +1,7 @@
 """The trace of `client/mount/call_recorder.py`: the calls on one mount that bear on a crash. Pure.
 
-Only ``tidefs stress --crash-states`` of the same release reads a trace, so the format has no
-version. A record exists only for a call that has succeeded, unless its class says otherwise.
+Only ``tidefs crash-test`` of the same release reads a trace, so the format has no version.
+A record exists only for a call that has succeeded, unless its class says otherwise.
 """
 
 import struct
@@ -122,11 +122,16 @@ class XattrSet(_Record, frozen=True):
 
 class Synced(_Record, frozen=True):
     """fsync(2) of a file or directory. It covers the first ``covers`` records: the others belong to
-    calls that returned after it had begun."""
+    calls that returned after it had begun.
+
+    ``ranges``: the start and end of each part that msync(2), or a write with O_SYNC or O_DSYNC, has
+    synced; None: the whole file. ``is_range_unknown``: the call may have synced only a part."""
 
     inode: int
     data_only: bool
     covers: int
+    ranges: tuple[tuple[int, int], ...] | None = None
+    is_range_unknown: bool = False
 
 
 class Closed(_Record, frozen=True):

@@ -58,6 +58,7 @@ from .protocol.opcodes import InitFlag, Opcode
 from .protocol.requests import Arguments, Header
 from .served_mode import ServedMode
 from .st_ino import live_st_ino_of, st_ino_of
+from .sync_extents import SyncExtent, SyncExtents
 
 log = logging.getLogger(__name__)
 
@@ -76,6 +77,8 @@ class MountTarget(NamedTuple):
     """Whether the kernel may open directories, and the files of a snapshot, without a request."""
     clusters: MemberClusters | None = None
     """None: referrals are not followed."""
+    sync_extent: SyncExtent | None = None
+    """Replaces the file system's ``fsync`` on a mount that records its calls."""
 
 
 class KernelDriver:
@@ -123,6 +126,8 @@ class KernelDriver:
             is_immutable=skips_opens and is_snapshot,
         )
         self.modes.add(mode.name, self.own_mode)
+        if target.sync_extent is not None:
+            SyncExtents(dispatcher.tables[0], target.sync_extent).guard()
         dispatcher.tables[0] |= {
             Opcode.INIT: Operation(self._init, init_reply),
             Opcode.DESTROY: Operation(lambda header, arguments: None, replies.done),

@@ -27,6 +27,7 @@ from ...fs.ports.clock import Clock
 from ...fs.process.quantities import format_size
 from .. import call_trace as trace
 from ..call_trace import RECORDS_MAX, TRACE_MAX_BYTES, Record
+from ..fuse.sync_extents import UNKNOWN, Extent
 from ..servers.future import settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.files import KEEP_SIZE
@@ -308,9 +309,11 @@ class CallRecorder:
 
     # --- syncs
 
-    async def fsync(self, handle: int, data_only: bool) -> None:
-        call = partial(self._vfs.fsync, handle, data_only)
-        await self._sync(self._files[handle].inode, call, data_only=data_only)
+    async def fsync(self, handle: int, data_only: bool, extent: Extent = UNKNOWN) -> None:
+        """Only the kernel driver supplies ``extent`` (`client/fuse/sync_extents.py`)."""
+        inode = self._files[handle].inode
+        record = trace.Synced(inode, data_only, self._file.records, *extent)
+        await self._recorded(inode, partial(self._vfs.fsync, handle, data_only), record)
 
     async def opendir(self, inode: int) -> OpenedDirectory:
         opened = await settled(self._vfs.opendir(inode))
@@ -327,7 +330,5 @@ class CallRecorder:
     async def sync_directory(self, inode: int) -> None:
         await self._sync(inode, partial(self._vfs.sync_directory, inode))
 
-    async def _sync(
-        self, inode: int, call: Callable[[], MaybeAwaitable[None]], *, data_only: bool = False
-    ) -> None:
-        await self._recorded(inode, call, trace.Synced(inode, data_only, self._file.records))
+    async def _sync(self, inode: int, call: Callable[[], MaybeAwaitable[None]]) -> None:
+        await self._recorded(inode, call, trace.Synced(inode, False, self._file.records))

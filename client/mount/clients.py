@@ -302,7 +302,8 @@ class Clients:
         if request.trace_path:  # one vfs serves everything, so that the trace misses nothing
             file = self._closing.enter_context(open(request.trace_path, "xb", buffering=0))  # noqa: SIM115
             recorder = CallRecorder(vfs, TraceFile(file, self.ports_in("/").clock))
-            return cast("FileSystem", recorder), target._replace(root=request.root)
+            target = target._replace(root=request.root, sync_extent=recorder.fsync)
+            return cast("FileSystem", recorder), target
         # A mode that was given as an option overrides those of directories.
         open_mode = None if options.is_mode_asked else self._open_mode
         clusters = None if request.resolver is None else _MemberClients(self, options.timeout_ms)
