@@ -19,6 +19,7 @@ SECTIONS = {
         "mount": "Mount a file system: tidefs mount SOURCE MOUNTPOINT",
         "semantics": "Compare sequential, close-to-open and session semantics",
         "stress": "Run workloads under injected faults, and check that all guarantees hold",
+        "crash-test": "Check a program's files in each state that a crash could leave",
     },
     "Mounts": {
         "umount": "Unmount a file system, after flushing all writes to the servers",
@@ -80,6 +81,7 @@ SECTIONS = {
 COMMANDS = {name: line for section in SECTIONS.values() for name, line in section.items()}
 MODULES = {
     "join": ".commands.invite",
+    "crash-test": ".commands.crash_test",
     "disconnect": ".commands.connection",
     "reconnect": ".commands.connection",
     "install-helpers": ".commands.install_helpers",

@@ -47,6 +47,7 @@ OF_DEBIAN = {
     "mkfs.ext4": "e2fsprogs",
     "ninja": "ninja-build",
     "node": "nodejs",
+    "redis-cli": "redis-tools",
     "setfacl": "acl",
     "systemd-analyze": "systemd",
 }

@@ -1,32 +1,19 @@
 """``tidefs stress``: run workloads under faults, and check the guarantees of a mode."""
 
 import json
-import os
-import tempfile
 from collections import Counter
 from collections.abc import Callable, Collection
-from functools import partial
 from pathlib import Path
-from typing import Any
 
 import click
 import trio
 from msgspec.structs import replace
 
 from ...client.modes import DEFAULT_MODE, MODES
-from ...fs.errors import TideError
-from ...fs.ports.randomness import RealRandomness
-from ...fs.process.quantities import parse_duration
-from .. import probes
 from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
 from ..fstest.command_line import SEVERAL, names_in, show
 from ..fstest.stress import faults, rounds
-from ..fstest.stress.crash_states import report as crash_report
-from ..fstest.stress.crash_states import run as crash_run
-from ..fstest.stress.crash_states.model.crashes import STATES_MAX
-from ..fstest.stress.crash_states.outcome import CrashOutcome
-from ..fstest.stress.crash_states.user_commands import OUTPUT_VARIABLE
 from ..fstest.stress.model import COMMAND, Plan, Verdict
 from ..fstest.stress.outcome import Outcome
 from ..fstest.stress.report.as_json import as_json
@@ -35,18 +22,26 @@ from ..fstest.stress.report.page import page
 from ..fstest.stress.report.text import lines
 from ..fstest.stress.workloads import catalogue
 from ..fstest.stress.workloads.reference import syntax
-from ..interruption import interruption
-from ..local_cluster.cluster import resolved
-from ..local_cluster.cluster_directory import os_failures, write_safely
+from ..local_cluster.cluster_directory import write_safely
 from ..report_file import check_writable
+from .crash_test import crash_test
 from .mode_choice import ModeChoice
+from .stress_options import (
+    EXITS,
+    check_fuse,
+    check_temporary_directory,
+    check_texts,
+    command_option,
+    created_logs,
+    duration_seconds,
+    logs_option,
+    seed_or_random,
+    working_directory,
+)
 
 ALL, NONE = "all", "none"
 MOUNTS = 3
 MOUNTS_MAX = 16
-DURATION_MIN_S = 1
-SEEDS = 1_000_000
-EXITS = {Verdict.PASSED: Exit.OK, Verdict.VIOLATED: Exit.FAILURE, Verdict.UNKNOWN: Exit.PARTIAL}
 NOT_WITH_CRASH_STATES = {
     "as_if": "--as-if",
     "workloads": "--workload",
@@ -61,18 +56,6 @@ NOT_WITH_CRASH_STATES = {
 
 def _listing(title: str, summaries: dict[str, str]) -> str:
     return "\n".join(["\b", title, *(f"  {name:<19}{text}" for name, text in summaries.items())])
-
-
-def _one_command(context: click.Context, parameter: click.Parameter, given: tuple[str, ...]) -> str:
-    """click would silently ignore all but the last value of a repeated option."""
-    if len(given) > 1:
-        raise click.BadParameter("give the option once, and join the commands with &&")
-    if given and not given[0].strip():
-        raise click.BadParameter("the command is empty")
-    return "".join(given)
-
-
-_command_option = partial(click.option, multiple=True, metavar="COMMAND", callback=_one_command)
 
 
 @click.command(
@@ -128,7 +111,7 @@ _command_option = partial(click.option, multiple=True, metavar="COMMAND", callba
     help="Run this shell command repeatedly on each mount, in a new directory. It must exit with 0."
     " Repeat the option for several commands.",
 )
-@_command_option(
+@command_option(
     "--check",
     help="After each repair, run this shell command in the directory of the program of --run. It"
     " must exit with 0: no fault excuses a failure.",
@@ -136,11 +119,9 @@ _command_option = partial(click.option, multiple=True, metavar="COMMAND", callba
 @click.option(
     "--crash-states",
     is_flag=True,
-    help="Inject no faults: record one run of --run, and run --check in each state that a crash"
-    f" could leave, or in a sample of {STATES_MAX:,}. ${OUTPUT_VARIABLE} names a file with the"
-    " program's output until the crash. --duration limits each command.",
+    help="Inject no faults, and do what `tidefs crash-test` does with the same options.",
 )
-@_command_option(
+@command_option(
     "--prepare",
     help="With --crash-states: a shell command that creates the files which exist before the run.",
 )
@@ -165,11 +146,11 @@ _command_option = partial(click.option, multiple=True, metavar="COMMAND", callba
     metavar="DIRECTORY",
     help="Test any mounted file system. Repeat the option for each mount of the same directory.",
 )
-@_command_option(
+@command_option(
     "--fault-command",
     help="With --path: a shell command that injects a fault, every few seconds.",
 )
-@_command_option(
+@command_option(
     "--repair-command",
     help="The shell command that undoes --fault-command. It also runs after Ctrl-C or a failure.",
 )
@@ -185,12 +166,7 @@ _command_option = partial(click.option, multiple=True, metavar="COMMAND", callba
     metavar="FILE.html",
     help="Write an HTML page with the verdict, and latencies and faults over time.",
 )
-@click.option(
-    "--logs",
-    type=click.Path(file_okay=False, writable=True, path_type=Path),
-    metavar="DIRECTORY",
-    help="At the end, copy the logs of the mounts and of a temporary cluster to this directory.",
-)
+@logs_option
 @click.option("--json", "in_json", is_flag=True, help="Print the results as JSON.")
 def stress(
     source: str | None,
@@ -216,7 +192,7 @@ def stress(
 ) -> None:
     """Run the test. Arguments are validated before anything is created."""
     if crash_states:
-        _check_crash_options(click.get_current_context().params)
+        _run_crash_test(click.get_current_context())
     elif prepare:
         raise Failure(Exit.USAGE, "--prepare needs --crash-states")
     if paths and (source is not None or mode or mounts):
@@ -227,49 +203,42 @@ def stress(
         )
     if paths and disk_cache:
         raise Failure(Exit.USAGE, "--path tests existing mounts: leave out --disk-cache")
-    _check_texts(source, commands, [*paths, check, prepare, fault_command, repair_command])
+    check_texts(source, commands, [*paths, check, fault_command, repair_command])
     _check_calls(calls, mode)
     plan = Plan(
         source=source or "",
         paths=[*paths],
         mode="" if paths else mode or DEFAULT_MODE,
         guarantees=as_if or mode or DEFAULT_MODE,
-        mounts=len(paths) or mounts or (1 if crash_states else MOUNTS),
+        mounts=len(paths) or mounts or MOUNTS,
         workloads=[],
         faults=[],
         commands=[*commands],
-        duration_s=_seconds(duration),
-        seed=RealRandomness().below(SEEDS) if seed is None else seed,
-        origin=_working_directory() if commands else "",
+        duration_s=duration_seconds(duration),
+        seed=seed_or_random(seed),
+        origin=working_directory() if commands else "",
         calls=calls,
         check=check,
         fault_command=fault_command,
         repair_command=repair_command,
         disk_cache=disk_cache,
-        crash_states=crash_states,
-        prepare=prepare,
     )
     _check_commands(plan, kinds)
-    _check_temporary_directory()  # the probes of the machine use it
-    plan, omitted = _completed(plan, workloads, (NONE,) if crash_states else kinds)
+    check_temporary_directory()  # the probes of the machine use it
+    plan, omitted = _completed(plan, workloads, kinds)
     if not paths:
-        with interruption.caught(), interruption.held():  # a signal would leave the trial mount
-            probes.refuse_mounts(probes.fuse())
+        check_fuse()
     if report is not None:
         check_writable(report)
     if logs is not None:
-        with os_failures(logs):
-            logs.mkdir(exist_ok=True)
-        plan = replace(plan, logs=str(resolved(logs)))
-    if crash_states:
-        show(f"seed: {plan.seed}", err=True)
-        _finish_crash_states(trio.run(crash_run.run, plan), in_json=in_json)
-    else:
-        _announce(plan, omitted)
-        _finish(trio.run(rounds.run, plan, omitted), report, in_json=in_json)
+        plan = replace(plan, logs=created_logs(logs))
+    _announce(plan, omitted)
+    _finish(trio.run(rounds.run, plan, omitted), report, in_json=in_json)
 
 
-def _check_crash_options(given: dict[str, Any]) -> None:
+def _run_crash_test(context: click.Context) -> None:
+    """Run ``tidefs crash-test`` with the options of this command, and exit."""
+    given = context.params
     if len(given["commands"]) != 1 or not given["check"]:
         raise Failure(Exit.USAGE, "--crash-states needs --check, and exactly one --run")
     excluded = [option for name, option in NOT_WITH_CRASH_STATES.items() if given[name]]
@@ -283,16 +252,8 @@ def _check_crash_options(given: dict[str, Any]) -> None:
         )
     if given["report"]:
         raise Failure(Exit.USAGE, "--crash-states writes no page: omit --report, or use --json")
-
-
-def _check_texts(source: str | None, commands: Collection[str], others: Collection[str]) -> None:
-    if source == "":
-        raise Failure(Exit.USAGE, f"SOURCE is empty: omit it, or give {HELP}")
-    if not all(command.strip() for command in commands):
-        raise Failure(Exit.USAGE, "--run: the command is empty")
-    for text in (source or "", *commands, *others, tempfile.gettempdir()):
-        if os.fsencode(text).decode(errors="replace") != text:
-            raise Failure(Exit.USAGE, f"{text!r} is not UTF-8 text")
+    shared = {option.name for option in crash_test.params}.intersection(given)
+    context.invoke(crash_test, run=given["commands"][0], **{name: given[name] for name in shared})
 
 
 def _check_commands(plan: Plan, kinds: Collection[str]) -> None:
@@ -317,38 +278,6 @@ def _check_calls(calls: syntax.Program, mode: str | None) -> None:
         raise Failure(
             Exit.USAGE, f"--call {call!r}: no earlier call of this process opens the slot"
         )
-
-
-def _check_temporary_directory() -> None:
-    """``tempfile`` would silently pass over a TMPDIR in which it cannot write."""
-    if directory := os.environ.get("TMPDIR"):
-        try:
-            with tempfile.TemporaryFile(buffering=0, dir=directory) as file:
-                file.write(b"test")
-        except OSError as error:
-            raise Failure(
-                Exit.MISSING_PREREQUISITE,
-                f"TMPDIR: cannot create a file in {directory!r} ({error.strerror}); set TMPDIR to a"
-                " writable directory, or unset it",
-            ) from None
-
-
-def _working_directory() -> str:
-    """Empty if the directory has been removed, or if its path is not UTF-8 text."""
-    try:
-        return os.getcwdb().decode()
-    except (OSError, UnicodeDecodeError):
-        return ""
-
-
-def _seconds(duration: str) -> float:
-    try:
-        seconds = parse_duration(duration) / 1000
-    except TideError as error:
-        raise Failure(Exit.USAGE, f"--duration: {error.detail}") from None
-    if seconds < DURATION_MIN_S:
-        raise Failure(Exit.USAGE, f"--duration: give at least {DURATION_MIN_S}s")
-    return seconds
 
 
 def _completed(
@@ -414,16 +343,6 @@ def _announce(plan: Plan, omitted: dict[str, str]) -> None:
         *(f"omitting the {name}: {reason}" for name, reason in omitted.items()),
     ]
     show("\n".join(wrapped(announced)), err=True)
-
-
-def _finish_crash_states(outcome: CrashOutcome, *, in_json: bool) -> None:
-    if in_json:
-        show(json.dumps(crash_report.as_json(outcome), indent=2))
-    else:
-        show("\n".join(crash_report.lines(outcome)))
-    if outcome.is_interrupted and outcome.verdict is Verdict.UNKNOWN:
-        raise Failure(Exit.INTERRUPTED, "interrupted")
-    raise SystemExit(EXITS[outcome.verdict])
 
 
 def _finish(outcome: Outcome, report: Path | None, *, in_json: bool) -> None:

@@ -51,7 +51,7 @@ def test_help_has_short_sections_and_begins_with_the_three_main_uses():
         for block in run("--help").output.partition("Options:")[2].split("\n\n")
         if (names := re.findall(r"^  ([a-z][a-z-]+)  ", block, re.MULTILINE))
     ]
-    assert sections[0] == ("Main uses", ["mount", "semantics", "stress"])
+    assert sections[0] == ("Main uses", ["mount", "semantics", "stress", "crash-test"])
     assert [name for _, names in sections for name in names] == list(COMMANDS)
     assert max(len(names) for _, names in sections) <= 10
 

@@ -1,8 +1,12 @@
 """Programs with the classic crash bugs, their corrections, and real programs, with their checks."""
 
+import os
 import shlex
+import shutil
 import sys
 from typing import NamedTuple
+
+from tidefs.tests.capabilities import require
 
 OUTPUT = '"$TIDEFS_STRESS_OUTPUT"'
 
@@ -14,7 +18,7 @@ class Program(NamedTuple):
 
     def options(self):
         prepare = ["--prepare", self.prepare] if self.prepare else []
-        return ["--crash-states", *prepare, "--run", self.run, "--check", self.check]
+        return [*prepare, "--run", self.run, "--check", self.check]
 
 
 class Bug(NamedTuple):
@@ -32,6 +36,8 @@ OLD = "echo old > f"
 OLD_OR_NEW = "grep -qx -e old -e new f"
 NEW_IF_SAVED = f"if grep -q saved {OUTPUT}; then grep -qx new f; else {OLD_OR_NEW}; fi"
 SAFE_SAVE = "echo new > t; sync t; mv t f"
+DROP_ZEROS = r"sed -i 's/\x00*$//' {};"
+"""The recovery of a file that a program appends to."""
 
 BUGS = {
     "a rewrite in place": Bug(
@@ -58,7 +64,7 @@ BUGS = {
     "an index before its data": Bug(
         Program(
             "echo key >> index; sync index; echo key >> data; sync data",
-            "! test -s index || cmp index data",
+            f"{DROP_ZEROS.format('index')} ! test -s index || cmp index data",
             "touch index data",
         ),
         "echo key >> data; sync data; echo key >> index; sync index",
@@ -75,7 +81,9 @@ BUGS = {
     ),
     "a record in two writes": Bug(
         Program(
-            "{ printf key=; echo value; } >> log; sync log", "! grep -vx key=value log", "touch log"
+            "{ printf key=; echo value; } >> log; sync log",
+            f"{DROP_ZEROS.format('log')} ! grep -vx key=value log",
+            "touch log",
         ),
         "echo key=value >> log; sync log",
         True,
@@ -94,6 +102,16 @@ BUGS = {
         "Call fsync(2) on log before call 3.",
     ),
 }
+
+
+def daemon(pid_file):
+    """Starts a process that has no parent, a session of its own and an empty environment, and that
+    ignores SIGTERM. Waits until the process has written its id."""
+    script = (
+        f'trap "" TERM; echo $$ > {pid_file}.new; mv {pid_file}.new {pid_file}; exec sleep 1000'
+    )
+    start = f"setsid -f env -i sh -c '{script}' > /dev/null 2>&1"
+    return f"{{ {start}; until test -e {pid_file}; do sleep .01; done; }}"
 
 
 def python(source, *options):
@@ -146,6 +164,31 @@ def git(fsync=""):
         f"echo new > f; git {f'-c core.fsync={fsync}' if fsync else ''} {commit}",
         "git fsck --full && git log > /dev/null",
         f"git init -q --template=; {identity}; {OLD}; git add f; git {commit}",
+    )
+
+
+def provide_redis_server(directory, monkeypatch):
+    """Debian's package redis-server would start a service. Its program is only this link to one of
+    redis-tools."""
+    require(programs=["redis-cli"])
+    (directory / "redis-server").symlink_to(shutil.which("redis-check-rdb"))
+    monkeypatch.setenv("PATH", f"{directory}:{os.environ['PATH']}")
+
+
+def redis(appendfsync, directory):
+    """Increments a counter three times. The server is a daemon, whose socket is in ``directory``,
+    so that a server of an earlier command would answer."""
+    socket, log = directory / "socket", directory / "log"
+    client = f"redis-cli -s {socket}"
+    start = f""": > {log}; redis-server --daemonize yes --port 0 --unixsocket {socket} --save '' \\
+  --pidfile {directory}/pid --logfile {log} --appendonly yes --appendfsync {appendfsync}
+until {client} ping 2>&1 | grep -q PONG; do
+  if grep 'Bad file format' {log}; then exit 1; fi; sleep .02
+done"""
+    return Program(
+        f"{start}; {client} -r 3 incr n",
+        f"{start}; test $({client} get n) -ge $(wc -l < {OUTPUT})",
+        f"{start}; {client} set n 0",
     )
 
 

@@ -8,11 +8,11 @@ import sys
 TIDEFS = [sys.executable, "-P", "-m", "tidefs.deploy"]
 
 
-def stress(directory, *options, program=TIDEFS, build=""):
+def stress(directory, *options, program=TIDEFS, build="", command="stress"):
     """Return the exit code and the JSON output. The logs are copied to ``directory``. ``build``: a
     directory that contains another package ``tidefs``."""
     done = subprocess.run(
-        [*program, "stress", "--json", "--logs", directory / "logs", *options],
+        [*program, command, "--json", "--logs", directory / "logs", *options],
         cwd=directory,
         env={**os.environ, "PYTHONPATH": str(build)},
         stdout=subprocess.PIPE,

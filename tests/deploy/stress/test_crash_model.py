@@ -8,121 +8,32 @@ from tidefs.client import call_trace as trace
 from tidefs.client.modes import MODES
 from tidefs.deploy.fstest.stress.crash_states import directories
 from tidefs.deploy.fstest.stress.crash_states.model.calls import NotModelledError, read_run
-from tidefs.deploy.fstest.stress.crash_states.model.crashes import Crash, Search
+from tidefs.deploy.fstest.stress.crash_states.model.crashes import Crash
 from tidefs.deploy.fstest.stress.crash_states.model.edits import Resize
 from tidefs.deploy.fstest.stress.crash_states.model.explanation import explain
-from tidefs.deploy.fstest.stress.crash_states.model.persistence import (
-    changes_if_only_synced,
-    changes_in_mode,
-)
 from tidefs.deploy.fstest.stress.crash_states.model.trees import BLOCK_BYTES, Content, content_of
 from tidefs.fs import acl
 from tidefs.fs.attributes import Kind
+from tidefs.tests.deploy.stress.crash_scripts import (
+    FILES,
+    LARGE,
+    PROCESS,
+    RULES,
+    SYNCED,
+    TOP,
+    Script,
+    as_text,
+    data_of,
+)
 from tidefs.tests.tiers import seeds
-
-SYNCED = "synced"
-RULES = [*MODES, SYNCED]
-TOP, FILES, OUTPUT = 2, 3, 4
-PROCESS = 7
-LARGE = b"." * 20_000
-
-
-class Script:
-    """Writes the trace of one process. A file's handle is its inode number."""
-
-    def __init__(self, owner=(0, 0), **existing):
-        self.records = []
-        self.inodes = {".": FILES}
-        self.owner = owner
-        self._numbers = itertools.count(10)
-        self.add(trace.Created(1, b"top", TOP, Kind.DIRECTORY, 0o755, *owner))
-        self.add(trace.Created(TOP, b"files", FILES, Kind.DIRECTORY, 0o755, *owner))
-        for name, data in existing.items():
-            self.create(name).write(name, data).close(name)
-        self.add(trace.Created(TOP, b"output", OUTPUT, Kind.FILE, 0o644, *owner))
-
-    def add(self, record):
-        self.records.append(record)
-        return self
-
-    def place(self, path):
-        directory, _, name = path.rpartition("/")
-        return self.inodes[directory or "."], name.encode()
-
-    def make(self, path, kind, mode=0o755, target=b""):
-        inode = self.inodes[path] = next(self._numbers)
-        return self.add(trace.Created(*self.place(path), inode, kind, mode, *self.owner, 0, target))
-
-    def create(self, path):
-        return self.make(path, Kind.FILE, 0o644).open(path)
-
-    def open(self, path, **flags):
-        return self.add(trace.Opened(self.inodes[path], self.inodes[path], **flags))
-
-    def write(self, path, data, offset=0, *, appends=False, owner=PROCESS):
-        inode = self.inodes[path]
-        return self.add(trace.Written(inode, inode, offset, data, appends, owner))
-
-    def close(self, path, owner=PROCESS):
-        inode = self.inodes[path]
-        self.add(trace.Closed(inode, inode, owner, False, len(self.records)))
-        return self.add(trace.Released(inode, inode))
-
-    def sync(self, path, *, data_only=False, overlaps=0):
-        return self.add(trace.Synced(self.inodes[path], data_only, len(self.records) - overlaps))
-
-    def rename(self, path, new):
-        self.inodes[new] = self.inodes[path]
-        return self.add(trace.Renamed(*self.place(path), *self.place(new)))
-
-    def remove(self, path):
-        return self.add(trace.Removed(*self.place(path)))
-
-    def print(self, text=b"done\n"):
-        return self.add(trace.Written(OUTPUT, OUTPUT, 0, text, True, PROCESS))
-
-    def run(self):
-        records = [*self.records, trace.Removed(TOP, b"output")]
-        encoded = b"".join(itertools.starmap(trace.encode, enumerate(records)))
-        return read_run(trace.decode(encoded), "top")
-
-    def search(self, rules, seed=0, **limit):
-        run = self.run()
-        is_mode = rules in MODES
-        changes = changes_in_mode(run, MODES[rules]) if is_mode else changes_if_only_synced(run)
-        search = Search(run, changes)
-        for _ in search.steps(random.Random(seed).shuffle, **limit):
-            pass
-        return search
-
-    def states(self, rules, *, printed=False):
-        """The states as text, with the first bytes of each file. ``printed``: after any output."""
-        search = self.search(rules)
-        assert search.is_complete
-        crashes = [crash for one, crash in search.found.items() if one.printed_bytes or not printed]
-        return {_as_text(search.tree(crash)) for crash in crashes}
-
-
-def _as_text(tree):
-    return " ".join(
-        f"{path[2:].decode()}={_data(content_of(inode.edits))[:3].decode()}"
-        for path, inode in tree.paths.items()
-        if inode.node.kind is Kind.FILE
-    )
-
-
-def _data(content):
-    data = bytearray(content.size)
-    for offset, piece in content.pieces():
-        data[offset : offset + len(piece)] = piece
-    return bytes(data)
 
 
 @pytest.mark.parametrize("rules", RULES)
 def test_a_rewrite_in_place_is_atomic_only_in_sessions(rules):
     script = Script(f=b"old").open("f", truncates=True).write("f", b"new").close("f")
     empty = set() if rules in ("afs", "coda") else {"f="}
-    assert script.states(rules) == {"f=old", "f=new", *empty}
+    zeros = {"f=\0\0\0"} if rules == SYNCED else set()
+    assert script.states(rules) == {"f=old", "f=new", *empty, *zeros}
 
 
 @pytest.mark.parametrize("rules", RULES)
@@ -205,9 +116,79 @@ def test_a_local_disk_tears_a_write_at_pages_only():
     def contents(data):
         search = Script(f=b"." * 5000).write("f", data, 4095).search(SYNCED)
         inodes = (search.tree(crash).paths[b"./f"] for crash in search.found.values())
-        return {_data(content_of(inode.edits))[4095:4098] for inode in inodes}
+        return {data_of(content_of(inode.edits))[4095:4098] for inode in inodes}
 
     assert contents(b"abc") == {b"...", b"a..", b".bc", b"abc"}
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("rules", RULES)
+def test_only_a_local_disk_can_grow_a_file_without_its_data(rules):
+    script = Script(log=b"a").open("log", appends=True)
+    script.write("log", b"b", appends=True).write("log", b"c", appends=True).sync("log").print()
+    zeros = {b"a\0", b"a\0\0", b"ab\0"} if rules == SYNCED else set()
+    assert script.contents(rules) == {b"a", b"ab", b"abc", *zeros}
+    assert script.contents(rules, printed=True) == {b"abc"}
+
+
+def script_without_zeros(rng):
+    """Makes no hole, and extends files only by writes."""
+    script, sizes = Script(a=b"old", b=LARGE).open("a").open("b"), {"a": 3, "b": len(LARGE)}
+    for _ in range(6):
+        name = rng.choice([*sizes])
+        match rng.randrange(9):
+            case 0 | 1:
+                script.sync(name, data_only=True, ranges=rng.choice([None, ((0, 1),)]))
+            case 2:
+                sizes[name] = max(0, sizes[name] - rng.choice([1, 5000]))
+                script.truncate(name, sizes[name])
+            case 3:
+                script.close(name).open(name)
+            case 4 if "t" not in sizes:
+                script.create("t").write("t", b"." * 5000).rename("t", name)
+                sizes = {name: 5000}
+            case _:
+                offset, data = (
+                    max(0, sizes[name] - rng.choice([0, 0, 2])),
+                    b"+" * rng.choice([1, 4200]),
+                )
+                appends = offset == sizes[name] and rng.random() < 0.5
+                owner = PROCESS if appends else rng.choice([PROCESS, None])
+                script.write(name, data, offset, appends=appends, owner=owner)
+                sizes[name] = max(sizes[name], offset + len(data))
+    return script
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("mode", MODES)
+def test_no_mode_leaves_zeros_that_nobody_wrote(mode):
+    for seed in range(100):
+        contents = script_without_zeros(random.Random(seed)).contents(mode)
+        assert not any(b"\0" in data for data in contents), seed
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("rules", RULES)
+@pytest.mark.parametrize("owner", [None, PROCESS], ids=["stores", "writes"])
+def test_the_sync_of_a_range_covers_only_its_pages(rules, owner):
+    """A mount syncs all that it has of the file, which excludes the stores outside the range."""
+    script = Script(f=LARGE).open("f")
+    for offset in 0, 4000, 8192:
+        script.write("f", b"x", offset, owner=owner)
+    script.sync("f", data_only=True, ranges=((0, 1),)).print()
+    found = {
+        data[:1] + data[4000:4001] + data[8192:8193]
+        for data in script.contents(rules, printed=True)
+    }
+    assert found == ({b"xxx"} if owner and rules != SYNCED else {b"xxx", b"xx."})
+
+
+@pytest.mark.ci
+def test_a_synced_range_within_a_large_write_leaves_the_other_pages_uncertain():
+    script = Script(f=b"").write("f", b"x" * 5 * 4096).sync("f", ranges=((8192, 8193),)).print()
+    pages = {data[::4096] for data in script.contents(SYNCED, printed=True)}
+    assert {b"\0\0x", b"\0\0x\0\0", b"xxxxx"} <= pages
+    assert {data[2:3] for data in pages} == {b"x"}
 
 
 def test_fdatasync_does_not_cover_the_mode():
@@ -278,7 +259,7 @@ def test_a_failure_in_a_sample_is_reduced_to_its_cause():
     search = script.search(SYNCED, states_max=2)
 
     def fails(crash):
-        return search.state(crash).printed_bytes and "b=old" in _as_text(search.tree(crash))
+        return search.state(crash).printed_bytes and "b=old" in as_text(search.tree(crash))
 
     everything = Crash(search.first + 5, tuple(range(search.first + 1, search.first + 4)))
     explanation = explain(search, search.simplified(everything, fails))
@@ -287,20 +268,20 @@ def test_a_failure_in_a_sample_is_reduced_to_its_cause():
 
 def test_an_explanation_names_unpublished_writes_as_lost():
     search = Script().create("t").write("t", b"new").rename("t", "f").close("f").search("afs")
-    (crash,) = (one for one in search.found.values() if _as_text(search.tree(one)) == "f=")
+    (crash,) = (one for one in search.found.values() if as_text(search.tree(one)) == "f=")
     explanation = explain(search, crash)
-    assert explanation.calls == [
+    assert explanation.calls == (
         (1, "create t", ""),
         (2, "write 3 bytes at 0 to t", "lost"),
         (3, "rename t to f", ""),
-    ]
+    )
     assert explanation.remedy == "Call fsync(2) on t before call 3."
 
 
 def _remedy(script, state):
     search = script.search(SYNCED)
     found = (one for key, one in search.found.items() if key.printed_bytes or "." in state)
-    return explain(search, next(one for one in found if _as_text(search.tree(one)) == state)).remedy
+    return explain(search, next(one for one in found if as_text(search.tree(one)) == state)).remedy
 
 
 def test_a_remedy_says_that_its_file_was_renamed():
@@ -348,7 +329,7 @@ def test_content_behaves_like_a_byte_array(seed):
             expected[start : start + len(data)] = data
         at_once = Content()
         at_once.write(0, bytes(expected))
-        assert (_data(content), content.digest()) == (expected, at_once.digest())
+        assert (data_of(content), content.digest()) == (expected, at_once.digest())
 
 
 def test_a_created_tree_reads_back_as_it_was_modelled(tmp_path):

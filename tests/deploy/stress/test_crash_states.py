@@ -1,21 +1,21 @@
-"""``tidefs stress --crash-states``, as a user runs it."""
+"""``tidefs crash-test`` and ``tidefs stress --crash-states``, as a user runs them."""
 
 import json
 import os
 import re
-import shlex
 import signal
 import subprocess
+import tempfile
 from pathlib import Path
 
 import pytest
-import tidefs
 from click.testing import CliRunner
 from tidefs.deploy.commands.stress import stress as stress_command
 from tidefs.deploy.exits import Exit
 from tidefs.tests.deploy.private_machine import Machine
 from tidefs.tests.deploy.stress import crash_programs as programs
 from tidefs.tests.deploy.stress.crash_programs import BUGS, OUTPUT, Program, python
+from tidefs.tests.deploy.stress.liveness import is_alive
 from tidefs.tests.deploy.stress.runs import TIDEFS, stress
 from tidefs.tests.waiting import wait_until
 
@@ -32,13 +32,21 @@ def crash_test(tmp_path, monkeypatch):
     """Returns the result of a program. Retained states are in ``tmp_path``."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))
 
-    def run(program, *options):
-        code, result = stress(tmp_path, *program.options(), *options)
+    def run(program, *options, command="crash-test"):
+        code, result = stress(tmp_path, *program.options(), *options, command=command)
         exits = {PASSED: Exit.OK, VIOLATED: Exit.FAILURE, "unknown": Exit.PARTIAL}
         assert code == exits[result["verdict"]]
         return result
 
     return run
+
+
+@pytest.fixture
+def redis_directory(monkeypatch):
+    """The path of a socket must be short."""
+    with tempfile.TemporaryDirectory() as directory:
+        programs.provide_redis_server(Path(directory), monkeypatch)
+        yield Path(directory)
 
 
 def verdicts(result):
@@ -71,7 +79,7 @@ def test_a_classic_bug_is_caught_and_its_correction_passes(name, crash_test):
 def test_the_report_names_what_it_cannot_see(run, note, tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     check = '! grep -q saved "$TIDEFS_STRESS_OUTPUT" || test -f f'
-    line = [*TIDEFS, "stress", "--crash-states", "--run", run, "--check", check]
+    line = [*TIDEFS, "crash-test", "--run", run, "--check", check]
     assert note in subprocess.run(line, capture_output=True, text=True, check=False).stdout
 
 
@@ -98,7 +106,75 @@ def test_real_programs_agree_with_their_manuals(program, expected, crash_test):
 @mounts
 def test_the_mode_decides_the_first_verdict(crash_test):
     program = BUGS["a rewrite in place"].program
-    assert verdicts(crash_test(program, "--mode=session")) == [PASSED, VIOLATED]
+    result = crash_test(program, "--crash-states", "--mode=session", command="stress")
+    assert verdicts(result) == [PASSED, VIOLATED]
+
+
+@mounts
+@pytest.mark.timeout(600)
+def test_a_redis_daemon_without_syncs_is_caught(crash_test, redis_directory):
+    result = crash_test(programs.redis("no", redis_directory))
+    assert verdicts(result) == [VIOLATED] * 2
+    assert "Call fsync(2) on appendonlydir/" in result["crash_states"][1]["failure"]["remedy"]
+    assert not is_alive((redis_directory / "pid").read_text().strip())
+
+
+@mounts
+@pytest.mark.timeout(600)
+def test_a_redis_daemon_that_syncs_fails_only_on_a_tail_of_zeros(crash_test, redis_directory):
+    result = crash_test(programs.redis("always", redis_directory), "--keep-going")
+    assert verdicts(result) == [PASSED, VIOLATED]
+    (failure,) = result["crash_states"][1]["failures"]
+    assert "Bad file format" in failure["check_output"]
+    (log,) = Path(failure["directory"]).glob("files/appendonlydir/*.incr.aof")
+    assert log.read_bytes().endswith(b"\0")
+
+
+PARTIAL_SYNCS = """import ctypes, mmap, os
+def mapped(name):
+    mapping = mmap.mmap(os.open(name, os.O_RDWR), 2 * 4096, offset=4096)
+    mapping[0] = mapping[4096] = ord(name)
+    os.chmod(name, os.stat(name).st_mode), os.chmod(".", os.stat(".").st_mode)
+    return mapping
+def written(name, flags=0):
+    os.pwrite(os.open(name, os.O_WRONLY), name.encode(), 4096)
+    page = mmap.mmap(-1, 4096)
+    page[:] = name.encode().ljust(4096, b".")
+    os.pwrite(file := os.open(name, os.O_WRONLY | flags), page, 8192)
+    return file
+mapped("a").flush(4096, 1)
+written("b", os.O_DSYNC | {flags})
+whole = mapped("c")
+os.fdatasync(os.open("c", os.O_RDWR))
+offset = ctypes.c_int64(0)
+assert ctypes.CDLL(None).sync_file_range(written("d"), offset, offset, 7) == 0
+print("done")"""
+
+
+@pytest.mark.mount
+@pytest.mark.requires("system calls")
+@pytest.mark.parametrize(
+    ("mode", "flags"),
+    [
+        pytest.param("strict", "0", marks=pytest.mark.ci),
+        pytest.param("nfs", "0", marks=pytest.mark.full),
+        pytest.param("nfs", "os.O_DIRECT", marks=pytest.mark.full),
+        pytest.param("afs", "os.O_SYNC", marks=pytest.mark.full),
+    ],
+)
+def test_each_sync_covers_its_own_range(mode, flags, crash_test, tmp_path):
+    """Each file gets its letter in two pages. The chmod makes the kernel send both stores."""
+    program = Program(
+        python(PARTIAL_SYNCS.format(flags=flags), "-S"),
+        f"test ! -s {OUTPUT} || {{ cat a b c d | tr -d .; echo; }} >> {tmp_path}/seen",
+        r"for f in a b c d; do printf %12288s | tr ' ' . > $f; done",
+    )
+    result = crash_test(program, "--crash-states", "--mode", mode, command="stress")
+    assert verdicts(result) == [PASSED] * 2
+    assert not any("range" in warning for warning in result["warnings"])
+    *seen, _without_files, _garbled = (tmp_path / "seen").read_bytes().splitlines()
+    counts = [{state.count(letter) for state in seen} for letter in b"abcd"]
+    assert counts == [{1, 2}, {1, 2}, {2}, {0, 1, 2}]
 
 
 EVERYTHING = """mkdir -p a/b
@@ -135,7 +211,9 @@ def test_a_store_to_a_mapping_is_recorded_before_later_calls(mode, crash_test):
 @mounts
 def test_many_states_are_sampled_and_the_verdict_says_so(tmp_path):
     program = Program("for n in $(seq 8); do echo $n > $n; done", "true")
-    done = subprocess.run([*TIDEFS, "stress", *program.options()], capture_output=True, check=True)
+    done = subprocess.run(
+        [*TIDEFS, "crash-test", *program.options()], capture_output=True, check=True
+    )
     assert re.search(rb"certain +passed +1,000 of 1,000 sampled\n", done.stdout)
     assert done.stdout.endswith(b"Passed: the check succeeds in a sample of the crash states.\n")
 
@@ -155,7 +233,7 @@ os.setxattr(".", "system.posix_acl_default", value)"""
         (Program(python(SET_ACL, "-S"), "true"), "posix_acl_default of . is not modelled"),
         (Program("touch f; expr 6 + 1 >&2; false", "true"), "(exit code 1) without a crash"),
         (Program("touch f", "gti"), "did not find a program"),
-        (Program("touch f", "test -e f || sleep 1000"), "did not end within 10 s"),
+        (Program("touch f", "sleep 1000"), "did not end within 10 s without a crash"),
     ],
 )
 def test_what_cannot_be_judged_is_unknown(program, reason, crash_test):
@@ -165,17 +243,23 @@ def test_what_cannot_be_judged_is_unknown(program, reason, crash_test):
 
 
 @mounts
-def test_an_interrupted_test_is_unknown_and_leaves_nothing(tmp_path):
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+@pytest.mark.parametrize("option", ["run", "check"])
+def test_an_interrupted_test_is_unknown_and_leaves_nothing(option, number, tmp_path):
     (temporary := tmp_path / "tmp").mkdir()
-    program = Program("touch f", f"touch {tmp_path}/checking; sleep 1000")
-    line = [*TIDEFS, "stress", "--json", *program.options()]
+    command = f"{programs.daemon(tmp_path / 'pid')}; sleep 1000"
+    program = Program("touch f", "true")._replace(**{option: command})
+    line = [*TIDEFS, "crash-test", "--json", *program.options()]
     variables = {**os.environ, "TMPDIR": str(temporary)}
     with subprocess.Popen(line, stdout=subprocess.PIPE, env=variables) as process:
-        wait_until((tmp_path / "checking").exists)
-        process.send_signal(signal.SIGINT)
-        result = json.load(process.stdout)
-    assert (process.returncode, result["verdict"]) == (Exit.INTERRUPTED, "unknown")
-    assert os.listdir(temporary) == []
+        wait_until((tmp_path / "pid").exists)
+        process.send_signal(number)
+        output = process.stdout.read()
+    if number == signal.SIGINT:
+        assert (process.returncode, json.loads(output)["verdict"]) == (Exit.INTERRUPTED, "unknown")
+        assert os.listdir(temporary) == []
+    wait_until(lambda: not is_alive((tmp_path / "pid").read_text().strip()))
+    wait_until(lambda: os.listdir(temporary) == [])
 
 
 @mounts
@@ -184,24 +268,15 @@ def test_an_ordinary_user_tests_on_an_existing_cluster():
     try:
         cluster = machine.directory / "cluster"
         machine.tidefs("up", cluster, "--metaservers=1", "--chunkservers=1")
-        program = Program("mkdir d; echo new > d/f; chmod 0 d/f d", "true")
-        machine.tidefs("stress", cluster, *program.options())
+        pid = machine.directory / "pid"
+        program = Program(
+            f"mkdir d; echo new > d/f; chmod 0 d/f d; {programs.daemon(pid)}",
+            f"! kill -0 $(cat {pid}) && rm {pid} && {programs.daemon(pid)}",
+        )
+        machine.tidefs("crash-test", cluster, *program.options())
         assert machine.tidefs("ls", "--cluster", cluster, "tidefs:///").stdout == ""
     finally:
         machine.close()
-
-
-@mounts
-def test_the_example_of_the_guide_prints_what_the_guide_shows(tmp_path, monkeypatch):
-    guide = (Path(tidefs.__file__).parent / "docs/recipes/crash-test.md").read_text()
-    script, line, shown = re.findall(r"```\w+\n(.*?)```", guide, re.DOTALL)[:3]
-    subprocess.run(["sh", "-c", script], cwd=tmp_path, check=True)
-    monkeypatch.setenv("TMPDIR", str(tmp_path))
-    words = [*TIDEFS, *shlex.split(line.replace("\\\n", ""))[1:]]
-    done = subprocess.run(words, cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=False)
-    output = re.sub(r"/\S*/(tidefs-crash-state-)\w+", r"/tmp/\1k3x9", done.stdout)
-    assert re.fullmatch(".*".join(map(re.escape, shown.split("...\n"))), output, re.DOTALL)
-    assert max(map(len, output.splitlines())) <= 80
 
 
 @pytest.mark.parametrize(

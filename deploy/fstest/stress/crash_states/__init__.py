@@ -1,1 +1,1 @@
-"""``tidefs stress --crash-states``: checks the states that a crash of one run could leave."""
+"""``tidefs crash-test``: checks the states that a crash of one run could leave."""

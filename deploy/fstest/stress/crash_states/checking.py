@@ -4,29 +4,53 @@ import os
 import random
 import tempfile
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import trio
 
 from .....client.modes import mode_named
 from ....console import count
-from ...testbed.process_group import ending, with_output
-from ..model import CannotContinueError
-from ..workloads.commands import advice_on_command
+from ...testbed.process_group import Reaper
+from ..model import CannotContinueError, Verdict
 from ..workloads.file_calls import remove_tree
 from . import directories
 from .model.calls import FILES, OUTPUT, Run
 from .model.crashes import Crash, Search, State
 from .model.explanation import explain
 from .model.persistence import changes_if_only_synced, changes_in_mode
+from .model.trees import Tree
 from .outcome import ONLY_SYNCED, CrashOutcome, FailedState, Judgement
 from .recording import described
-from .user_commands import UserCommands
+from .user_commands import Result, UserCommands
 
 RETAINED_PREFIX = "tidefs-crash-state-"
+FAILURES_MAX = 10
+"""The states that one judgement retains."""
 
 
-class Checker:
+def judge(
+    outcome: CrashOutcome, run: Run, commands: UserCommands, show: Callable[[str], None]
+) -> None:
+    """Fill in the judgements. ``show`` replaces the line of progress. CannotContinueError."""
+    in_mode, only_synced = outcome.judgements
+    search = Search(run, changes_if_only_synced(run))
+    try:
+        with closing(Reaper()) as reaper:
+            checker = _Checker(outcome, commands, reaper, show)
+            checker.check_without_crash(search)
+            checker.judge(in_mode, Search(run, changes_in_mode(run, mode_named(in_mode.rules))))
+            checker.judge(only_synced, search)
+            if outcome.verdict is Verdict.PASSED:
+                outcome.misses_damage = checker.accepts_destruction(search)
+    except OSError as error:
+        raise CannotContinueError(
+            f"A state cannot be created: {described(error)}. Set TMPDIR to a directory that has"
+            " space, and supports such files."
+        ) from None
+
+
+class _Checker:
     """Checks each state once, even if both sets of rules permit it.
 
     Each state is created at ``commands.top``, where the program ran before the unmount. Absolute
@@ -34,39 +58,35 @@ class Checker:
     """
 
     def __init__(
-        self, run: Run, commands: UserCommands, seed: int, show: Callable[[str], None]
+        self,
+        outcome: CrashOutcome,
+        commands: UserCommands,
+        reaper: Reaper,
+        show: Callable[[str], None],
     ) -> None:
-        """``show`` replaces the line of progress."""
-        self._run = run
+        self._seed = outcome.plan.seed
+        self._keeps_going = outcome.keeps_going
         self._commands = commands
-        self._seed = seed
+        self._reaper = reaper
         self._show = show
-        self._results: dict[State, tuple[int, str]] = {}
+        self._results: dict[State, Result] = {}
         self._retained: dict[State, str] = {}
 
-    def judge(self, outcome: CrashOutcome) -> None:
-        """Fill in the judgements. CannotContinueError."""
-        run, (in_mode, only_synced) = self._run, outcome.judgements
-        search = Search(run, changes_if_only_synced(run))
-        try:
-            self._check_without_crash(search)
-            self._judge(in_mode, Search(run, changes_in_mode(run, mode_named(in_mode.rules))))
-            self._judge(only_synced, search)
-        except OSError as error:
-            raise CannotContinueError(
-                f"A state cannot be created: {described(error)}. Set TMPDIR to a directory that has"
-                " space, and supports such files."
-            ) from None
-
-    def _check_without_crash(self, search: Search) -> None:
+    def check_without_crash(self, search: Search) -> None:
+        """CannotContinueError if the check fails after the whole run."""
         crash = Crash(len(search.changes) - 1)
-        status, output = self._check(search, search.state(crash), crash)
-        if status:
-            sentence = f"The check failed ({ending(status)}) after a run without a crash."
-            advice = advice_on_command(status, "Examine the program and the check.")
-            raise CannotContinueError(with_output(f"{sentence} {advice}", output))
+        if (result := self._check(search, search.state(crash), crash)).has_failed:
+            raise self._commands.obstacle("The check", result, "Examine the program and the check.")
 
-    def _judge(self, judgement: Judgement, search: Search) -> None:
+    def accepts_destruction(self, search: Search) -> bool:
+        """Whether the check succeeds both without the files that the program has changed, and with
+        garbage in them. Such a check reads its data elsewhere, or demands nothing."""
+        first, last = (search.tree(Crash(at)) for at in (search.first, len(search.changes) - 1))
+        trees = last.without_changes_since(first), last.garbled_since(search.run.start)
+        return not any(self._run_in(tree, search.run.output).has_failed for tree in trees)
+
+    def judge(self, judgement: Judgement, search: Search) -> None:
+        """Find the states, and check them from the simplest on."""
         title = "only synced" if judgement.rules == ONLY_SYNCED else f"mode {judgement.rules}"
         for _ in search.steps(random.Random(self._seed).shuffle):
             trio.from_thread.check_cancelled()
@@ -76,41 +96,63 @@ class Checker:
         for state, crash in search.simplest_first():
             trio.from_thread.check_cancelled()
             self._show(f"{title}: {judgement.checked:,} of {total} checked")
-            if self._check(search, state, crash)[0]:
-                judgement.failure = self._failure(search, crash)
+            if (result := self._check(search, state, crash)).has_failed:
+                self._note_failure(judgement.failures, search, crash, result)
+                judgement.failed += 1
             judgement.checked += 1
-            if judgement.failure is not None:
+            if judgement.failures and not self._keeps_going:
                 return
 
-    def _failure(self, search: Search, found: Crash) -> FailedState:
-        def fails(crash: Crash) -> bool:
-            return self._check(search, search.state(crash), crash)[0] != 0
+    def _note_failure(
+        self, failures: list[FailedState], search: Search, found: Crash, result: Result
+    ) -> None:
+        """A failure is of a known kind if the check ends in the same way after the same damage, or
+        after more. A hang is not simplified, because each trial could last the whole time limit."""
 
-        crash = search.simplified(found, fails)
-        state = search.state(crash)
-        status, output = self._results[state]
-        directory = self._retain(search, state, crash)
-        return FailedState(explain(search, crash), ending(status), output, directory)
+        def is_known(crash: Crash) -> bool:
+            damage = explain(search, crash).damage
+            return any(
+                failure.ending == ending and failure.explanation.damage <= damage
+                for failure in failures
+            )
 
-    def _check(self, search: Search, state: State, crash: Crash) -> tuple[int, str]:
+        def fails_alike(crash: Crash) -> bool:
+            return self._check(search, search.state(crash), crash).status == result.status
+
+        ending, hangs = self._commands.described(result), result.status is None
+        if len(failures) == FAILURES_MAX or is_known(found):
+            return
+        crash = found if hangs else search.simplified(found, fails_alike)
+        if not is_known(crash):
+            state = search.state(crash)
+            output, directory = self._results[state].output, self._retain(search, state, crash)
+            failures.append(FailedState(explain(search, crash), ending, output, directory, hangs))
+
+    def _check(self, search: Search, state: State, crash: Crash) -> Result:
         if state not in self._results:
-            top = self._commands.top
-            try:
-                top.mkdir()
-                self._create(search, state, crash, top)
-                self._results[state] = self._commands.check()
-            finally:
-                if os.path.lexists(top):
-                    remove_tree(top)
+            output = search.run.output[: state.printed_bytes]
+            self._results[state] = self._run_in(search.tree(crash), output)
         return self._results[state]
+
+    def _run_in(self, tree: Tree, output: bytes) -> Result:
+        top = self._commands.top
+        try:
+            top.mkdir()
+            _create(tree, output, top)
+            return self._commands.check(self._reaper)
+        finally:
+            if os.path.lexists(top):
+                remove_tree(top)
 
     def _retain(self, search: Search, state: State, crash: Crash) -> str:
         """Create the state again, because the check may have changed it."""
         if state not in self._retained:
             self._retained[state] = tempfile.mkdtemp(prefix=RETAINED_PREFIX)
-            self._create(search, state, crash, Path(self._retained[state]))
+            output = search.run.output[: state.printed_bytes]
+            _create(search.tree(crash), output, Path(self._retained[state]))
         return self._retained[state]
 
-    def _create(self, search: Search, state: State, crash: Crash, top: Path) -> None:
-        directories.create(search.tree(crash), top / FILES)
-        (top / OUTPUT).write_bytes(self._run.output[: state.printed_bytes])
+
+def _create(tree: Tree, output: bytes, top: Path) -> None:
+    directories.create(tree, top / FILES)
+    (top / OUTPUT).write_bytes(output)

@@ -5,14 +5,13 @@ from pathlib import Path
 import trio
 
 from .....fs.ports.randomness import RealRandomness
-from ....console import count
 from ...testbed.time_source import now_s
 from ...testbed.together import until_signal
 from ..child import started
 from ..model import DIRECTORY_PREFIX, MOUNTS, CannotContinueError, Plan, Setting
 from ..report.progress import ProgressDisplay
 from ..testbed import Testbed, open_testbed
-from .checking import Checker
+from .checking import judge
 from .outcome import CrashOutcome
 from .recording import record
 from .user_commands import OUTPUT_VARIABLE, UserCommands
@@ -20,10 +19,11 @@ from .user_commands import OUTPUT_VARIABLE, UserCommands
 REMOVAL_MAX_S = 600
 
 
-async def run(plan: Plan) -> CrashOutcome:
+async def run(plan: Plan, keeps_going: bool) -> CrashOutcome:
     """Run the test. A signal cancels it; further signals do not disturb the clean-up."""
-    outcome, began_s = CrashOutcome(plan), now_s()
+    outcome, began_s = CrashOutcome(plan, keeps_going), now_s()
     display = ProgressDisplay(began_s)
+    display.set_status("starting")
 
     def note_signal() -> None:
         display.say("interrupted: cleaning up")
@@ -52,7 +52,7 @@ async def _test(outcome: CrashOutcome, testbed: Testbed, display: ProgressDispla
     )
     outcome.calls = len(recorded.shown())
     outcome.misses_output = OUTPUT_VARIABLE in plan.check and not recorded.output
-    display.say(f"recorded {count(outcome.calls, 'call')}")
+    outcome.misses_ranges = recorded.has_unknown_range()
     if not plan.is_temporary:
         await _remove_files(setting, display)
         testbed.note_files(None)
@@ -62,8 +62,7 @@ async def _test(outcome: CrashOutcome, testbed: Testbed, display: ProgressDispla
             raise CannotContinueError(f"The recording may be wrong, because {check.detail}")
     if testbed.is_mounted:
         raise CannotContinueError("The mount of the test does not end: see its log (--logs).")
-    checker = Checker(recorded, commands, plan.seed, display.set_status)
-    await trio.to_thread.run_sync(checker.judge, outcome)
+    await trio.to_thread.run_sync(judge, outcome, recorded, commands, display.set_status)
 
 
 async def _remove_files(setting: Setting, display: ProgressDisplay) -> None:

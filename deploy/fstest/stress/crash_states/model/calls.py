@@ -74,6 +74,11 @@ class Run(NamedTuple):
         assert isinstance(record, trace.Created)
         return record
 
+    def has_unknown_range(self) -> bool:
+        """Whether a sync of the program may have covered less than the trace says."""
+        records = (call.record for call in self.calls[self.start :])
+        return any(isinstance(sync, trace.Synced) and sync.is_range_unknown for sync in records)
+
     def shown(self) -> list[int]:
         """The indexes of the program's calls that reports list, and number from 1."""
         return [at for at in range(self.start, len(self.calls)) if self.calls[at].text]
@@ -243,7 +248,8 @@ class _Reader:
                 edits, text = [Resize(at, record.inode, 0)], f"open {path} with O_TRUNC"
             case trace.Written():
                 offset = call.old_size if record.appends else record.offset
-                edits = [Put(at, record.inode, offset, record.data)]
+                is_store = record.owner is None and offset + len(record.data) <= call.old_size
+                edits = [Put(at, record.inode, offset, record.data, is_store)]
                 text = f"write {len(record.data):,} bytes at {offset:,} to {path}"
                 self._written.add(record.handle)
             case trace.Resized():
@@ -253,6 +259,9 @@ class _Reader:
                 edits, text = _allocation(at, record, call.old_size), f"fallocate {path}"
             case trace.AttributesSet() | trace.XattrSet():
                 edits, text = self._set_attributes(at, record, path)
+            case trace.Synced() if record.ranges is not None:
+                parts = (f"{end - start:,} bytes at {start:,}" for start, end in record.ranges)
+                text = f"sync {' and '.join(parts)} of {path}"
             case trace.Synced():
                 text = f"{'fdatasync' if record.data_only else 'fsync'} {path}"
             case trace.Closed() if record.handle in self._written:

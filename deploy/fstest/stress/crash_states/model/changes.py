@@ -6,10 +6,10 @@ Pure. Changes are numbered in the order in which they can first survive.
 import sys
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from .edits import DataEdit, Edit, Put, Zero
+from .edits import DataEdit, Edit, Grow, Put, Resize, Zero
 
 NEVER = sys.maxsize
 PAGE_BYTES = 4096
@@ -42,11 +42,15 @@ class Ledger:
     def add(self, call: int, inode: int, edits: Iterable[Edit], needs: Iterable[int] = ()) -> int:
         """Add a change, and return its number."""
         number = len(self.changes)
-        needed = sorted(self.uncertain.intersection(needs))
+        needed = self.losable_at(call, needs)
         self.changes.append(Change(call, inode, tuple(edits), tuple(needed)))
         self.uncertain.add(number)
         self._by_inode[inode].add(number)
         return number
+
+    def losable_at(self, call: int, numbers: Iterable[int]) -> list[int]:
+        """Those of the changes that a crash during a call can lose."""
+        return sorted({number for number in numbers if self.changes[number].certain_at >= call})
 
     def uncertain_of(self, inode: int) -> list[int]:
         """The changes of an inode that a crash can lose now."""
@@ -68,45 +72,60 @@ class Ledger:
                 waiting += change.needs
 
 
-def torn(edit: Put) -> list[Put]:
-    """A write in at most three parts: its first page, the pages in between, and its last page."""
+def torn(edit: Put, cuts: Sequence[int] = ()) -> list[Put]:
+    """A write in parts: its first page, the pages in between, and its last page. The ascending
+    offsets ``cuts`` divide it further."""
     first = edit.start - edit.start % PAGE_BYTES + PAGE_BYTES
     last = edit.end - 1 - (edit.end - 1) % PAGE_BYTES
-    return edit.split(sorted({first, last}))
+    within = cuts[bisect_left(cuts, edit.start) : bisect_left(cuts, edit.end)]
+    return edit.split(sorted({first, last, *within}))
 
 
 class PageOrder:
     """Data in the page cache of a local disk. Pages reach the disk in any order, each with all its
-    earlier writes, and with the latest change of the size."""
+    earlier writes, and with the latest truncation.
+
+    The size that a write gives a file can reach the disk before the data. Even ext4 in its default
+    mode journals the new size at once if the write ends in a block that is already allocated
+    (fs/ext4/inode.c, ``ext4_da_write_end``). With data=writeback it orders no data before a size
+    (Documentation/admin-guide/ext4.rst, "Data Mode").
+    """
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
         self._pages: defaultdict[int, dict[int, int]] = defaultdict(dict)
         """By inode and page, the latest write."""
-        self._barriers: dict[int, int] = {}
-        """By inode, the latest edit that is not a write."""
+        self._barriers: defaultdict[int, list[int]] = defaultdict(list)
+        """By inode, the latest edit that is not a write, if any."""
+        self._sizes: defaultdict[int, list[int]] = defaultdict(list)
+        """By inode, the latest growth, if any. A change that implies this size needs the growth,
+        which spares the search equal states."""
 
-    def add(self, edit: DataEdit) -> list[int]:
-        """Add the changes of an edit, and return them."""
-        inode, latest = edit.inode, self._pages[edit.inode]
-        barrier = [self._barriers[inode]] if inode in self._barriers else []
+    def add(self, edit: DataEdit, old_size: int, cuts: Sequence[int]) -> None:
+        """Add the changes of an edit. See ``torn`` for ``cuts``."""
+        ledger, inode, latest = self._ledger, edit.inode, self._pages[edit.inode]
+        barrier, earlier_size = self._barriers[inode], self._sizes[inode]
         if not isinstance(edit, Put):
-            self._barriers[inode] = self._ledger.add(edit.call, inode, [edit], barrier)
-            return [self._barriers[inode]]
-        numbers = []
-        for part in torn(edit):
+            needs = barrier + (earlier_size if isinstance(edit, Resize) else [])
+            self._barriers[inode] = [ledger.add(edit.call, inode, [edit], needs)]
+            return
+        if edit.end > old_size:
+            growth = Grow(edit.call, inode, edit.end)
+            self._sizes[inode] = [ledger.add(edit.call, inode, [growth], barrier + earlier_size)]
+        for part in torn(edit, cuts):
             pages = range(part.start // PAGE_BYTES, (part.end - 1) // PAGE_BYTES + 1)
             needs = barrier + [latest[page] for page in pages if page in latest]
-            numbers.append(self._ledger.add(edit.call, inode, [part], needs))
-            latest.update(dict.fromkeys(pages, numbers[-1]))
-        return numbers
+            if part.end > old_size:
+                needs += self._sizes[inode] if part.end == edit.end else earlier_size
+            latest.update(dict.fromkeys(pages, ledger.add(edit.call, inode, [part], needs)))
 
 
 class WriteBehind:
     """Data that a client sends in the background (`client/file_io/writer.py`).
 
     An overwrite takes effect when a chunkserver has it, whatever else the client has buffered. Data
-    beyond the end of a file takes effect with the new size, so a file grows in order.
+    beyond the end of a file takes effect with the new size, so a file grows in order, and never has
+    zeros in place of a write that has extended it.
     """
 
     def __init__(self, ledger: Ledger) -> None:
@@ -115,6 +134,10 @@ class WriteBehind:
         """By inode, the ascending sizes, each with the change that has set it."""
         self._ranges: dict[tuple[int, int, int], int] = {}
         """By inode, start and end, the latest overwrite."""
+
+    def growth(self, inode: int) -> list[int]:
+        """The latest change of a file's size, if any. A change from elsewhere must need it."""
+        return [number for _, number in self._growth[inode][-1:]]
 
     def follow(self, inode: int, size: int, number: int) -> None:
         """Make later writes to a file need a change from elsewhere, which leaves it this size."""
@@ -132,10 +155,9 @@ class WriteBehind:
         ]
 
     def _extend(self, edit: Put) -> int:
-        growth = self._growth[edit.inode]
-        needs = [number for _, number in growth[-1:]]
-        growth.append((edit.end, self._ledger.add(edit.call, edit.inode, [edit], needs)))
-        return growth[-1][1]
+        number = self._ledger.add(edit.call, edit.inode, [edit], self.growth(edit.inode))
+        self._growth[edit.inode].append((edit.end, number))
+        return number
 
     def _overwrite(self, edit: Put | Zero) -> int:
         growth, key = self._growth[edit.inode], (edit.inode, edit.start, edit.end)

@@ -19,12 +19,14 @@ class Bind(NamedTuple):
 
 
 class Put(NamedTuple):
-    """Write data."""
+    """Write data. ``is_store``: the data can be that of a mapping, which stays in the kernel until
+    a sync covers its page."""
 
     call: int
     inode: int
     start: int
     data: bytes
+    is_store: bool = False
 
     @property
     def end(self) -> int:
@@ -57,6 +59,14 @@ class Resize(NamedTuple):
     size: int
 
 
+class Grow(NamedTuple):
+    """Give a file the size that a write has given it, without the data of that write."""
+
+    call: int
+    inode: int
+    size: int
+
+
 class SetAttribute(NamedTuple):
     """Set MODE, UID, GID or MTIME."""
 
@@ -76,5 +86,6 @@ class SetXattr(NamedTuple):
 
 
 DataEdit = Put | Zero | Resize
-InodeEdit = DataEdit | SetAttribute | SetXattr
+"""The edits of data that a call makes. Only the rules of a local disk add ``Grow``."""
+InodeEdit = DataEdit | Grow | SetAttribute | SetXattr
 Edit = Bind | InodeEdit

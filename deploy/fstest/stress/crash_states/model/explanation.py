@@ -8,9 +8,11 @@ from typing import NamedTuple
 from ......client import call_trace as trace
 from .calls import Call, Run
 from .crashes import Crash, Search
-from .edits import NO_INODE, Bind, Edit, Put, Resize, Zero
+from .edits import NO_INODE, Bind, Edit, Grow, Put, Resize, Zero
 
 KEPT, LOST, TORN = "", "lost", "partly lost"
+ZEROED = "zeros"
+"""The fate of a write that has extended its file, and has left none of its data."""
 REMEDIES_MAX = 3
 
 _AT_START = (
@@ -29,6 +31,10 @@ _TORN = (
     "A write to several pages is not atomic. Add a checksum, and let the reader ignore damaged"
     " data; or write a new file, call fsync(2) on it, and rename it."
 )
+_ZEROS = (
+    "A file can get its new size before its data. Let the reader ignore a last record that is"
+    " incomplete or has zeros; or write a new file, call fsync(2) on it, and rename it."
+)
 _REMOVE = (
     "Remove a file only when its replacement is in place and synced. rename(2) replaces a file"
     " atomically, without a removal before it."
@@ -46,7 +52,7 @@ _ATTRIBUTES = "Set the attributes of a new file under a temporary name, sync it,
 
 
 class ShownCall(NamedTuple):
-    """A call before a crash. ``fate``: KEPT, LOST or TORN."""
+    """A call before a crash. ``fate``: KEPT, LOST, TORN or ZEROED."""
 
     number: int
     text: str
@@ -54,11 +60,13 @@ class ShownCall(NamedTuple):
 
 
 class Explanation(NamedTuple):
-    """``calls``: the program's calls up to the crash, which is during or after the last one."""
+    """``calls``: the program's calls up to the crash, which is during or after the last one.
+    ``damage``: the path and the fate of each lost call, or else of the last call."""
 
-    calls: list[ShownCall]
+    calls: tuple[ShownCall, ...]
     is_during: bool
     remedy: str
+    damage: frozenset[tuple[str, str]] = frozenset()
 
     @property
     def lost(self) -> list[ShownCall]:
@@ -74,10 +82,15 @@ def explain(search: Search, crash: Crash) -> Explanation:
     lost = [edit for number in missing for edit in changes[number].edits if edit.call <= at]
     lost_edits = Counter(edit.call for edit in lost)
     all_edits = Counter(edit.call for change in changes for edit in change.edits)
+    grown = {
+        edit.call for n in crash.survivors() for edit in changes[n].edits if isinstance(edit, Grow)
+    }
 
     def fate(index: int) -> str:
         if not lost_edits[index]:
             return KEPT
+        if index in grown and lost_edits[index] == all_edits[index] - 1:
+            return ZEROED
         return LOST if lost_edits[index] == all_edits[index] else TORN
 
     calls = [
@@ -85,7 +98,7 @@ def explain(search: Search, crash: Crash) -> Explanation:
         for number, index in enumerate(shown[: bisect_right(shown, at)], 1)
     ]
     if not calls:
-        return Explanation(calls, False, _AT_START)
+        return Explanation((), False, _AT_START)
     is_during = fate(at) == TORN or isinstance(run.calls[at].record, trace.Synced)
     earlier = [edit for edit in lost if edit.call < at]
     if earlier:
@@ -96,8 +109,9 @@ def explain(search: Search, crash: Crash) -> Explanation:
         }
         remedy = _syncs(run.calls, earlier, len(calls) + (not run.calls[at].text), renamed_by)
     else:
-        remedy = _TORN if fate(at) == TORN else _without_loss(run, run.calls[at])
-    return Explanation(calls, is_during, remedy)
+        remedy = {TORN: _TORN, ZEROED: _ZEROS}.get(fate(at)) or _without_loss(run, run.calls[at])
+    damage = frozenset((run.calls[index].path, fate(index)) for index in lost_edits or [at])
+    return Explanation(tuple(calls), is_during, remedy, damage)
 
 
 def _renamed(call: Call) -> int:

@@ -1,7 +1,8 @@
 """The rules by which the edits of a run survive a crash. Pure.
 
 The rules of a mode are those of `docs/spec/guarantees.md` for a crash of the client. Time is
-not modelled: a change stays uncertain until a call makes it certain.
+not modelled: a change stays uncertain until a call makes it certain. In no mode does a size survive
+without the data of the writes that have extended the file.
 """
 
 from collections import defaultdict
@@ -12,8 +13,8 @@ from ......client import call_trace as trace
 from ......client.modes import Mode
 from ......fs.limits import INLINE_MAX_BYTES
 from .calls import Call, Run
-from .changes import NEVER, Change, Ledger, PageOrder, WriteBehind
-from .edits import NO_INODE, Bind, DataEdit, Edit, Put, Resize, Zero
+from .changes import NEVER, PAGE_BYTES, Change, Ledger, PageOrder, WriteBehind
+from .edits import NO_INODE, Bind, DataEdit, Edit, Grow, Put, Resize, Zero
 
 
 class _Rules(Protocol):
@@ -35,7 +36,7 @@ def changes_in_mode(run: Run, mode: Mode) -> list[Change]:
 
 def changes_if_only_synced(run: Run) -> list[Change]:
     """The changes of a run on a file system that guarantees only what fsync(2) does."""
-    changes = _changes(run, _OnlySynced)
+    changes = _changes(run, lambda ledger: _OnlySynced(ledger, run))
     _ignore_removed_files(changes)
     return changes
 
@@ -69,7 +70,7 @@ def _ignore_removed_files(changes: list[Change]) -> None:
                 entries[edit.directory, edit.name] = edit.inode
     removed_at.update(dict.fromkeys(entries.values(), NEVER))
     for change in changes:
-        if change.edits and isinstance(change.edits[0], DataEdit):
+        if change.edits and isinstance(change.edits[0], DataEdit | Grow):
             change.certain_at = min(change.certain_at, removed_at[change.inode])
 
 
@@ -91,13 +92,52 @@ def _data_edits(call: Call) -> list[DataEdit]:
     return [edit for edit in call.edits if isinstance(edit, DataEdit)]
 
 
+def _synced_pages(record: trace.Synced) -> list[tuple[int, int]]:
+    """The ranges of a sync, extended to whole pages."""
+    ranges = record.ranges or ()
+    return [(start - start % PAGE_BYTES, end + -end % PAGE_BYTES) for start, end in ranges]
+
+
+def _is_in_range(record: trace.Synced, edit: Put) -> bool:
+    overlaps = (edit.start < end and start < edit.end for start, end in _synced_pages(record))
+    return record.ranges is None or any(overlaps)
+
+
+def _stays_in_kernel(record: trace.Synced, edit: Edit) -> bool:
+    """A mount syncs all that it has of a file, but the kernel first sends it only the mapped pages
+    in the range of the call (fs/fuse/file.c, ``fuse_fsync``)."""
+    return isinstance(edit, Put) and edit.is_store and not _is_in_range(record, edit)
+
+
+def _sent(record: trace.Synced, ledger: Ledger, numbers: Iterable[int]) -> list[int]:
+    """Those of the changes that a mount has when it gets a sync."""
+    return [
+        number
+        for number in numbers
+        if not (edits := ledger.changes[number].edits)
+        or not all(_stays_in_kernel(record, edit) for edit in edits)
+    ]
+
+
 class _OnlySynced:
     """fsync(2) of a file covers its data and attributes, but not its name; that needs fsync(2) of
     the directory (fsync(2), "DESCRIPTION"). Changes of one name, or of one inode's attributes, keep
-    their order."""
+    their order.
 
-    def __init__(self, ledger: Ledger) -> None:
+    msync(2) and a write with O_SYNC or O_DSYNC sync only their own range (mm/msync.c;
+    include/linux/fs.h, ``generic_write_sync``). ext4 writes the pages of that range, and commits
+    the journal, which has the truncations (fs/ext4/fsync.c, ``ext4_sync_file``). sync_file_range(2)
+    guarantees nothing (fs/sync.c, ``ksys_sync_file_range``), and sends no sync to a mount.
+    """
+
+    def __init__(self, ledger: Ledger, run: Run) -> None:
         self._ledger = ledger
+        cuts: defaultdict[int, set[int]] = defaultdict(set)
+        for call in run.calls:
+            if isinstance(call.record, trace.Synced):
+                cuts[call.record.inode].update(*_synced_pages(call.record))
+        self._cuts = {inode: sorted(offsets) for inode, offsets in cuts.items()}
+        """By inode, the borders of the synced ranges. No change may span one."""
         self._pages = PageOrder(ledger)
         self._latest: dict[tuple[int, bytes], int] = {}
         """By directory and name, the latest change. The empty name stands for the attributes."""
@@ -106,12 +146,10 @@ class _OnlySynced:
         ledger, record = self._ledger, call.record
         if isinstance(record, trace.Synced):
             numbers = ledger.before(record.covers, ledger.uncertain_of(record.inode))
-            if record.data_only:
-                numbers = [n for n in numbers if isinstance(ledger.changes[n].edits[0], DataEdit)]
-            ledger.settle(at, numbers)
+            ledger.settle(at, [n for n in numbers if self._covers(record, ledger.changes[n])])
         elif data := _data_edits(call):
             for edit in data:
-                self._pages.add(edit)
+                self._pages.add(edit, call.old_size, self._cuts.get(edit.inode, ()))
         elif call.edits:
             keys = [
                 (edit.directory, edit.name) if isinstance(edit, Bind) else (edit.inode, b"")
@@ -120,6 +158,16 @@ class _OnlySynced:
             needs = [self._latest[key] for key in keys if key in self._latest]
             number = ledger.add(at, _subject(call.edits), call.edits, needs)
             self._latest.update(dict.fromkeys(keys, number))
+
+    @staticmethod
+    def _covers(record: trace.Synced, change: Change) -> bool:
+        match edit := change.edits[0]:
+            case Put():
+                return _is_in_range(record, edit)
+            case Grow():
+                return record.ranges is None  # otherwise only if the synced data needs it
+            case _:
+                return isinstance(edit, DataEdit) or not record.data_only
 
     def finish(self, at: int) -> None:
         """Each call has added its edits."""
@@ -137,7 +185,10 @@ class _Unbuffered:
     def add(self, at: int, call: Call) -> None:
         ledger = self._ledger
         match record := call.record:
-            case trace.Synced() | trace.Closed():
+            case trace.Synced():
+                numbers = ledger.before(record.covers, ledger.uncertain_of(record.inode))
+                ledger.settle(at, _sent(record, ledger, numbers))
+            case trace.Closed():
                 ledger.settle(at, ledger.before(record.covers, ledger.uncertain_of(record.inode)))
             case trace.Locked(unlocks=True):
                 ledger.settle(at, ledger.uncertain_of(record.inode))
@@ -150,7 +201,8 @@ class _Unbuffered:
     def _write(self, at: int, call: Call, edit: DataEdit) -> None:
         ledger, inode = self._ledger, edit.inode
         if isinstance(edit, Resize) or (self._writes_through and not _is_paged(call)):
-            earlier = ledger.uncertain_of(inode) if isinstance(edit, Resize) else []
+            is_resize = isinstance(edit, Resize)
+            earlier = ledger.uncertain_of(inode) if is_resize else self._behind.growth(inode)
             number = ledger.add(at, inode, [edit], earlier)
             ledger.settle(at, [number])
             self._behind.follow(inode, _size_after(edit, call), number)
@@ -224,20 +276,25 @@ class _WriteBack:
         else:
             self._overwritten.discard(inode)
             self._resized_at[inode] = at
+        growth = self._behind.growth(inode)
         if isinstance(edit, Resize):
+            self._unordered += growth
             self._behind.follow(inode, size, self._after_all_data(at, (edit,)))
         elif _is_paged(call):
             self._mapped[inode] += self._behind.add(edit, call.old_size, is_paged=True)
         elif inode in self._large:
             self._unordered += self._behind.add(edit, call.old_size, is_paged=False)
         else:
-            self._behind.follow(inode, size, self._log.append(at, inode, [edit]))
+            self._behind.follow(inode, size, self._log.append(at, inode, [edit], growth))
 
     def _sync(self, at: int, record: trace.Synced) -> None:
         """fdatasync(2) after overwrites in place leaves the log unsent (`in_place_sync.py`)."""
         ledger, covers = self._ledger, record.covers
-        self._unordered += self._mapped.pop(record.inode, [])
-        ledger.settle(at, ledger.before(covers, ledger.uncertain_of(record.inode)))
+        mapped = self._mapped[record.inode]
+        self._unordered += (sent := _sent(record, ledger, mapped))
+        mapped[:] = sorted(set(mapped).difference(sent))
+        numbers = ledger.before(covers, ledger.uncertain_of(record.inode))
+        ledger.settle(at, _sent(record, ledger, numbers))
         if record.data_only and record.inode in self._overwritten:
             covers = min(covers, self._resized_at[record.inode])
         self._log.flush(at, covers)
@@ -255,7 +312,7 @@ class _Sessions:
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
         self._log = _Log(ledger)
-        self._pages = PageOrder(ledger)
+        self._behind = WriteBehind(ledger)
         self._unpublished: defaultdict[int, list[DataEdit]] = defaultdict(list)
         self._earlier: defaultdict[int, list[int]] = defaultdict(list)
         """By inode, the changes of its data that the next one needs."""
@@ -330,9 +387,17 @@ class _Sessions:
         for edit in _data_edits(call):
             self._changed.add(edit.inode)
             if edit.inode in self._synced_copies:
-                self._earlier[edit.inode] += self._pages.add(edit)
+                self._earlier[edit.inode] += self._change_synced_copy(edit, call.old_size)
             else:
                 self._unpublished[edit.inode].append(edit)
+
+    def _change_synced_copy(self, edit: DataEdit, old_size: int) -> list[int]:
+        """The copy is a local file, so each page of an overwrite survives or not on its own."""
+        if not isinstance(edit, Resize):
+            return self._behind.add(edit, old_size, is_paged=True)
+        number = self._ledger.add(edit.call, edit.inode, [edit], self._behind.growth(edit.inode))
+        self._behind.follow(edit.inode, edit.size, number)
+        return [number]
 
     def _close(self, at: int, call: Call, record: trace.Closed) -> None:
         writers, locker = self._writers[record.handle], (record.inode, record.owner)
@@ -366,14 +431,18 @@ class _Sessions:
 
     def _sync(self, at: int, call: Call, record: trace.Synced) -> None:
         """The client publishes a file that may yet get a name (`client/wholefile/connected.py`)."""
-        inode = record.inode
+        ledger, inode = self._ledger, record.inode
         if not call.is_named:
             self._publish(at, inode)
-        elif self._unpublished[inode]:
-            edits = self._unpublished.pop(inode)
-            self._earlier[inode] = [self._ledger.add(at, inode, edits, self._earlier[inode])]
+        elif edits := self._unpublished[inode]:
+            sent = [edit for edit in edits if not _stays_in_kernel(record, edit)]
+            edits[:] = [edit for edit in edits if _stays_in_kernel(record, edit)]
+            needs = _sent(record, ledger, self._earlier[inode])
+            self._earlier[inode].append(number := ledger.add(at, inode, sent, needs))
+            self._behind.follow(inode, call.old_size, number)
             self._synced_copies.add(inode)
-        self._ledger.settle(at, self._earlier.pop(inode, []))
+        ledger.settle(at, _sent(record, ledger, self._earlier[inode]))
+        self._earlier[inode] = ledger.losable_at(at, self._earlier[inode])
         self._log.flush(at, record.covers)
 
     def finish(self, at: int) -> None:

@@ -17,6 +17,7 @@ from .edits import (
     UID,
     Bind,
     DataEdit,
+    Grow,
     InodeEdit,
     Put,
     Resize,
@@ -26,6 +27,7 @@ from .edits import (
 
 BLOCK_BYTES = 64 << 10
 ROOT_PATH = b"."
+GARBAGE = b"\xa5"
 
 
 class Content:
@@ -36,11 +38,11 @@ class Content:
         self._blocks: defaultdict[int, bytearray] = defaultdict(bytearray)
         """By offset. A block can be short; the rest of it is zeros."""
 
-    def apply(self, edit: DataEdit) -> None:
+    def apply(self, edit: DataEdit | Grow) -> None:
         """Change the data."""
         if isinstance(edit, Put):
             self.write(edit.start, edit.data)
-        elif isinstance(edit, Resize):
+        elif isinstance(edit, Resize | Grow):
             self._zero(edit.size, self.size)
             self.size = edit.size
         else:
@@ -123,6 +125,29 @@ class Tree(NamedTuple):
         listing = [(path, *entry) for path, entry in self.listing().items()]
         return xxhash.xxh3_128_digest(ascii((listing, times)).encode())
 
+    def without_changes_since(self, first: "Tree") -> "Tree":
+        """The tree without the paths that differ from those of ``first``."""
+        old, paths = first.listing(), {ROOT_PATH: self.paths[ROOT_PATH]}
+        for path, entry in self.listing().items():
+            needs = [path.rpartition(b"/")[0], *([entry] if isinstance(entry, bytes) else [])]
+            if old.get(path) == entry and all(needed in paths for needed in needs):
+                paths[path] = self.paths[path]
+        return Tree(paths)
+
+    def garbled_since(self, call: int) -> "Tree":
+        """The tree with GARBAGE in place of the data that was written from a call on."""
+
+        def garbled(edit: InodeEdit) -> InodeEdit:
+            if isinstance(edit, Put) and edit.call >= call:
+                return edit._replace(data=GARBAGE * len(edit.data))
+            return edit
+
+        paths = dict(self.paths)
+        for path, inode in paths.items():
+            if isinstance(inode, Inode):
+                paths[path] = inode._replace(edits=[*map(garbled, inode.edits)])
+        return Tree(paths)
+
 
 class Trees:
     """Builds trees from the changes of one run."""
@@ -194,6 +219,6 @@ def content_of(edits: Iterable[InodeEdit]) -> Content:
     """The data of a file with these edits."""
     content = Content()
     for edit in edits:
-        if isinstance(edit, DataEdit):
+        if isinstance(edit, DataEdit | Grow):
             content.apply(edit)
     return content
