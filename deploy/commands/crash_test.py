@@ -75,7 +75,7 @@ from .stress_options import (
     help=f"Chooses the sample if there are more than {STATES_MAX:,} states. Default: random.",
 )
 @logs_option
-@click.option("--json", "in_json", is_flag=True, help="Print the results as JSON.")
+@click.option("--json", "in_json", is_flag=True, help="Print the result as JSON.")
 def crash_test(
     source: str | None,
     prepare: str,
