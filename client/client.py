@@ -21,7 +21,7 @@ from .coda.disconnected.connectivity import Order
 from .coda.disconnected.phases import State
 from .feed.closes import FeedLink
 from .modes import Mode, mode_named
-from .options import OFFLINE_AFTER_MS, AccessTimes, MountOptions
+from .options import OFFLINE_AFTER_MS, AccessTimes, AppendTime, MountOptions
 from .salvage import NoSalvage
 from .salvage_store import SalvageStore, StoredSalvage
 from .servers.chunkserver import ChunkClient
@@ -336,6 +336,7 @@ def assemble(
         access_times=AccessTimes.NEVER if options.read_only else options.access_times,
         directory_access_times=options.directory_access_times,
         fsync_publishes=options.fsync_publishes,
+        merges_appends=options.append_time is AppendTime.PROMPT,
         write_back=options.write_back,
         emulation=NoEmulation() if servers is None else persistent.OfflineEmulation(servers),
         overview=overview,

@@ -38,6 +38,14 @@ class AccessTimes(StrEnum):
     ALWAYS = "strictatime"
 
 
+class AppendTime(StrEnum):
+    """When mode ``afs`` publishes an append: promptly, merged with the appends of other mounts, or
+    at the close, like any other write."""
+
+    PROMPT = "prompt"
+    CLOSE = "close"
+
+
 class MountOptions(NamedTuple):
     """The options of one mount."""
 
@@ -93,6 +101,7 @@ class MountOptions(NamedTuple):
     disk_cache: str = ""
     """The directory of the disk cache; empty: none."""
     disk_cache_bytes: int = DISK_CACHE_BYTES
+    append_time: AppendTime = AppendTime.PROMPT
 
 
 class SnapshotName(NamedTuple):
@@ -186,6 +195,13 @@ def _fsync_named(text: str) -> bool:
     return _FSYNCS[text]
 
 
+def _append_time(text: str) -> AppendTime:
+    try:
+        return AppendTime(text)
+    except ValueError:
+        raise TideError(Code.INVALID, f"the values are {', '.join(AppendTime)}") from None
+
+
 def _on_or_off(text: str) -> bool:
     if text not in ("on", "off"):
         raise TideError(Code.INVALID, "the values are on, off")
@@ -266,6 +282,12 @@ OPTIONS: dict[str, _Option] = {
         _fsync_named,
         None,
         "afs, coda: local (default) syncs to the local disk; publish also to the servers",
+    ),
+    "append": _Option(
+        "append_time",
+        _append_time,
+        None,
+        "afs: prompt (default) merges appends at once; close treats them as ordinary writes",
     ),
     "on_conflict": _Option(
         "on_conflict",
@@ -361,7 +383,9 @@ _NOT_WITH_SNAPSHOT = {
     "mode": "a snapshot never changes, so it has no consistency mode",
     "inotify": "a snapshot never changes",
     "cache_dir": "a snapshot has no file cache; use disk_cache",
-    **dict.fromkeys(("rw", "fsync", "writeback", "on_conflict"), "a snapshot is read-only"),
+    **dict.fromkeys(
+        ("rw", "fsync", "append", "writeback", "on_conflict"), "a snapshot is read-only"
+    ),
 }
 
 
@@ -428,6 +452,14 @@ def _check_combination(given: dict[str, str]) -> None:
         raise TideError(Code.INVALID, "-o timeout: only soft mounts have a timeout; add soft")
     if "disk_cache_size" in given and "disk_cache" not in given:
         raise TideError(Code.INVALID, "-o disk_cache_size: add disk_cache=DIRECTORY")
+    # Without a named mode, volumes and directories choose theirs. The offline merge of mode coda
+    # relies on appends, and the other modes have no sessions.
+    if given.get("append") == AppendTime.CLOSE and given.get("mode") != "afs":
+        raise TideError(
+            Code.INVALID,
+            "-o append=close: only mode afs can delay appends until the close; mount with"
+            " --mode afs, or omit the option",
+        )
     if "access_log" in given and given.get("driver") == DriverName.PYFUSE3:
         raise TideError(
             Code.INVALID, "-o access_log: needs the built-in driver; omit driver=pyfuse3"

@@ -95,6 +95,8 @@ class Environment(NamedTuple):
     access_times: AccessTimes = AccessTimes.RELATIVE
     directory_access_times: bool = True
     fsync_publishes: bool = False
+    merges_appends: bool = True
+    """In a mode with sessions, false if an append is an ordinary write (``-o append=close``)."""
     write_back: bool = True
     """Whether the write-back log is used, in modes with leases."""
 
@@ -111,6 +113,7 @@ class Core:
         self.nursery = nursery
         self.host, self.salvage = environment.host, environment.salvage
         self.fsync_publishes = environment.fsync_publishes
+        self.merges_appends = environment.merges_appends
         self.emulation = environment.emulation
         processes = self.locking_processes = LockingProcesses(
             self._is_open, self._discard, self.emulation.check_use, self._unsent_until

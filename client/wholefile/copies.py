@@ -63,7 +63,7 @@ class Copies:
         """Move an appender to the current container, or let it bypass an unused one."""
         assert isinstance(opened, Session)
         own = opened.copy
-        if own is None or (opened.append and not own.changed and not own.write_lock.locked()):
+        if own is None or (opened.is_appender and not own.changed and not own.write_lock.locked()):
             shared = self.fetcher.shared(opened.file)
             if shared is not None or not opened.needs_copy:
                 self.move(opened, shared)
@@ -96,10 +96,10 @@ class Copies:
     async def switch_to_newest(self, file: File, old: Container) -> None:
         """Move appending handles to the newest version, after other clients have changed the file
         too. Nothing writes to the old version meanwhile."""
-        if not any(one.append and one.needs_copy for one in self.movable(old)):
+        if not any(one.is_appender and one.needs_copy for one in self.movable(old)):
             return
         newest = await self.container_for(file)
         for opened in self.movable(old):
-            if opened.append:
+            if opened.is_appender:
                 self.move(opened, newest)
         self.containers.leave(newest)

@@ -22,6 +22,7 @@ class Session(OpenFile):
         "attributes",
         "copy",
         "emptied",
+        "is_appender",
         "is_passthrough",
         "needs_copy",
         "refusal",
@@ -48,6 +49,8 @@ class Session(OpenFile):
         self.emptied = emptied
         self.writers: set[int | None] = set()
         self.is_passthrough = False
+        self.is_appender = False
+        """Whether the handle follows the newest version, to which its appends are added."""
 
     @property
     def container(self) -> Container:

@@ -70,6 +70,7 @@ def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
             append=opened.append,
             writable=opened.writable,
         )
+        session.is_appender = opened.append and contents.appender_flag != 0
         if use is None:
             return session
         session.writers, session.is_passthrough = set(use.writers), use.is_passthrough

@@ -8,7 +8,8 @@ file under its readers.
 The lease (`client/vfs/leases.py`) is AFS's callback: while it lasts, a container of the leased
 version is opened without a request.
 
-A container that was only appended to is published soon, as an append (`tails.py`).
+A container that was only appended to is published soon, as an append (`tails.py`). With
+``-o append=close``, O_APPEND only chooses the offset: no handle is an appender, and no tail arises.
 
 Locks are consistency points, as in every mode. Earlier writes are published, and the next holder of
 the lock sees the newest version through the handle with which it locked.
@@ -76,6 +77,8 @@ class WholeFiles:
         self._leases = core.leases
         self._prefetch = core.content_prefetch
         self._write_back = core.write_back
+        self.appender_flag = os.O_APPEND if core.merges_appends else 0
+        """The flag that makes a handle an *appender*, and its writes a tail; 0: none does."""
 
     # --- attributes
 
@@ -135,7 +138,7 @@ class WholeFiles:
             self._files.errors.emptied(inode)
         if not has_copy(opened):
             return self._truncate_by_name(inode, new, new.size)
-        if opened.append and not self._metadata.is_unlinked(inode):
+        if opened.is_appender and not self._metadata.is_unlinked(inode):
             return self._truncate_log(opened, new, new.size)
         truncated = self._change(opened, partial(self._truncate, opened, new.size))
         return then(truncated, lambda _: self._set_rest(inode, new, handle))
@@ -236,7 +239,7 @@ class WholeFiles:
         ):
             return self._open_later(file, flags, kills=kills)
         if empties:
-            if flags & os.O_APPEND or self._fetcher.shared(file) is not None:
+            if flags & self.appender_flag or self._fetcher.shared(file) is not None:
                 return self._open_later(file, flags)
             return self._begin(file, self._fetcher.blank(file), flags)
         if not self._needs_copy(flags):
@@ -255,7 +258,7 @@ class WholeFiles:
         return self._begin(file, container, flags)
 
     def _needs_copy(self, flags: int) -> bool:
-        only_appends = flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND
+        only_appends = flags & (os.O_ACCMODE | self.appender_flag) == os.O_WRONLY | os.O_APPEND
         return not only_appends or self.publisher.needs_copies
 
     def _needs_servers(self, file: File, found: Container | None) -> bool:
@@ -271,7 +274,7 @@ class WholeFiles:
             await self._recovery.ended(file.inode)
             if kills:
                 await self._privileges.kill(file.inode)
-            if empties and flags & os.O_APPEND:  # see ``_truncate_log``
+            if empties and flags & self.appender_flag:  # see ``_truncate_log``
                 await self._truncate_by_name(file.inode, NewAttributes(size=0), 0)
                 flags, empties = flags & ~os.O_TRUNC, False
             if self._tails and not empties:
@@ -311,6 +314,7 @@ class WholeFiles:
         session = Session(
             file, container, emptied=emptied, no_atime=no_atime, append=append, writable=writable
         )
+        session.is_appender = bool(flags & self.appender_flag)
         session.needs_copy = self._needs_copy(flags)
         session.attributes = None if known is None else known.attributes
         handle = self._open_files.handles.add(session)
@@ -434,10 +438,12 @@ class WholeFiles:
         container = opened.container
         if append:
             offset = container.size
+        extends_tail = append and self.appender_flag != 0
+        if extends_tail:
             # Before the write, because a tail can start only in an unchanged container.
             self._tails.before_append(container)
             self.appends.appended.set()
-        container.write(offset, data, self._clock.wall_ns(), append=append)
+        container.write(offset, data, self._clock.wall_ns(), append=extends_tail)
         return offset
 
     # --- flush, fsync, release

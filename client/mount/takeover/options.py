@@ -9,7 +9,15 @@ from ....fs.errors import Code, TideError
 from ....fs.metrics.address import parse_metrics_address
 from ...fuse.attach import open_to_others
 from ...modes import mode_named
-from ...options import OPTIONS, AccessTimes, DriverName, MountOptions, given_fields, split_words
+from ...options import (
+    OPTIONS,
+    AccessTimes,
+    AppendTime,
+    DriverName,
+    MountOptions,
+    given_fields,
+    split_words,
+)
 from ...wholefile.cache_dir import parent_directory
 from .channel import Offer
 
@@ -34,6 +42,7 @@ _DECODERS: dict[str, Callable[[Any], object]] = {
     "mode": mode_named,
     "driver": DriverName,
     "access_times": AccessTimes,
+    "append_time": AppendTime,
     "metrics": parse_metrics_address,
     "on_conflict": tuple,
     "inotify": tuple,

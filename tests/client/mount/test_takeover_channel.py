@@ -132,6 +132,7 @@ def inherited(offer, *words):
         ("inotify=off", "driver=kernel", "noatime", "ro", "allow_self"),
         ("inotify=/a:/b", "fsync=publish", "writeback=off", "access_log=/log"),
         ("snapshot=/a@b",),
+        ("mode=afs", "append=close"),
     ],
 )
 def test_options_are_inherited_and_may_be_repeated(words):
@@ -144,6 +145,14 @@ def test_a_given_option_replaces_the_inherited_one():
     offer = offer_of("soft", "timeout=5s", "noexec")
     assert inherited(offer, "hard") == parse_options(["noexec"])
     assert inherit_words(offer, ("hard", "noexec")) == ("noexec", "hard")
+
+
+def test_the_time_of_appends_cannot_change_and_is_prompt_unless_offered():
+    with pytest.raises(TideError, match=r"has append=close.* to append=prompt: omit"):
+        inherited(offer_of("mode=afs", "append=close"), "append=prompt")
+    offer = offer_of("mode=afs")
+    del offer.options["append_time"]
+    assert inherited(offer) == parse_options(["mode=afs"])
 
 
 def test_repeating_a_default_changes_nothing():
