@@ -10,6 +10,7 @@ import trio
 from msgspec.structs import replace
 
 from ...client.modes import DEFAULT_MODE, MODES
+from ...fs import log
 from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
 from ..fstest.command_line import SEVERAL, names_in, show
@@ -19,7 +20,7 @@ from ..fstest.stress.outcome import Outcome
 from ..fstest.stress.report.as_json import as_json
 from ..fstest.stress.report.layout import wrapped
 from ..fstest.stress.report.page import page
-from ..fstest.stress.report.text import lines
+from ..fstest.stress.report.text import brief, lines
 from ..fstest.stress.workloads import catalogue
 from ..fstest.stress.workloads.reference import syntax
 from ..local_cluster.cluster_directory import write_safely
@@ -168,6 +169,11 @@ def _listing(title: str, summaries: dict[str, str]) -> str:
 )
 @logs_option
 @click.option("--json", "in_json", is_flag=True, help="Print the results as JSON.")
+@click.option(
+    "--verbose",
+    is_flag=True,
+    help="Print each fault as it begins, and at the end each check, workload and excuse.",
+)
 def stress(
     source: str | None,
     duration: str,
@@ -189,6 +195,7 @@ def stress(
     report: Path | None,
     logs: Path | None,
     in_json: bool,
+    verbose: bool,
 ) -> None:
     """Run the test. Arguments are validated before anything is created."""
     if crash_states:
@@ -232,8 +239,11 @@ def stress(
         check_writable(report)
     if logs is not None:
         plan = replace(plan, logs=created_logs(logs))
-    _announce(plan, omitted)
-    _finish(trio.run(rounds.run, plan, omitted), report, in_json=in_json)
+    _announce(plan, omitted, verbose=verbose)
+    # The test's own connections warn of the faults that it injects.
+    log.set_up("warning" if verbose else "error")
+    outcome = trio.run(rounds.run, plan, omitted, verbose)
+    _finish(outcome, report, in_json=in_json, verbose=verbose)
 
 
 def _run_crash_test(context: click.Context) -> None:
@@ -335,19 +345,20 @@ def _select(
     return selected, {f"{noun} {name}": reason for name, reason in reasons.items() if reason}
 
 
-def _announce(plan: Plan, omitted: dict[str, str]) -> None:
+def _announce(plan: Plan, omitted: dict[str, str], *, verbose: bool) -> None:
     announced = [
         f"seed: {plan.seed}",
         f"workloads: {', '.join(plan.workloads)}",
         f"faults: {', '.join(plan.faults) or NONE}",
         *(f"omitting the {name}: {reason}" for name, reason in omitted.items()),
     ]
-    show("\n".join(wrapped(announced)), err=True)
+    show("\n".join(wrapped(announced if verbose else announced[:1])), err=True)
 
 
-def _finish(outcome: Outcome, report: Path | None, *, in_json: bool) -> None:
+def _finish(outcome: Outcome, report: Path | None, *, in_json: bool, verbose: bool) -> None:
     """Show the results and exit. An interrupted test writes no report."""
-    show(json.dumps(as_json(outcome), indent=2) if in_json else "\n".join(lines(outcome)))
+    text = lines if verbose else brief
+    show(json.dumps(as_json(outcome), indent=2) if in_json else "\n".join(text(outcome)))
     if outcome.is_interrupted and outcome.verdict is not Verdict.VIOLATED:
         raise Failure(Exit.INTERRUPTED, "interrupted")
     if report is not None:

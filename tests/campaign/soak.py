@@ -63,7 +63,7 @@ class Run(NamedTuple):
         else:
             words = ["-P", "-m", "tidefs.deploy", "stress", "--seed", self.seed]
             words += ["--duration", f"{self.load_s}s", "--report", "report.html", "--logs", "logs"]
-            words += ["--disk-cache"] * self.disk_cache
+            words += ["--verbose", *["--disk-cache"] * self.disk_cache]
         return [sys.executable, *map(str, words), "--mode", self.mode]
 
 

@@ -36,7 +36,7 @@ TREE_MAX_S = 600.0
 REMOVAL_AFTER_INTERRUPT_S = 60.0
 POLL_S = 0.1
 RETURNS = "every call returns once no fault is active"
-CHECKING_SERVERS = "checking the servers (fsck awaits garbage collection)"
+CHECKING_SERVERS = "checking the servers with fsck"
 
 
 class Rounds:
@@ -214,7 +214,7 @@ class Rounds:
         for name, reason in omitted.items():
             if name not in self._outcome.omitted:
                 self._outcome.omitted[name] = reason
-                self._display.say(f"omitting the {name}: {reason}")
+                self._display.detail(f"omitting the {name}: {reason}")
 
     def _note_progress(self, workload: str, progress: WorkerProgress) -> None:
         self._outcome.series.add(workload, progress.at_s, progress.latencies)
@@ -243,10 +243,10 @@ def _stuck(child: Child) -> Check:
     return Check(MOUNTS, RETURNS, Verdict.VIOLATED, 1, detail, tuple(child.pending))
 
 
-async def run(plan: Plan, omitted: dict[str, str]) -> Outcome:
+async def run(plan: Plan, omitted: dict[str, str], is_verbose: bool) -> Outcome:
     """Run the test. A signal cancels it; further signals do not disturb the clean-up."""
     outcome = Outcome(plan, omitted, now_s(), wall_s())
-    display = ProgressDisplay(outcome.began_s)
+    display = ProgressDisplay(outcome.began_s, is_verbose=is_verbose)
 
     def note_signal() -> None:
         display.say("interrupted: cleaning up")

@@ -20,6 +20,7 @@ INTERRUPT = """if True:
     import os, signal, subprocess, sys
     number, times, moment, *options = sys.argv[1:]
     line = [sys.executable, "-m", "tidefs.deploy", "stress", "--duration", "10s", *options]
+    line.append("--verbose")
     test = subprocess.Popen(line, stderr=subprocess.PIPE, text=True, start_new_session=True)
     for text in test.stderr:
         if moment in text:

@@ -35,7 +35,8 @@ def test_a_thread_loses_the_rights_of_root_only_within_the_block(tmp_path):
 
 def test_every_guarantee_is_checked_and_nothing_remains(make_cluster):
     cluster = make_cluster()
-    done = cluster.call("stress", cluster.directory, *MIXED, "--mode", "nfs", "--duration", "5s")
+    options = "--mode", "nfs", "--duration", "5s", "--verbose"
+    done = cluster.call("stress", cluster.directory, *MIXED, *options)
     for subject in ("private file", "in the trash", "snapshot", "EDQUOT", "offline periods"):
         assert subject in done.stdout
     assert "omitting the" not in done.stderr.replace("omitting the fault", "")

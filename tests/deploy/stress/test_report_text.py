@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import tidefs
 from click.testing import CliRunner
+from msgspec.structs import replace
 from tidefs.deploy.commands.stress import stress
 from tidefs.deploy.fstest.stress import rounds
 from tidefs.deploy.fstest.stress.checkers.excuses import Scope, Usage
@@ -16,7 +17,7 @@ from tidefs.deploy.fstest.stress.outcome import Outcome
 from tidefs.deploy.fstest.stress.report.as_json import as_json
 from tidefs.deploy.fstest.stress.report.page import page
 from tidefs.deploy.fstest.stress.report.summary import command_line
-from tidefs.deploy.fstest.stress.report.text import lines
+from tidefs.deploy.fstest.stress.report.text import brief, lines
 from tidefs.tests.deploy.stress.outcomes import (
     BUG,
     CONTROLS,
@@ -34,7 +35,27 @@ def words(outcome):
     return " ".join(" ".join(lines(outcome)).split())
 
 
-def test_a_passed_test_fits_on_a_screen():
+def test_a_passed_test_fits_on_a_screen_whatever_it_has_omitted_or_excused():
+    outcome = healthy()
+    outcome.omitted = {f"fault number-{at}": f"reason {at}" for at in range(30)}
+    scope = Scope("file", "mount-1", START_S, START_S + 1)
+    usages = tuple(Usage(replace(BUG, name=f"excuse-{at}"), 2, scope) for at in range(30))
+    outcome.add([Check("data", "holds", Verdict.PASSED, 1, excuses=usages)])
+    found = brief(outcome)
+    assert len(found) <= 18
+    assert found[-1] == lines(outcome)[-1]
+    text = " ".join(" ".join(found).split())
+    assert re.search(r"Omitted: fault number-0, .* and \d+ more. Excused: 2 excuse-0, ", text)
+    assert "--verbose" in text
+
+
+def test_the_short_text_has_all_of_a_violation():
+    found = lines(violated())
+    start = found.index("VIOLATED registers: a read returns the latest write")
+    assert brief(violated())[start - len(found) :] == found[start:]
+
+
+def test_the_verbose_text_has_each_check():
     found = lines(healthy())
     assert len(found) <= 40
     assert re.fullmatch(r"Passed: 25 checks .* [\d,]+ operations with 13 faults\.", found[-1])
@@ -117,9 +138,10 @@ def test_a_shell_joins_the_lines_of_the_command():
 def test_a_check_after_random_faults_states_what_it_cannot_see():
     outcome = empty(commands=["./save"], check="./check")
     outcome.add([Check("run", "the check exits with 0", Verdict.PASSED, 1)])
-    assert re.search("cannot show a missing fsync.* --crash-states. Passed", words(outcome))
-    assert "--crash-states" in page(outcome)
-    assert "--crash-states" not in words(healthy())
+    assert re.search("cannot show a missing fsync.* crash-test`. Passed", words(outcome))
+    assert "crash-test" in page(outcome)
+    assert "crash-test" in " ".join(brief(outcome))
+    assert "crash-test" not in words(healthy())
 
 
 def test_control_characters_are_escaped():
@@ -138,7 +160,7 @@ def test_control_characters_are_escaped():
 def test_the_command_line_repeats_the_plan(arguments, tmp_path, monkeypatch):
     outcomes = []
 
-    async def record(plan, omitted):
+    async def record(plan, omitted, is_verbose):
         outcomes.append(Outcome(plan, omitted, 0, 0))
         return outcomes[-1]
 

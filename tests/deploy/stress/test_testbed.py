@@ -205,6 +205,7 @@ async def test_each_fault_has_its_effect(tmp_path, temporary):
 def kill_at(text, *arguments):
     """Run ``tidefs stress`` until it prints the text, and kill it."""
     line = command_line("stress", "--run", "echo > file; sleep 600", "--mounts", "1", *arguments)
+    line.append("--verbose")
     with subprocess.Popen(line, stderr=subprocess.PIPE, text=True) as process:
         try:
             assert any(text in line for line in process.stderr)

@@ -5,10 +5,8 @@ import re
 import shlex
 import signal
 import subprocess
-from pathlib import Path
 
 import pytest
-import tidefs
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.testbed import user_command
 from tidefs.tests.deploy.stress.liveness import is_alive
@@ -30,17 +28,28 @@ def with_faults(fault=FAULT, repair=REPAIR):
     return "--path", "top", "--fault-command", fault, "--repair-command", repair
 
 
-def crash_test_of_the_guide(directory, method, *options):
-    guide = (Path(tidefs.__file__).parent / "docs/recipes/stress.md").read_text()
-    program, line, *_ = re.findall(r"```sh\n(.*?)```", guide.split("## Crash-test")[1], re.DOTALL)
-    subprocess.run(["sh", "-c", program], cwd=directory, check=True)
-    return stress(directory, *shlex.split(line.replace("in-place", method))[2:], *options)
+SAVE = """#!/bin/sh -e
+numbers() { for n in $(seq 20); do echo $n; sleep 0.05; done; }
+for version in 1 2 3 4 5; do
+    case $1 in
+        in-place) numbers > list ;;
+        rename) numbers > list.new; sync list.new; mv list.new list ;;
+    esac
+done
+"""
+
+
+def save_under_kills(directory, method, *options):
+    (directory / "save").write_text(SAVE)
+    (directory / "save").chmod(0o755)
+    commands = "--run", f"./save {method}", "--check", "! test -e list || seq 20 | cmp - list"
+    return stress(directory, "--mounts=1", "--fault=kill-client", *commands, *options)
 
 
 @pytest.mark.mount
 def test_the_check_catches_a_rewrite_in_place(tmp_path):
     """Most crashes show the bug, and the test ends at the first that does."""
-    code, result = crash_test_of_the_guide(tmp_path, "in-place", "--duration=5m")
+    code, result = save_under_kills(tmp_path, "in-place", "--duration=5m")
     (violation,) = violations(result)
     assert code == Exit.FAILURE
     assert re.search(r"after the kill -9.*\ncmp: EOF on list", violation["detail"])
@@ -48,7 +57,7 @@ def test_the_check_catches_a_rewrite_in_place(tmp_path):
 
 @pytest.mark.mount
 def test_the_check_passes_fsync_and_rename(tmp_path):
-    code, result = crash_test_of_the_guide(tmp_path, "rename", "--duration=40s")
+    code, result = save_under_kills(tmp_path, "rename", "--duration=40s")
     assert [check for check in result["checks"] if check["verdict"] != "passed"] == []
     (check,) = (one for one in result["checks"] if one["guarantee"].startswith("the check"))
     assert (code, check["checked"]) == (Exit.OK, len(result["faults"]))

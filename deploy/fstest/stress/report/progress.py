@@ -1,47 +1,45 @@
-"""Live progress on standard error: one line that a terminal rewrites, or else a log."""
+"""The live progress of a stress test."""
 
-import shutil
-import sys
-
-import click
 import trio
 
 from .....fs.process.quantities import format_clock
-from ....console import ERASE_LINE
+from ....console import count
+from ...status_line import StatusLine
 from ...testbed.time_source import now_s
 from ..fault_log import FaultLog
 from ..latencies import Histogram
 from .layout import WIDTH, wrapped
 
 TICK_S = 0.25
-LOG_EVERY_S = 10.0
+VERBOSE_EVERY_S = 10.0
 
 
 class ProgressDisplay:
-    """Shows the round, its phase and the operation count, and each fault as it begins."""
+    """Shows the round, its phase, the counts of operations and faults, and the first fault.
+    ``is_verbose``: each fault gets a line, and so does each phase in a log."""
 
-    def __init__(self, began_s: float) -> None:
+    def __init__(self, began_s: float, *, is_verbose: bool = False) -> None:
         self._began_s = began_s
-        self._is_terminal = sys.stderr.isatty()
+        self._is_verbose = is_verbose
+        self._line = StatusLine(VERBOSE_EVERY_S if is_verbose else None)
         self._phase = "starting"
         self._status = ""
         self._log: FaultLog | None = None
-        self._faults_shown = 0
+        self._faults_of_phase = self._faults = 0
         self._operations = self._failed = 0
-        self._logged_s = began_s
 
     def phase(self, number: int, name: str, log: FaultLog | None = None) -> None:
         """Begin a phase of a round. ``log``: the faults to show during the phase."""
         self._show_faults()
-        self._phase, self._log, self._faults_shown = f"round {number}, {name}", log, 0
-        self._show_status()
+        self._phase, self._log, self._faults_of_phase = f"round {number}, {name}", log, 0
+        self._show_status(at_once=self._is_verbose)
 
     def set_status(self, text: str, *, at_once: bool = False) -> None:
         """Show this text instead of the round and its operations. Without ``at_once``, any thread
         may call this."""
         self._status = text
         if at_once:
-            self._show_status()
+            self._show_status(at_once=True)
 
     def count(self, latencies: Histogram) -> None:
         """Count operations."""
@@ -50,9 +48,14 @@ class ProgressDisplay:
 
     def say(self, text: str) -> None:
         """Show a line that stays."""
-        margin = f"{format_clock(now_s() - self._began_s):>7}  "
+        margin = self._margin()
         lines = wrapped([text], width=WIDTH - len(margin))
-        self._write(margin + f"\n{' ' * len(margin)}".join(lines) + "\n")
+        self._line.say(margin + f"\n{' ' * len(margin)}".join(lines))
+
+    def detail(self, text: str) -> None:
+        """Show a line that stays, if the display is verbose."""
+        if self._is_verbose:
+            self.say(text)
 
     def end_faults(self) -> None:
         """Stop reading the fault log, which is about to be closed."""
@@ -65,29 +68,27 @@ class ProgressDisplay:
             while True:
                 await trio.sleep(TICK_S)
                 self._show_faults()
-                if self._is_terminal or now_s() - self._logged_s >= LOG_EVERY_S:
-                    self._show_status()
+                self._show_status()
         finally:
-            self._write("")
+            self._line.clear()
 
     def _show_faults(self) -> None:
         faults = [] if self._log is None else self._log.injected()
-        for fault in faults[self._faults_shown :]:
-            self.say(f"fault: {fault.description}")
-            self._faults_shown += 1
+        for fault in faults[self._faults_of_phase :]:
+            if self._is_verbose:
+                self.say(f"fault: {fault.description}")
+            elif not self._faults:  # from now on, other users of the cluster notice the test
+                self._line.show(f"{self._margin()}first fault: {fault.description}", at_once=True)
+            self._faults_of_phase += 1
+            self._faults += 1
 
-    def _show_status(self) -> None:
-        counts = f"{self._operations:,} operations, {self._failed:,} interrupted"
+    def _show_status(self, *, at_once: bool = False) -> None:
+        counts = f"{self._operations:,} operations, "
+        counts += (
+            f"{self._failed:,} interrupted" if self._is_verbose else count(self._faults, "fault")
+        )
         text = self._status or f"{self._phase}: {counts}"
-        self._logged_s = now_s()
-        if self._is_terminal:
-            line = f"{format_clock(now_s() - self._began_s):>7}  {text}"
-            self._write(line[: shutil.get_terminal_size().columns - 1])
-        else:
-            self.say(text)
+        self._line.show(self._margin() + text, at_once=at_once)
 
-    def _write(self, text: str) -> None:
-        try:
-            click.echo(ERASE_LINE * self._is_terminal + text, err=True, nl=False)
-        except OSError:  # the terminal is gone, and the test must still clean up
-            self._is_terminal = False
+    def _margin(self) -> str:
+        return f"{format_clock(now_s() - self._began_s):>7}  "

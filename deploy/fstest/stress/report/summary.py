@@ -169,7 +169,7 @@ def blind_spot_note(outcome: Outcome) -> str:
         "The check saw only the states that these faults happened to leave. Random faults rarely"
         " hit a short unsafe step, and cannot show a missing fsync that matters only on other file"
         " systems, such as a local disk. To check each state that a crash could leave, use"
-        " --crash-states."
+        " `tidefs crash-test`."
     )
 
 
@@ -248,11 +248,21 @@ def workload_table(outcome: Outcome) -> Table:
     return Table(heading, rows, (1, 2, 3, 4, 5))
 
 
+def fault_counts(outcome: Outcome) -> list[str]:
+    """Each kind of fault that was injected, as ``2 partition``."""
+    kinds = Counter(fault.kind for fault in outcome.faults)
+    return [f"{number:,} {kind}" for kind, number in sorted(kinds.items())]
+
+
+def missed_faults(outcome: Outcome) -> list[str]:
+    """The planned kinds of fault that were never injected."""
+    injected = {fault.kind for fault in outcome.faults}
+    return [kind for kind in outcome.plan.faults if kind not in injected]
+
+
 def fault_sentences(outcome: Outcome) -> list[str]:
     """The number of faults of each kind, and the planned kinds that were never injected."""
-    kinds = Counter(fault.kind for fault in outcome.faults)
-    injected = ", ".join(f"{number:,} {kind}" for kind, number in sorted(kinds.items()))
-    missed = ", ".join(kind for kind in outcome.plan.faults if kind not in kinds)
+    injected, missed = ", ".join(fault_counts(outcome)), ", ".join(missed_faults(outcome))
     sentences = [f"Faults injected: {injected or 'none'}."]
     if missed:
         sentences.append(f"Faults that did not come up in the time: {missed}.")

@@ -1,5 +1,7 @@
 """The result of a stress test as text."""
 
+from collections.abc import Iterable, Sequence
+
 from ....console import on_one_line
 from ..model import Check
 from ..outcome import Outcome
@@ -17,13 +19,47 @@ def lines(outcome: Outcome) -> list[str]:
         tabulated(summary.excuse_table(outcome)) + wrapped(summary.excuse_sentences(outcome)),
         *map(_excused_run, summary.excused_outputs(outcome)),
         *(_finding(outcome, check) for check in summary.findings(outcome)),
-        [
-            *wrapped([summary.as_if_note(outcome)]),
-            *command_lines("To repeat the test:", summary.command_words(outcome)),
-            *wrapped([summary.blind_spot_note(outcome)]),
-            summary.verdict_sentence(outcome),
-        ],
+        _ending(outcome),
     ]
+    return _joined(blocks)
+
+
+def brief(outcome: Outcome) -> list[str]:
+    """What ran and what did not, in a few lines. The checks that did not pass are as in
+    ``lines``, and so is the verdict."""
+    overview = [
+        summary.setup_sentence(outcome),
+        _listed("Workloads", outcome.plan.workloads),
+        _listed("Faults", summary.fault_counts(outcome)) or "Faults: none.",
+        _listed("Faults that did not come up in the time", summary.missed_faults(outcome)),
+        _listed("Omitted", [*outcome.omitted]),
+        _listed("Excused", [f"{one.count:,} {one.excuse.name}" for one in outcome.excuses]),
+        "For each check, excuse and omission, add --verbose, --json or --report FILE.",
+    ]
+    findings = (_finding(outcome, check) for check in summary.findings(outcome))
+    return _joined([wrapped(overview), *findings, _ending(outcome)])
+
+
+def _listed(title: str, names: Sequence[str]) -> str:
+    """A sentence of at most two lines; empty without names."""
+    for shown in range(len(names), 0, -1):
+        more = f", and {len(names) - shown} more" if shown < len(names) else ""
+        sentence = f"{title}: {', '.join(names[:shown])}{more}."
+        if len(wrapped([sentence])) <= 2 or shown == 1:
+            return sentence
+    return ""
+
+
+def _ending(outcome: Outcome) -> list[str]:
+    return [
+        *wrapped([summary.as_if_note(outcome)]),
+        *command_lines("To repeat the test:", summary.command_words(outcome)),
+        *wrapped([summary.blind_spot_note(outcome)]),
+        summary.verdict_sentence(outcome),
+    ]
+
+
+def _joined(blocks: Iterable[list[str]]) -> list[str]:
     return [line for block in blocks if block for line in ("", *block)][1:]
 
 
