@@ -55,7 +55,7 @@ mount: mounted
 	@echo 'Try next:  . $(BIN)/activate   # put `tidefs` on the PATH of this shell'
 	@$(call say,           cp -a README.md docs $(MNT_WORD)/ && ls -l $(MNT_WORD))
 	@$(call say,           make umount$(if $(filter-out ./mnt,$(MNT_WORD)), MNT=$(MNT_WORD)))
-	@$(call say,           tidefs semantics $(DIR_WORD) --report modes.html)
+	@$(call say,           tidefs semantics --report lesson.html)
 
 mounted: $(READY)
 	@mkdir -p $(MNT_WORD)

@@ -15,15 +15,22 @@ from ...fs.ports.clock import RealClock
 from .. import probes
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
-from ..console import count, echo
+from ..console import count, echo, shell_word
 from ..exits import Exit, Failure
 from ..fstest.command_line import SEVERAL, names_in, selected, show
-from ..fstest.semantics import screens, tables
+from ..fstest.semantics import conformance, screens, tables
 from ..fstest.semantics.as_json import as_json
-from ..fstest.semantics.catalogue import BUILT_IN, CATALOGUE, text_of
+from ..fstest.semantics.catalogue import BUILT_IN, CATALOGUE, text_of, with_prompt_appends
 from ..fstest.semantics.execution import NAME, Execution, Publish
 from ..fstest.semantics.fit import fit_of
-from ..fstest.semantics.lesson import COST, SEMANTICS, TOPICS, mode_of
+from ..fstest.semantics.lesson import (
+    APPEND_AT_CLOSE,
+    COST,
+    SEMANTICS,
+    TEXTBOOK_OPTIONS,
+    TOPICS,
+    mode_of,
+)
 from ..fstest.semantics.model import Litmus, Result
 from ..fstest.semantics.orders import ORDERS_MAX, permuted
 from ..fstest.semantics.page import Heading, page
@@ -41,6 +48,8 @@ from .mode_choice import ModeChoice
 
 ROUNDS = 3
 TEMPORARY = "a temporary cluster"
+DETAILS_MAX_LINES = 20
+"""A longer result of the conformance suite is summarised, unless ``--verbose`` is given."""
 
 _clock = RealClock()
 
@@ -61,10 +70,9 @@ def _print(context: click.Context, option: click.Parameter, name: str | None) ->
     " experiments that show when one mount sees the changes of another.\n\nWithout arguments, the"
     " command starts a temporary cluster, and shows the three semantics side by side. --file runs"
     " your own experiment, and --path examines any other file system. Where FUSE is not available,"
-    " the same clients and servers run without the kernel.\n\nWith SOURCE, it tests the"
-    " guarantees of each consistency mode on that cluster. The output begins with a"
-    " table of tests by modes. For each test it then lists the outcomes and their frequencies, how"
-    " long stale data was visible, and how many requests to the servers the steps needed. Tests"
+    " the same clients and servers run without the kernel.\n\nWith SOURCE, it is a"
+    " conformance suite: it tests the guarantees of each consistency mode on that cluster, which"
+    f" takes {conformance.DURATION}. Tests"
     " run concurrently on separate mounts. They use a new directory in the root of the file"
     " system, which is removed afterwards, also from the trash. After Ctrl-C, the command prints"
     " the results of the finished tests, and writes no report.\n\nExit code 1: an outcome"
@@ -90,7 +98,7 @@ def _print(context: click.Context, option: click.Parameter, name: str | None) ->
     "--only",
     multiple=True,
     metavar="NAME",
-    help=f"A built-in test to run (see below). {SEVERAL} Default with SOURCE: all but {COST.test}.",
+    help=f"A built-in test to run (see below). {SEVERAL} Default with SOURCE: all.",
 )
 @click.option(
     "--file",
@@ -129,6 +137,12 @@ def _print(context: click.Context, option: click.Parameter, name: str | None) ->
     help="Write an HTML page with a timeline of each test in each mode.",
 )
 @click.option("--json", "in_json", is_flag=True, help="Print all results as JSON.")
+@click.option(
+    "--verbose",
+    is_flag=True,
+    help="Print a line for each finished test. With SOURCE, also print each test's outcomes, how"
+    " long stale data was visible, and how many requests the steps needed.",
+)
 @click.option("--steps", is_flag=True, help="Also print the steps of each test with their times.")
 @click.option(
     "--kill-leader",
@@ -153,6 +167,7 @@ def semantics(
     paths: tuple[Path, ...],
     report: Path | None,
     in_json: bool,
+    verbose: bool,
     steps: bool,
     kill_leader: bool,
     as_if: str | None,
@@ -174,6 +189,9 @@ def semantics(
     with interruption.caught(), interruption.held():  # a signal would leave the trial mount behind
         no_fuse = None if paths else probes.fuse()
     tests = named or _default_tests(source, paths)
+    options = () if paths else _options(tests, is_temporary)
+    if APPEND_AT_CLOSE not in options:
+        tests = [test if test.is_own else with_prompt_appends(test) for test in tests]
     wanted = _checked(
         Selection(
             tests,
@@ -185,17 +203,11 @@ def semantics(
             disk_cache=disk_cache,
             is_temporary=is_temporary,
             without_fuse=no_fuse.cause if no_fuse else "",
+            options=options,
         )
     )
-    is_futile = bool(paths) and all(map(wanted.obstacle, named))
-    for test in named:
-        if (reason := wanted.obstacle(test)) and (test.is_own or is_futile):
-            problem = f"{test.permutes or test.name} is {reason}"
-            if no_fuse and test.uses("map"):
-                raise Failure(Exit.MISSING_PREREQUISITE, f"{problem}, but {no_fuse}")
-            raise Failure(Exit.USAGE, problem)
-        if not any(test in wanted.tests_in(mode) for mode in wanted.modes):
-            echo(f"{test.name} is left out: it needs mode {' or '.join(test.guarantees)}")
+    if named:
+        _check_runnable(wanted, no_fuse)
     target = None if source is None else _target(source, kill_leader)
     if report is not None:
         check_writable(report)
@@ -206,9 +218,13 @@ def semantics(
     def publish(results: Sequence[Result]) -> None:
         is_complete = len(results) == wanted.total
         screen = screens.lesson if is_lesson and is_complete else _screen(wanted, is_temporary)
-        show(
-            _json(results, wanted) if in_json else "\n".join(_text(results, wanted, screen, steps))
-        )
+        text = [] if in_json else [*_text(results, wanted, screen, steps)]
+        if screen is tables.summary and len(text) > DETAILS_MAX_LINES and not (verbose or steps):
+            repeat = f"tidefs semantics {shell_word(source or '')}"
+            repeat += f" --as-if {as_if}" * bool(as_if) + " --kill-leader" * kill_leader
+            brief = conformance.brief(results, repeat, is_complete=is_complete)
+            text = [*screens.notes(wanted.notes), *brief]
+        show(_json(results, wanted) if in_json else "\n".join(text))
         if not is_complete:
             show(f"only {len(results)} of {wanted.total} tests have finished", err=True)
         elif report is not None:
@@ -222,8 +238,12 @@ def semantics(
             ending = "ending the clients" if no_fuse else "unmounting"
             show(f"{ending}, and removing the test files ...", err=True)
 
-    is_quiet = is_lesson and not in_json
-    execution = Execution(wanted, target, kills_often=kill_leader, is_quiet=is_quiet)
+    if target and not named:
+        echo(
+            f"running the conformance suite: {count(wanted.total, 'test')}; all modes take"
+            f" {conformance.DURATION}\n(for the short lesson on the three semantics, omit SOURCE)"
+        )
+    execution = Execution(wanted, target, kills_often=kill_leader, is_verbose=verbose)
     with (
         interruption.caught(),
         use_cluster(directory, Path(NAME), echo) if directory else nullcontext(),
@@ -231,6 +251,19 @@ def semantics(
         results = trio.run(_until_interrupted, execution, publish, "" if is_temporary else subject)
     if any(result.forbidden for result in results):
         raise SystemExit(Exit.FAILURE)
+
+
+def _check_runnable(wanted: Selection, no_fuse: probes.Obstacle | None) -> None:
+    """Refuse named tests that cannot run, and report those that no mode runs."""
+    is_futile = bool(wanted.paths) and all(map(wanted.obstacle, wanted.tests))
+    for test in wanted.tests:
+        if (reason := wanted.obstacle(test)) and (test.is_own or is_futile):
+            problem = f"{test.permutes or test.name} is {reason}"
+            if no_fuse and test.uses("map"):
+                raise Failure(Exit.MISSING_PREREQUISITE, f"{problem}, but {no_fuse}")
+            raise Failure(Exit.USAGE, problem)
+        if not any(test in wanted.tests_in(mode) for mode in wanted.modes):
+            echo(f"{test.name} is left out: it needs mode {' or '.join(test.guarantees)}")
 
 
 def _check_paths(paths: Sequence[Path], excluded: dict[str, object]) -> None:
@@ -249,7 +282,11 @@ def _target(source: str, kill_leader: bool) -> Target:
         raise Failure(
             Exit.USAGE, f"{source} is not a cluster; for an experiment, put --file before it"
         )
-    target = Target(source)
+    try:
+        target = Target(source)
+    except Failure as failure:
+        remedy = "Without SOURCE, `tidefs semantics` needs no cluster"
+        raise Failure(Exit(failure.exit_code), f"{failure.message}. {remedy}") from None
     if kill_leader and target.cluster is None:
         raise Failure(
             Exit.USAGE, f"--kill-leader: {source} is not a directory; give the cluster directory"
@@ -276,10 +313,18 @@ def _named_tests(only: Sequence[str], files: Sequence[Path], permute: bool) -> l
 
 def _default_tests(source: str | None, paths: Sequence[Path]) -> list[Litmus]:
     if source is not None:
-        return [*CATALOGUE.values()]
+        return [*BUILT_IN.values()]
     if paths:
         return [test.unmeasured() for test in CATALOGUE.values() if not test.has_faults]
     return [BUILT_IN[topic.test].unmeasured() for topic in (*TOPICS, COST)]
+
+
+def _options(tests: Sequence[Litmus], is_temporary: bool) -> Sequence[str]:
+    """The conformance suite tests the default options. An experiment file has the same outcomes on
+    any cluster."""
+    if is_temporary:
+        return TEXTBOOK_OPTIONS
+    return [APPEND_AT_CLOSE] if any(test.is_own for test in tests) else []
 
 
 def _modes(given: Sequence[str], tests: Sequence[Litmus], is_temporary: bool) -> list[str]:

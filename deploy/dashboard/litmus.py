@@ -23,7 +23,7 @@ async def run_litmus(
     """Return the results as ``--json`` prints them. A cancellation waits until the mounts, the
     servers and the directory are gone."""
     with tempfile.TemporaryDirectory(prefix=PREFIX) as top:
-        command = command_line("semantics", *options, "--json")
+        command = command_line("semantics", *options, "--json", "--verbose")
         return await _run(command, Path(top, "results.json"), on_progress)
 
 

@@ -174,6 +174,9 @@ class Actor:
         for number in itertools.islice(self._record_numbers, records):
             self._calls.append(self._files[name], contents.record(NAMES[self._who], number))
 
+    def _append_word(self, name: str, word: str) -> None:
+        self._calls.append(self._files[name], self._block(name, contents.APPENDED + word))
+
     def _add_one(self, name: str) -> str:
         number = _number(self._calls.pread(self._files[name], NUMBER_BYTES, 0))
         self._calls.pwrite(self._files[name], b"%0*d" % (NUMBER_BYTES, number + 1), 0)

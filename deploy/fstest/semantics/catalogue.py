@@ -3,13 +3,16 @@
 from pathlib import Path
 
 from .classified import with_outcomes
+from .guarantees import AFS, CODA
 from .lesson import COST
 from .model import Litmus
+from .steps import APPENDING
 from .syntax import parse
 
 _SIMPLEST_FIRST = (
     "own-write",
     "read-after-write",
+    "read-after-append",
     "read-after-close",
     "already-open",
     "empty-when-opened",
@@ -52,6 +55,15 @@ def _load(name: str) -> Litmus:
     return with_outcomes(parse(name, text_of(name).encode()))._replace(is_own=False)
 
 
-CATALOGUE = {name: _load(name) for name in _SIMPLEST_FIRST}
-"""The tests of the guarantees."""
-BUILT_IN = CATALOGUE | {COST.test: _load(COST.test)}
+def with_prompt_appends(test: Litmus) -> Litmus:
+    """The test for mounts with the default options, on which ``afs`` appends as ``coda`` does."""
+    if AFS not in test.guarantees or not test.uses(*APPENDING):
+        return test
+    guarantees = {**test.guarantees, AFS: test.guarantees[CODA]}
+    return test._replace(guarantees=guarantees, has_prompt_appends=True)
+
+
+BUILT_IN = {name: _load(name) for name in (*_SIMPLEST_FIRST, COST.test)}
+"""As in their files, which expect ``-o append=close`` in mode ``afs``."""
+CATALOGUE = {name: with_prompt_appends(BUILT_IN[name]) for name in _SIMPLEST_FIRST}
+"""The tests of the guarantees, for mounts with the default options."""

@@ -8,6 +8,8 @@ from .steps import RECORD_BYTES
 
 NOTHING = "nothing"
 TORN = "torn"
+APPENDED = "+"
+"""Precedes the word in a block that was appended."""
 WORDS_MAX = 2
 """How many different words may alternate in one block, each of them complete."""
 
@@ -22,10 +24,17 @@ def described(data: bytes, block_bytes: int) -> str:
     """The word that all blocks repeat; ``new x3 old x5`` when they differ, ``new/old`` within one
     block.
 
-    ``zeros``; ``torn`` for an incomplete word or block.
+    ``zeros``; ``torn`` for an incomplete word or block. An appended word continues the one before
+    it: ``abc``.
     """
     pieces = [data[at : at + block_bytes] for at in range(0, len(data), block_bytes)]
-    return summarised([_word(piece, block_bytes) for piece in pieces])
+    words: list[str] = []
+    for word in (_word(piece, block_bytes) for piece in pieces):
+        if word.startswith(APPENDED):
+            words[-1:] = ["".join(words[-1:]).lower() + word.removeprefix(APPENDED)]
+        else:
+            words.append(word)
+    return summarised(words)
 
 
 def summarised(words: list[str]) -> str:
@@ -49,7 +58,8 @@ def _word(piece: bytes, block_bytes: int) -> str:
         return TORN
     lines = piece.decode(errors="replace").split("\n")
     words = list(dict.fromkeys(lines[:-1] or lines))
-    whole = all(map(str.isalnum, words)) and any(word.startswith(lines[-1]) for word in words)
+    are_words = all(word.removeprefix(APPENDED).isalnum() for word in words)
+    whole = are_words and any(word.startswith(lines[-1]) for word in words)
     return "/".join(words) if whole and len(words) <= WORDS_MAX else TORN
 
 

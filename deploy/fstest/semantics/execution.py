@@ -8,9 +8,10 @@ import trio
 
 from ...admin.leader.group_view import STATUS_TIMEOUT_MS
 from ...admin.leader.target import Target
-from ...console import count, echo
+from ...console import count
 from ...exits import Exit, Failure
 from ...local_cluster.cluster_file import EMBEDDED
+from ..status_line import StatusLine
 from ..testbed.health import Health
 from ..testbed.janitor import Janitor, employed
 from ..testbed.network import Network
@@ -35,19 +36,20 @@ Publish = Callable[[Sequence[Result]], None]
 
 class Execution:
     """``target``: None for a temporary cluster, and with paths. ``kills_often``: also kill the
-    leader periodically. ``is_quiet``: print no line for each result.
+    leader periodically. ``is_verbose``: print a line for each result.
 
     With kills and crashes, one test runs at a time: a fault must fall between two steps, and appear
     in the timeline of each test that it affects.
     """
 
     def __init__(
-        self, wanted: Selection, target: Target | None, *, kills_often: bool, is_quiet: bool
+        self, wanted: Selection, target: Target | None, *, kills_often: bool, is_verbose: bool
     ) -> None:
         self._wanted = wanted
         self._target = target
         self._kills_often = kills_often
-        self._is_quiet = is_quiet
+        self._is_verbose = is_verbose
+        self._line = StatusLine()
         self._kills = kills_often or (wanted.may_kill and any(one.kills for one in wanted.tests))
         self._crashes = any(test.uses(*RESTARTING) for test in wanted.tests)
         self._overlap = not (self._kills or self._crashes or wanted.paths)
@@ -62,24 +64,25 @@ class Execution:
             try:
                 await Schedule(site, faults, wanted.trial, self._note).run(plans, overlap=overlap)
             except BaseException:
+                self._line.clear()
                 if self._done and trio.current_effective_deadline() == -math.inf:  # interrupted
                     await self._publish(publish)
                 raise
+            self._line.clear()
             if faults:
-                echo(f"the leader was killed {count(faults.count, 'time')}")
+                self._line.say(f"the leader was killed {count(faults.count, 'time')}")
             await self._publish(publish)
         return self._done
 
     def _note(self, result: Result) -> None:
         self._done.append(result)
-        if not self._is_quiet:
-            wrong = " UNEXPECTED" if result.test.is_own else " FORBIDDEN"
-            remark = "" if result.is_exercised else f" ({NOT_EXERCISED})"
-            echo(
-                f"{len(self._done)}/{self._wanted.total} {result.mode}, {result.test.name}:"
-                f" {result.skipped or observed(result)}"
-                f"{wrong if result.forbidden else remark}"
-            )
+        wrong = " UNEXPECTED" if result.test.is_own else " FORBIDDEN"
+        remark = "" if result.is_exercised else f" ({NOT_EXERCISED})"
+        show = self._line.say if self._is_verbose else self._line.show
+        show(
+            f"{len(self._done)}/{self._wanted.total} {result.mode}, {result.test.name}:"
+            f" {result.skipped or observed(result)}{wrong if result.forbidden else remark}"
+        )
 
     async def _publish(self, publish: Publish) -> None:
         with trio.CancelScope(shield=True):
@@ -88,16 +91,20 @@ class Execution:
     @asynccontextmanager
     async def _site(self, plans: Sequence[Plan]) -> AsyncIterator[tuple[Site, LeaderKills | None]]:
         if self._wanted.paths:
-            async with entered(self._wanted.paths, plans[0], echo) as site:
+            async with entered(self._wanted.paths, plans[0], self._line.say) as site:
                 yield site, None
             return
-        given, wanted = self._target, self._wanted
+        given, wanted, echo = self._target, self._wanted, self._line.say
         clients = sum(plan.mounts for plan in plans)
         rings = clients * (2 if self._crashes else 1)  # that of a killed client stays
         servers = 0 if given else self._shape.metaservers + self._shape.chunkservers
         is_recorded = check_space(servers, rings, echo)
         equipment = Equipment(
-            given is None, not wanted.without_fuse, wanted.disk_cache, is_recorded
+            given is None,
+            not wanted.without_fuse,
+            wanted.disk_cache,
+            is_recorded,
+            wanted.options_in,
         )
         if given is not None:  # without a leader, a client would block
             await Health(given).ask(lambda observer: observer.wait_leader(STATUS_TIMEOUT_MS))

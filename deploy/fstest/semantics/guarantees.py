@@ -61,6 +61,7 @@ SENTENCES: dict[str, dict[str, str]] = {
         "read": _SESSION,
         "write": _SESSION,
         "writers": _PUBLISH,
+        "prompt append": "If a copy was only appended to, the new data is published after 50 ms",
         "close": _PUBLISH,
     },
 }
@@ -81,7 +82,7 @@ MEANING: dict[str, str] = {
     UNCACHED: "A mount caches nothing: every call goes to the servers.",
     NFS: "Reads are cached for a limited time. An open after a close sees all writes.",
     STRICT: "Mounts cache under leases, which the servers recall before any change.",
-    AFS: "An open file shows its contents as of the open. Closing it publishes the changes.",
+    AFS: "An open file shows its contents as of the open. Closing it publishes its writes.",
     CODA: "Like afs; in addition, an offline mount continues to work with its cached files.",
 }
 """One line for each mode."""

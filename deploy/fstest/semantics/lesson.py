@@ -2,14 +2,18 @@
 
 from typing import NamedTuple
 
-from ....client.modes import ALIASES, MODES, canonical_name
+from ....client.modes import ALIASES, canonical_name
+from .guarantees import AFS, CODA
 
 SEMANTICS = {mode: name for name, mode in ALIASES.items()}
 """The name of the semantics of each mode in the lesson, in the order of its columns."""
 
 UNIX = "unix"
 WITHOUT_WRITE_BACK = "writeback=off"
-OPTIONS_NOTE = f"Sessions use -o {WITHOUT_WRITE_BACK}: as in AFS, each close waits for the servers."
+"""By default, a mount may buffer a close under a write lease, which even a reader then recalls."""
+APPEND_AT_CLOSE = "append=close"
+"""By default, appends are published before the close, and merge with those of other mounts."""
+TEXTBOOK_OPTIONS = (WITHOUT_WRITE_BACK, APPEND_AT_CLOSE)
 
 
 def mode_of(name: str) -> str:
@@ -17,10 +21,9 @@ def mode_of(name: str) -> str:
     return canonical_name("sequential" if name == UNIX else name)
 
 
-def textbook_options(mode: str) -> list[str]:
-    """The mount options with which a mode follows the protocol of the textbooks. By default, a
-    mount may buffer a close under a write lease, which even a reader then recalls."""
-    return [WITHOUT_WRITE_BACK] if MODES[mode].sessions else []
+def textbook_options(mode: str) -> tuple[str, ...]:
+    """The mount options with which a mode follows the textbooks."""
+    return {AFS: TEXTBOOK_OPTIONS, CODA: (WITHOUT_WRITE_BACK,)}.get(mode, ())
 
 
 class Topic(NamedTuple):
@@ -36,17 +39,17 @@ TOPICS = (
     Topic(
         "read-after-write",
         "A writes; B opens and reads",
-        "Only under sequential semantics does a write leave A before A closes.",
+        "Only sequential semantics promises that B sees each write at once.",
     ),
     Topic(
         "read-after-close",
         "A writes, closes; B opens and reads",
-        "In all three, an open after the close finds the new version.",
+        "In all three, an open of the same file after the close finds the write.",
     ),
     Topic(
         "already-open",
         "B has x open; A writes, closes; B reads",
-        "B has not reopened: a session keeps its version, close-to-open its cache.",
+        "B has not reopened: a session keeps its version; a cache may be stale.",
     ),
     Topic(
         "last-close",
@@ -61,7 +64,7 @@ TOPICS = (
     Topic(
         "create-seen",
         "B misses y; A creates y; B looks again",
-        "A recall or a callback tells B at once; close-to-open waits for a timeout.",
+        "A recall or a callback tells B at once; a cached name may be stale.",
     ),
 )
 

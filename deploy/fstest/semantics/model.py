@@ -73,7 +73,8 @@ class Litmus(NamedTuple):
     ``observed``: the names of the observations, in the order of the file. ``inconclusive``: an
     outcome that does not answer the question. ``is_own``: a user has chosen the steps or their
     order, so a step may block, and an unlisted outcome is named by its observations. ``permutes``:
-    the test of which this is one order.
+    the test of which this is one order. ``has_prompt_appends``: mode ``afs`` runs the test without
+    ``-o append=close``.
     """
 
     name: str
@@ -93,6 +94,7 @@ class Litmus(NamedTuple):
     inconclusive: str = ""
     is_own: bool = False
     permutes: str = ""
+    has_prompt_appends: bool = False
 
     @property
     def steps(self) -> list[Step]:

@@ -5,7 +5,7 @@ On exit, the clients are always ended, and the test files are removed, also from
 
 import errno
 import os
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
@@ -38,7 +38,6 @@ from ..testbed.together import together
 from .calls import Calls, KernelCalls
 from .guarantees import UNCACHED
 from .lanes import Lane, result_of
-from .lesson import textbook_options
 from .machines import AnyClient, Control, Link, Machine
 from .plan import Plan
 from .removal import purge_tree, remove_tree
@@ -66,12 +65,13 @@ class Site(NamedTuple):
 
 class Equipment(NamedTuple):
     """How the clients run. ``is_temporary``: the cluster is, so the janitor removes everything.
-    ``is_recorded``: the clients have flight recorders."""
+    ``is_recorded``: the clients have flight recorders. ``options``: the mount options of a mode."""
 
     is_temporary: bool
     has_mounts: bool
     disk_cache: bool
     is_recorded: bool
+    options: Callable[[str], list[str]]
 
 
 class Fleet:
@@ -136,7 +136,7 @@ class Fleet:
 
 def _client(letter: str, mode: str, source: str, layout: Layout, equipment: Equipment) -> AnyClient:
     name, disk_cache = f"{mode}-{letter}", equipment.disk_cache
-    options = textbook_options(mode) if equipment.is_temporary else []
+    options = equipment.options(mode)
     if equipment.has_mounts:
         return Client(
             name, mode, source, layout, uses_cache_home=True, disk_cache=disk_cache, options=options

@@ -37,6 +37,10 @@ SIGNS = {
     UNSUPPORTED: "\N{CIRCLED DIVISION SLASH}",
     NOT_EXERCISED: "?",
 }
+_OF_PREDICTIONS = {ALLOWED: "expected", FORBIDDEN: "unexpected"}
+"""A user's experiment tests a prediction, and no guarantee."""
+_UNFOLDED_MAX = len(TOPICS) + 1
+"""With more experiments than the lesson has, only the diagrams of forbidden outcomes are open."""
 _NEEDS_SERVERS = "waits for its servers"
 _REPORT = "TideFS consistency report"
 _TOPICS = {topic.test: topic for topic in (*TOPICS, COST)}
@@ -64,7 +68,7 @@ _GLOSSARY = {
     " reconnects.",
     "stale": "how long after a change another mount still showed the old state.",
     "outcome": "the result of one run. Each mode allows certain outcomes; any other violates its"
-    " guarantees. In your own experiment, only your expect lines allow or forbid an outcome.",
+    " guarantees. In your own experiment, an outcome is expected or unexpected.",
     "race": "concurrent steps of several mounts, drawn between dotted lines. Races are repeated,"
     " because the outcome depends on timing.",
     BLOCKED: "a call did not return in time.",
@@ -108,7 +112,7 @@ def page(heading: Heading, results: Sequence[Result]) -> str:
     if len(lesson) * len(compared) < len(results):
         body += section("All experiments", _overview(rows.values(), modes))
     body += section("How to read the diagrams", _legend())
-    body += (part for row in rows.values() for part in _section(row))
+    body += (part for row in rows.values() for part in _section(row, len(rows)))
     return document(_REPORT, SHEET, body)
 
 
@@ -145,20 +149,26 @@ def _front(title: str, heading: Heading, results: Sequence[Result]) -> Iterator[
 def _conclusion(results: Sequence[Result]) -> str:
     verdicts = Counter(verdict(one) for one in results if not one.skipped)
     done = f"{verdicts.total()} experiment{'' if verdicts.total() == 1 else 's'}"
+    decisive = [result for result in results if result.forbidden] or results
+    is_own = all(result.test.is_own for result in decisive)
     if wrong := verdicts[FORBIDDEN]:
-        is_own = all(one.test.is_own for one in results if one.forbidden)
         what = "an expectation was not met" if is_own else "a guarantee was violated"
         kind, text = FORBIDDEN, f"In {wrong} of {done} {what}."
     elif verdicts.keys() == {ALLOWED}:
-        kind, text = ALLOWED, f"{done}, and every outcome is one that the mode allows."
+        what = "expectation is met" if is_own else "outcome is one that the mode allows"
+        kind, text = ALLOWED, f"{done}, and every {what}."
     else:
-        counts = ", ".join(f"{count} {kind}" for kind, count in verdicts.items())
+        counts = ", ".join(f"{count} {_word(kind, is_own)}" for kind, count in verdicts.items())
         kind, text = OBSERVED, f"{done}: {counts}." if counts else "No experiment has run."
-    return f'<p class="{kind}">{_sign(kind)}{text}</p>'
+    return f'<p class="{kind}">{_sign(kind, is_own)}{text}</p>'
 
 
-def _sign(kind: str) -> str:
-    return f"{sign(SIGNS[kind], kind)} " if kind in SIGNS else ""
+def _word(kind: str, is_own: bool) -> str:
+    return _OF_PREDICTIONS.get(kind, kind) if is_own else kind
+
+
+def _sign(kind: str, is_own: bool) -> str:
+    return f"{sign(SIGNS[kind], _word(kind, is_own))} " if kind in SIGNS else ""
 
 
 def _class(kind: str) -> str:
@@ -192,8 +202,6 @@ def _comparison(lesson: Mapping[Topic, _Row], modes: Sequence[str]) -> Iterator[
     heads = (f"{_mode(one)}<small>{RULES[one]}</small>" for one in modes)
     yield _table("comparison", [f"Experiment<small>{SETTING}</small>", *heads], rows)
     yield f"<p><small><mark>*</mark> {DIFFERS}. Each experiment links to its diagrams.</small></p>"
-    if COST not in lesson:
-        yield "<p>Without SOURCE, <code>tidefs semantics</code> also measures the cost.</p>"
 
 
 def _brief_cell(topic: Topic, result: Result, row: _Row) -> str:
@@ -233,7 +241,7 @@ def _overview(rows: Iterable[_Row], modes: Sequence[str]) -> Iterator[str]:
 def _cell(result: Result, row: _Row) -> str:
     if result.skipped:
         return f"<td><small>{escaped(result.skipped)}</small></td>"
-    kind = verdict(result)
+    kind, is_own = verdict(result), result.test.is_own
     numbers = [
         f'<small class="number">{name} {escaped(text)}</small>'
         for name, text in (("stale", staleness(result)), ("round trips", number_of(result.trips)))
@@ -241,8 +249,12 @@ def _cell(result: Result, row: _Row) -> str:
     ]
     text = _marked(observed(result, TIMES), result, row)
     if kind not in (ALLOWED, OBSERVED):
-        text = f"<b>{text}</b>" if [*result.counts] == [kind] else f"<b>{kind}:</b> {text}"
-    return f'<td class="{_class(kind)}">{_sign(kind)}{text}{"".join(numbers)}</td>'
+        text = (
+            f"<b>{text}</b>"
+            if [*result.counts] == [kind]
+            else f"<b>{_word(kind, is_own)}:</b> {text}"
+        )
+    return f'<td class="{_class(kind)}">{_sign(kind, is_own)}{text}{"".join(numbers)}</td>'
 
 
 def _legend() -> Iterator[str]:
@@ -252,8 +264,13 @@ def _legend() -> Iterator[str]:
     yield "</dl></details>"
 
 
-def _section(row: _Row) -> Iterator[str]:
+def _section(row: _Row, sections: int) -> Iterator[str]:
+    """A link to a section inside a closed ``details`` opens that element (HTML Standard, "ancestor
+    details revealing algorithm")."""
     test = _test_of(row)
+    is_folded = sections > _UNFOLDED_MAX and not any(result.forbidden for result in row.values())
+    if is_folded:
+        yield f"<details><summary>Diagrams of {escaped(test.name)}</summary>"
     yield f'<section id="{_anchor(test.name)}"><span class="name">{escaped(test.name)}</span>'
     yield f"<h2>{escaped(test.question)}</h2>"
     if test.setup_description:
@@ -264,7 +281,7 @@ def _section(row: _Row) -> Iterator[str]:
     yield f'<div class="modes" style="--width: {width_of(test.mounts)}px">'
     for result in row.values():
         yield from _figure(test, result)
-    yield "</div></section>"
+    yield "</div></section>" + "</details>" * is_folded
 
 
 def _figure(test: Litmus, result: Result) -> Iterator[str]:
@@ -277,8 +294,10 @@ def _figure(test: Litmus, result: Result) -> Iterator[str]:
     title = f"{test.question} In mode {result.mode}: {outcome}."
     yield f'<div class="diagram">{drawn(lay_out(run, test.mounts, result.mode), title)}</div>'
     yield "<figcaption>"
-    yield f'<p class="{_class(kind)}">{_sign(kind)}<b>{kind}:</b> {escaped(outcome)}</p>'
-    allowed = f" Allowed: {expected(result)}." if result.is_judged else ""
+    label = f"{_sign(kind, test.is_own)}<b>{_word(kind, test.is_own)}:</b>"
+    yield f'<p class="{_class(kind)}">{label} {escaped(outcome)}</p>'
+    word = _word(ALLOWED, test.is_own).capitalize()
+    allowed = f" {word}: {expected(result)}." if result.is_judged else ""
     yield f"<p>Seen: {escaped(observed(result, TIMES))}.{escaped(allowed)}</p>"
     if result.stalest is not None:
         yield f"<p>The old state was shown for {staleness(result)}.</p>"

@@ -68,6 +68,7 @@ ACTIONS: Mapping[str, Callable[..., Action]] = {
     "deletes the directory FILE": steps.deletes_directory,
     "lists FILE": steps.lists,
     "lists the top directory": steps.lists,
+    "appends WORD to FILE": lambda word, file: steps.appends_word(file, word),
     "appends N records to FILE": lambda count, file: steps.appends(file, count),
     "counts the records in FILE": steps.counts_records,
     "adds one to FILE": steps.adds_one,

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from ....fs.limits import KIB
 from ...exits import Exit, Failure
-from .lesson import OPTIONS_NOTE, textbook_options
+from .lesson import SEMANTICS, textbook_options
 from .model import BLOCKED, UNSUPPORTED, Litmus, Result, Run
 from .paths import PATH, obstacle
 from .phrases import MistakeError
@@ -22,7 +22,8 @@ class Selection(NamedTuple):
     """The tests to run. ``judge``: the mode whose guarantees apply; None: each mode is checked
     against its own. ``may_kill``: whether a step may kill the leader. ``paths``: see ``--path``.
     ``without_fuse``: why the clients run without mounts; empty if they have mounts.
-    ``is_temporary``: the command starts a cluster of its own."""
+    ``is_temporary``: the command starts a cluster of its own. ``options``: the textbook's mount
+    options that are in use."""
 
     tests: Sequence[Litmus]
     modes: Sequence[str]
@@ -33,6 +34,11 @@ class Selection(NamedTuple):
     disk_cache: bool = False
     without_fuse: str = ""
     is_temporary: bool = False
+    options: Sequence[str] = ()
+
+    def options_in(self, mode: str) -> list[str]:
+        """The mount options of a mode."""
+        return [option for option in textbook_options(mode) if option in self.options]
 
     def tests_in(self, mode: str) -> list[Litmus]:
         """Return the tests that can be run and evaluated in a mode. Not every mode can work
@@ -49,8 +55,10 @@ class Selection(NamedTuple):
     def notes(self) -> list[str]:
         """How the clients differ from mounts with the default options."""
         notes = []
-        if self.is_temporary and any(map(textbook_options, self.modes)):
-            notes.append(OPTIONS_NOTE)
+        for mode in filter(self.options_in, self.modes):
+            subject = "Sessions use" if mode in SEMANTICS else f"Mode {mode} uses"
+            options = ",".join(self.options_in(mode))
+            notes.append(f"{subject} -o {options}, to behave as in the textbook.")
         if self.without_fuse:
             notes.append(f"Real clients and servers ran without FUSE: {self.without_fuse}.")
         return notes

@@ -32,6 +32,7 @@ OBSERVING = frozenset(
 """The methods of the actions that see something."""
 RELAYED = ("cut_off", "lose_reply")
 """The methods of the faults that need a relay between the clients and the servers."""
+APPENDING = ("append", "append_word")
 RESTARTING = ("crash", "go_down")
 FAULTS = (*RELAYED, *RESTARTING, "disconnect", "reconnect")
 TO_READ, TO_WRITE, TO_APPEND, TO_OVERWRITE = "", " to write", " to append", " to overwrite"
@@ -156,6 +157,11 @@ def lists(name: str = TOP) -> Action:
 def appends(file: str, records: int) -> Action:
     """Append records with the name of the mount and a number, to a file opened with O_APPEND."""
     return Action(f"appends {counted(records, 'record')} to {file}", "append", (file, records))
+
+
+def appends_word(file: str, word: str) -> Action:
+    """Append a block, which a read shows as the end of the word before it."""
+    return Action(f"appends {word.lower()} to {file}", "append_word", (file, word.lower()))
 
 
 def counts_records(file: str, *, beside: bool = False) -> Action:

@@ -148,7 +148,12 @@ def _sign(result: Result) -> str:
         return UNKNOWN
     if (kind := verdict(result)) != ALLOWED:
         return _SIGNS[kind]
-    return _STRONG if result.counts.keys() <= _strong_outcomes(result.test) else _WEAK
+    return _WEAK if is_weaker(result) else _STRONG
+
+
+def is_weaker(result: Result) -> bool:
+    """Whether an outcome has occurred that mode ``strict`` does not allow."""
+    return not result.counts.keys() <= _strong_outcomes(result.test)
 
 
 def _strong_outcomes(test: Litmus) -> frozenset[str]:

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from .phrases import MistakeError
 from .steps import (
+    APPENDING,
     NAMES,
     RESTARTING,
     TO_APPEND,
@@ -25,7 +26,7 @@ _OPENED_FOR = {
     ),
     **dict.fromkeys(("write", "add_one", "map"), _WRITABLE),
     "read": (TO_READ, *_WRITABLE),
-    "append": (TO_APPEND,),
+    **dict.fromkeys(APPENDING, (TO_APPEND,)),
 }
 _OF_MAPPINGS = ("store", "sync_mapping", "unmap")
 _CREATED_ARGUMENT = {"create": 0, "create_directory": 0, "make": 0, "publish": 0, "rename": 1}

@@ -8,7 +8,8 @@ from .model import ANY, is_error
 from .phrases import MistakeError, spelled, unquoted
 from .steps import Action, File, counted
 
-WRITING = ("write", "make", "publish", "store")
+_OVERWRITING = ("write", "make", "publish", "store")
+WRITING = (*_OVERWRITING, "append_word")
 """The methods of the actions whose second argument is data."""
 _NOT_DATA = re.compile(
     r"there|absent|got it|refused|not here|none|nothing|\d+( to \d+| records?)?|[\d.]+ blocks?"
@@ -27,7 +28,10 @@ class Vocabulary:
     def __init__(self, files: Iterable[File], actions: Iterable[Action]) -> None:
         files, actions = [*files], [*actions]
         self._words = {file.word for file in files if not file.is_directory}
-        self._words |= {str(one.arguments[1]) for one in actions if one.method in WRITING}
+        self._words |= {str(one.arguments[1]) for one in actions if one.method in _OVERWRITING}
+        self._appended = {str(one.arguments[1]) for one in actions if one.method == "append_word"}
+        self._only_appended = self._appended - {word.lower() for word in self._words}
+        self._words |= self._appended
         self._names: set[str] = set()
         if any(action.method == "list" for action in actions):
             paths = [file.name for file in files]
@@ -59,7 +63,21 @@ class Vocabulary:
 
     def _is_data(self, value: str) -> bool:
         words = {word for block in self._blocks(value) for word in block.split("/")}
-        return bool(words) and words <= self._words | {TORN, "zeros"}
+        return bool(words) and all(map(self.parts, words))
+
+    def parts(self, word: str) -> list[str]:
+        """A word of a block, and those that were appended to it; empty if no step can see it."""
+        word = word.lower()
+        parts: dict[int, list[str]] = {}
+        """By the length of a prefix of the word."""
+        for first in sorted((*self._words, TORN, "zeros")):
+            if word.startswith(first.lower()):
+                parts[len(first)] = [first]
+        for at in range(len(word)):
+            for appended in sorted(self._appended) if at in parts else ():
+                if word.startswith(appended, at):
+                    parts.setdefault(at + len(appended), [*parts[at], appended])
+        return parts.get(len(word), [])
 
     def _blocks(self, value: str) -> list[str]:
         """The word of each block: ``new x2 old`` has three."""
@@ -67,6 +85,8 @@ class Vocabulary:
         for part in value.split():
             if blocks and re.fullmatch(r"x[1-9]\d{0,3}", part) and part not in self._words:
                 blocks += blocks[-1:] * (int(part[1:]) - 1)
+            elif blocks and part.lower() in self._only_appended:  # ``ab c`` is ``abc``
+                blocks[-1] = (blocks[-1] + part).lower()
             else:
                 blocks.append(part)
         return blocks

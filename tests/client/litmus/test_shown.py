@@ -214,6 +214,29 @@ def test_a_namesake_of_a_built_in_experiment_is_marked_but_not_explained():
     assert ["*" in cell for cell in row[1:]] == [False, False, True]
 
 
+def test_a_wrong_prediction_is_unexpected_and_not_forbidden():
+    mine = OPEN._replace(is_own=True)
+    results = [Result(mine, "nfs", "strict", [STALE]), Result(mine, "strict", "strict", [FRESH])]
+    reader = Reader(page(HEADING, results))
+    assert "unexpected: B keeps seeing" in reader.text
+    assert "Expected: new." in reader.text
+    assert not re.search("forbid|allowed", reader.text, re.I)
+    assert {found["aria-label"] for _, found in reader.tags if found.get("class") == "sign"} == {
+        "expected",
+        "unexpected",
+    }
+
+
+def test_a_long_page_shows_only_the_diagrams_of_forbidden_outcomes():
+    others = (test for test in CATALOGUE.values() if test is not OPEN)
+    results = [Result(test, "coda", "", [Run("old", {}, [])]) for test in others]
+    text = page(HEADING, [*results, ALL[1]])
+    assert not Reader(text).open
+    unfolded = re.sub("<details>.*?</details>", "", text, flags=re.S)
+    assert re.findall('<section id="(.*?)"', unfolded) == [OPEN.name]
+    assert text.count("<svg") == len(CATALOGUE)
+
+
 def test_chance_does_not_mark_a_race():
     seen = {"strict": "both see", "uncached": "one sees", "afs": "none sees"}
     results = [Result(BUFFERING, mode, mode, [Run(one, {}, [])]) for mode, one in seen.items()]

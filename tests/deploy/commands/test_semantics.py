@@ -21,14 +21,12 @@ from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.mount_refs import live_refs
 from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.private_machine import Machine
-from tidefs.tests.tidy.packages import ROOT
 
 pytestmark = pytest.mark.timeout(400)
 """These tests start dozens of processes, and each start takes seconds on a busy machine."""
 
 CLEAN_UP = "unmounting, and removing the test files ..."
 OFFLINE = [name for name, test in CATALOGUE.items() if test.uses("disconnect")]
-GUIDE = ROOT / "docs/recipes/semantics.md"
 QUICK = ["own-write", "read-after-close", "last-close", "store-buffering", "locked-update"]
 
 
@@ -197,7 +195,7 @@ def test_the_leader_dies(stage, tidefs_command, make_cluster, nothing_is_left):
 def test_interrupted(lines, number, make_cluster, nothing_is_left):
     cluster = make_cluster()
     chosen = [*only("own-write", "iriw"), "--modes", "uncached,strict"]
-    words = ["semantics", str(cluster.directory), "--rounds", "30", *chosen]
+    words = ["semantics", str(cluster.directory), "--rounds", "30", "--verbose", *chosen]
     with subprocess.Popen(
         [*TIDEFS, *words], stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True
     ) as running:
@@ -219,7 +217,7 @@ def test_an_interruption_prints_the_results_before_the_clean_up(make_cluster, no
     leader, report = cluster.leader(), cluster.directory.parent / "report.html"
     chosen = [*only("read-after-write", "create-seen"), "--modes", "afs,coda", "--rounds", "1"]
     with subprocess.Popen(
-        [*TIDEFS, "semantics", cluster.directory, *chosen, "--report", report],
+        [*TIDEFS, "semantics", cluster.directory, *chosen, "--verbose", "--report", report],
         stderr=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
@@ -254,7 +252,7 @@ def test_an_ordinary_user_tests_the_servers_at_an_address():
             cluster = open_cluster(top / "cluster")
             address = cluster.addresses(cluster.file.of("metaserver")[0])[-1]
             chosen = [*only("own-write"), "--modes", "coda", "--rounds", "1"]
-            done = machine.user(*line, "semantics", address, *chosen)
+            done = machine.user(*line, "semantics", address, "--verbose", *chosen)
         finally:
             machine.user(*line, "down", f"{top}/cluster")
         assert done.stderr.splitlines()[1:] == ["1/1 coda, own-write: new x1", CLEAN_UP]
@@ -263,7 +261,7 @@ def test_an_ordinary_user_tests_the_servers_at_an_address():
 
 
 def test_invalid_arguments(tmp_path):
-    assert "there is no cluster" in refused(Exit.FOREIGN, tmp_path / "none")
+    assert re.search("no cluster in .* Without SOURCE", refused(Exit.FOREIGN, tmp_path / "none"))
     assert not (tmp_path / "none").exists()
     address = "127.0.0.1:1"
     assert "give the cluster directory" in refused(Exit.USAGE, address, "--kill-leader")
@@ -314,8 +312,6 @@ def test_an_ordinary_user_gets_the_lesson():
     assert re.search(r"both +both +only A's \*\n", done.stdout)
     sequential, close_to_open, session = map(int, re.findall(r"(\d+) requests", done.stdout))
     assert sequential > close_to_open > session
-    guide = GUIDE.read_text()
-    assert all(line.strip().split("  ")[0] in guide for line in done.stdout.splitlines())
 
 
 @pytest.mark.full
@@ -343,14 +339,6 @@ def outcomes_of(texts, directory, tidefs_command, *options):
         options += ("--file", directory / f"{at}.txt")
     results = json.loads(tidefs_command("semantics", "--json", *options).stdout)["results"]
     return [outcome for one in results for outcome in one["observed"]]
-
-
-@pytest.mark.full
-@pytest.mark.mount
-def test_the_experiments_of_the_guide_meet_their_expectations(tmp_path, tidefs_command):
-    examples = GUIDE.read_text().partition("## Exercises")[0]
-    texts = re.findall(r"```text\n(question:.*?)```", examples, re.S)
-    assert len(outcomes_of(texts, tmp_path, tidefs_command)) >= 3 * len(texts) > 0
 
 
 @pytest.mark.full

@@ -1,4 +1,4 @@
-"""The exercises of the guide, and the steps that need real clients and servers."""
+"""The exercises for teachers, and the steps that need real clients and servers."""
 
 import re
 
@@ -9,7 +9,7 @@ from tidefs.tests.tidy.packages import ROOT
 
 pytestmark = pytest.mark.timeout(400)
 
-EXERCISES = (ROOT / "docs/recipes/semantics.md").read_text().partition("## Exercises")[2]
+EXERCISES = (ROOT / "docs/recipes/exercises.md").read_text()
 ANSWERED = {
     number: text + "\n".join(re.findall("`(expect .*?)`", row))
     for text, number in re.findall(r"```text\n(question: (\d+).*?)```", EXERCISES, re.S)

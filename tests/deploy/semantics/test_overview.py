@@ -27,7 +27,7 @@ def test_all_tests_in_all_modes_fit_one_screen():
     lines = list(overview(results))
     assert len(lines) < 24
     assert max(map(len, lines)) <= 80
-    halves = (half.split() for line in lines[: lines.index("")] for half in line.split("|"))
+    halves = (half.split() for line in lines[: lines.index("")] for half in line.split("|") if half)
     rows = {name: signs for name, *signs in halves}
     assert rows.keys() == {"TEST", *CATALOGUE}
     assert len(set(rows["TEST"])) == len(MODES), "the abbreviations differ"

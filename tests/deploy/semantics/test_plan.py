@@ -28,8 +28,8 @@ def test_each_test_runs_once_on_mounts_of_its_own(names, overlap):
 
 def test_the_longest_waits_come_first_and_are_divided_evenly():
     assert [[test.name for test in pair.tests[:2]] for pair in planned(CATALOGUE).pairs] == [
-        ["read-after-write", "empty-when-opened"],
-        ["already-open", "size-while-writing"],
+        ["read-after-write", "already-open"],
+        ["read-after-append", "empty-when-opened"],
     ]
 
 

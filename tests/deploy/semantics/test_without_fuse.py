@@ -43,8 +43,8 @@ def test_every_kind_of_step_has_one_outcome_either_way(either_way):
         "B locks x\nA opens x\nA tries to lock x\nB unlocks x\nA tries to lock x",
         "A creates x\nB replaces x with 2 blocks of v2\nB renames x to y\nA gets the size of y\n"
         "A opens, reads and closes y with O_DIRECT\nA deletes y\nB looks up y",
-        "file x is empty\nA opens x to append\nB opens x to append\nA appends 2 records to x\n"
-        "B appends 3 records to x\nA closes x\nB closes x\nB counts the records in x",
+        "file x is empty\nA opens x to append\nA appends 2 records to x\nA closes x\n"
+        "B opens x to append\nB appends 3 records to x\nB closes x\nB counts the records in x",
     ]
     results = either_way.results("--modes=sequential,session", texts=texts)
     assert [one["became_fresh"] for one in results[:2]] == [True, True]
