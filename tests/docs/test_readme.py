@@ -23,7 +23,7 @@ README = (ROOT / "README.md").read_text()
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.M | re.S)
 OUTPUT = re.compile(r"^```text\n(.*?)^```$", re.M | re.S)
 STRESS_DURATION = "20s"
-CONFORMANCE = "tidefs semantics ./tide"
+CONFORMANCE = "tidefs semantics ./tide --verbose"
 ONLY_MENTIONED = {"make docs", "tidefs crash-test", "tidefs semantics CLUSTER"}
 """The commands that the README names, but does not ask the reader to type."""
 
@@ -152,7 +152,7 @@ def test_the_readme(who, request):
     tested = re.findall(r"^\d+/\d+ (\w+), ([\w-]+): ", complete, re.M)
     assert {*tested} == {(mode, name) for name, one in CATALOGUE.items() for mode in one.guarantees}
     assert complete.endswith("test files ...\n"), "the clean-up is complete"
-    assert "fault: " in output_of("tidefs stress")
+    assert re.search(r"^Faults: \d", output_of("tidefs stress"), re.M)
     for report in ("lesson.html", "stress.html"):
         assert "<svg" in (reader.clone / report).read_text()
     assert "TideFS" in output_of("tidefs dashboard")
