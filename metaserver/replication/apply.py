@@ -1,6 +1,7 @@
 """Applies committed entries to the state in slices, and periodically commits its working copy."""
 
 import logging
+from collections import deque
 from collections.abc import Callable, Sequence
 
 import trio
@@ -55,6 +56,9 @@ class Applier:
         self._committed_index = state.totals.applied_index
         self._answer = answer
         self._follow = follow
+        self._unapplied: deque[Record] = deque()
+        """The records after ``applied_index`` that a slice has read, but had no time to apply. They
+        are committed, so no later record replaces them."""
         self._half_applied = False
         self._uncommitted = 0
         self._some_uncommitted = trio.Event()
@@ -81,18 +85,19 @@ class Applier:
 
     async def apply_slice(self) -> None:
         """Apply the committed entries, up to the limits of one slice."""
-        first = self.applied_index + 1
-        last = min(self._committed_index, first + SLICE_ENTRIES - 1)
-        if first > last:
-            return
-        records = self._tail.get(first, last) or await self._log.read(first, last)
+        records = self._unapplied
+        if not records:
+            first = self.applied_index + 1
+            last = min(self._committed_index, first + SLICE_ENTRIES - 1)
+            if first > last:
+                return
+            records += self._tail.get(first, last) or await self._log.read(first, last)
         now_ns = began_ns = self._clock.monotonic_ns()
-        for record in records:
-            self._apply(record)
+        while records and now_ns < began_ns + SLICE_NS:
+            self._apply(records[0])
+            del records[0]
             self.applied_count += 1
             now_ns = self._clock.monotonic_ns()
-            if now_ns >= began_ns + SLICE_NS:
-                break
         self.applied_ns += now_ns - began_ns
 
     def _apply(self, record: Record) -> None:
@@ -120,6 +125,7 @@ class Applier:
         self.store.close()
         self.store, self.state = store, state
         self.replaced_count += 1
+        self._unapplied.clear()
         self._uncommitted = 0
         self.committed(state.totals.applied_index)
 

@@ -11,6 +11,7 @@ from tidefs.metaserver.state.entries import FormatCluster, LogEntry, Reap
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
+from tidefs.metaserver.storage.log import Log
 from tidefs.metaserver.storage.store_lmdb import LmdbStore
 from tidefs.metaserver.storage.store_memory import MemoryStore
 
@@ -57,6 +58,45 @@ async def test_slow_entries_are_applied_in_several_slices():
     assert slices == [2, 4, 6, 7]
     assert answered == list(range(1, 8))
     assert applier.applied_count == 7
+
+
+async def applier_after_restart(count):
+    """An applier with ``count`` committed records on disk, and the indexes that it reads."""
+    disk = FakeDisk()
+    oplog = await Log.open(disk, "cluster")
+    await oplog.append([record(1, FormatCluster("cluster", 1, 0o755, 0, 0))])
+    await oplog.append([record(index, Reap([])) for index in range(2, count + 1)])
+    read, indexes = oplog.read, []
+
+    async def counting_read(first, last):
+        records = await read(first, last)
+        indexes.extend(found.index for found in records)
+        return records
+
+    oplog.read = counting_read
+    store = MemoryStore(disk, MemoryKeyValue())
+    ignore = [lambda *_: None] * 2
+    applier = Applier(store, State(store.kv), oplog, LogTail(), SlowMachine(), *ignore)
+    applier.committed(count)
+    return applier, indexes
+
+
+async def test_a_slow_machine_reads_each_record_once():
+    applier, indexes = await applier_after_restart(705)
+    while applier.is_behind:
+        await applier.apply_slice()
+    assert len(indexes) == applier.applied_count == 705
+
+
+async def test_a_replaced_state_gets_no_record_that_was_read_for_the_old_state():
+    applier, _ = await applier_after_restart(9)
+    ahead, _ = await applier_after_restart(6)
+    await applier.apply_slice()
+    while ahead.is_behind:
+        await ahead.apply_slice()
+    applier.replace(ahead.store, ahead.state)
+    await applier.apply_slice()
+    assert applier.applied_index == 8
 
 
 @pytest.mark.parametrize(("asked_at", "expected"), [(1, 5), (2, 5), (4, 5), (5, 7)])
