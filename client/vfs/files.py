@@ -230,7 +230,7 @@ class FileOperations:
         if opened.read_at_change != file.seen_change or self._metadata.atime_updates.always:
             opened.read_at_change = file.seen_change
             if not opened.no_atime:
-                self._metadata.was_read(file.inode)
+                self._metadata.was_read(file.inode, is_request=True)
         return self._contents.read(opened, offset, length)
 
     def write(

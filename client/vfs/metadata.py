@@ -594,9 +594,14 @@ class Metadata:
 
     # --- access times
 
-    def was_read(self, inode: int) -> None:
+    def was_read(self, inode: int, *, is_request: bool = False) -> None:
         """Record that an inode was read. Its atime is sent to the servers later. The kernel's
-        attributes are invalidated, since it may continue to read from its own pages."""
+        attributes are invalidated, since it may continue to read from its own pages.
+
+        ``is_request``: the kernel waits for a READ, after which it invalidates the atime itself
+        (fs/fuse/file.c, ``fuse_invalidate_atime``). A notification would make it ignore the end of
+        the file in a short reply (``fuse_read_update_size``).
+        """
         cached = self.attributes.get(inode)
         if cached is None or is_in_snapshot(inode):
             return
@@ -606,7 +611,7 @@ class Metadata:
         if leased is not None:
             if leased.pages_version(inode) is not None:
                 leased.changing((inode,))
-        elif cached.trust_ms(self._clock.monotonic_ns()):
+        elif not is_request and cached.trust_ms(self._clock.monotonic_ns()):
             self._kernel.invalidate_attributes(inode)
 
     async def send_atime_updates(self) -> None:

@@ -23,12 +23,12 @@ from ...fs.messages.meta import GetSpace, SetAttributes, Space
 from ..file_io.file import File
 from ..file_io.push import Synced, start_synced_push
 from ..salvage import is_volume_closed
-from ..servers.future import settled, then
+from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .coherent_reads import CoherentReads
 from .core import Core
 from .interface import Known, NewAttributes, Opened, PagedRead
-from .open_files import OpenFile
+from .open_files import InProgress, OpenFile
 
 if TYPE_CHECKING:
     from ..file_io import clone, holes
@@ -59,6 +59,8 @@ class PagedFiles:
         self._writer = core.writer
         self._deferred_writes = core.deferred_writes
         self._coherent = CoherentReads(core, self._settle)
+        self._last_reads = InProgress()
+        """The reads that include the last byte of their file, and wait for data."""
         self._getattr = core.attributes.getattr
         self.setattr = core.attributes.setattr
 
@@ -167,7 +169,29 @@ class PagedFiles:
             return self._read_through(file, offset, length)
         if self._mode.leases:
             return self._coherent.read(opened, offset, length)
+        if offset + length > file.size:
+            return self._read_end(opened, offset, length)
         return self._reader.read(opened.stream, offset, length)
+
+    def _read_end(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
+        """A read with a short reply, from which the kernel takes the size of the file.
+
+        sendfile(2) and copy_file_range(2) request no attributes, so their read-ahead extends to the
+        size before another mount's truncation. Of concurrent short replies only the first counts
+        (fs/fuse/file.c, ``fuse_read_update_size``), so that must be the one with the last byte.
+        """
+        inode = opened.file.inode
+        if offset >= opened.file.size and not self._last_reads.is_none(inode):
+            return self._read_after_last(opened, offset, length)
+        found = self._reader.read(opened.stream, offset, length)
+        if not hasattr(found, "__await__"):
+            return found
+        self._last_reads.begins(inode)
+        return finally_(found, partial(self._last_reads.ends, inode))
+
+    async def _read_after_last(self, opened: OpenFile, offset: int, length: int) -> Buffer:
+        await self._last_reads.wait_none(opened.file.inode)
+        return await settled(self._reader.read(opened.stream, offset, length))
 
     async def _read_through(self, file: File, offset: int, length: int) -> Buffer:
         """Read from the servers. Mappings then show no older data than this read."""
